@@ -50,6 +50,7 @@ test-benchmarks: nextest
 
 test-services:
 	@tools/install test
+	tools/install compose
 	tools/unpack-debian-13 prometheus promtool >/dev/null
 	tools/engine
 

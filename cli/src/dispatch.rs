@@ -64,7 +64,6 @@ pub fn run() -> ExitCode {
 
 fn execute(arguments: Arguments) -> Result<(), CliError> {
     progress::enable_on_terminal();
-    interrupt::enable();
     let (mut out, mut err) = (console::stdout(), console::stderr());
     let mut console = Console { out: &mut out, err: &mut err };
     match arguments.verb {
@@ -92,7 +91,11 @@ fn execute(arguments: Arguments) -> Result<(), CliError> {
             Err(CliError::Exit(1))
         }
         Verb::VolumeRelay { socket, .. } => Ok(quorate_volume::rsync::relay(&socket)?),
-        verb => block_on(client_verb(arguments.global, verb, console)),
+        verb => {
+            // A daemon also runs commands, for the dashboard, and their handler would cut its shutdown short.
+            interrupt::enable();
+            block_on(client_verb(arguments.global, verb, console))
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! the kernel and the Docker engines.
 
 pub mod cluster;
+pub mod compose;
 pub mod dns;
 pub mod engines;
 pub mod images;

@@ -4,9 +4,11 @@
 //! it is refused.
 
 mod containers;
+mod data;
 mod inspect;
 mod lifecycle;
 mod up;
+mod views;
 
 use std::path::PathBuf;
 
@@ -15,12 +17,16 @@ use clap::{Args, Subcommand, ValueEnum};
 pub(crate) use self::inspect::spell_out_tail;
 pub use self::{
     containers::{ComposeCopy, ComposeExec, ComposeRun, ProcessFlags},
+    data::{ComposeBackup, ComposeMove, ComposeRestore},
     inspect::{
         ComposeConfig, ComposeConvert, ComposeList, ComposeLogs, ComposePort, ComposePs, ComposeVersion, ConfigFormat,
         ContainerState, ListFormat, Since, Tail,
     },
-    lifecycle::{ComposeDown, ComposeKill, ComposeRemove, ComposeRestart, ComposeStart, ComposeStop, RemovedImages},
-    up::{ComposeBuild, ComposePull, ComposeUp, PullFlag},
+    lifecycle::{
+        ComposeDown, ComposeKill, ComposePause, ComposeRemove, ComposeRestart, ComposeStart, ComposeStop, RemovedImages,
+    },
+    up::{ComposeBuild, ComposeCreate, ComposePull, ComposeScale, ComposeUp, PullFlag, Scale},
+    views::{ComposeImages, ComposeStats, ComposeTop, ComposeVolumes},
 };
 
 #[derive(Debug, Args)]
@@ -36,6 +42,9 @@ pub struct ComposeArgs {
     /// Enable the services of this profile; may be repeated
     #[arg(long, global = true, value_name = "NAME")]
     pub profile: Vec<String>,
+    /// Print what the command would change, and change nothing
+    #[arg(long, global = true)]
+    pub dry_run: bool,
     /// Set the style of progress output; plain and quiet draw no bars
     #[arg(long, value_name = "STYLE")]
     progress: Option<ProgressStyle>,
@@ -115,6 +124,10 @@ pub enum ComposeCommand {
     /// Create or update the services, wait until they are ready, and delete those that the file no
     /// longer has
     Up(ComposeUp),
+    /// Prepare the images, volumes and services, and start nothing
+    Create(ComposeCreate),
+    /// Set the number of pods of services until the next `up`
+    Scale(ComposeScale),
     /// Delete the services, and keep their volumes
     Down(ComposeDown),
     /// Pull the images of the services, which the next `up` deploys
@@ -127,8 +140,18 @@ pub enum ComposeCommand {
     Start(ComposeStart),
     /// Stop services and start them again, without reading changes to the files
     Restart(ComposeRestart),
-    /// Stop services without their grace period
+    /// Stop services without their grace period, or send them a signal
     Kill(ComposeKill),
+    /// Freeze the processes of services
+    Pause(ComposePause),
+    /// Let paused services continue
+    Unpause(ComposePause),
+    /// Back up the project's volumes, bind mounts and files at one point in time
+    Backup(ComposeBackup),
+    /// Bring the project back from its backup, also on another node
+    Restore(ComposeRestore),
+    /// Move the project to another node, with its volumes, bind mounts and files
+    Move(ComposeMove),
     /// Delete stopped services, and the finished pods of `run`
     Rm(ComposeRemove),
     /// Run a command in a running service
@@ -139,6 +162,14 @@ pub enum ComposeCommand {
     Cp(ComposeCopy),
     /// List the pods of the services and their addresses
     Ps(ComposePs),
+    /// List the processes of the services
+    Top(ComposeTop),
+    /// Show the CPU and memory usage of the services
+    Stats(ComposeStats),
+    /// List the images of the services
+    Images(ComposeImages),
+    /// List the project's volumes and bind mounts
+    Volumes(ComposeVolumes),
     /// Print the logs of the services
     Logs(ComposeLogs),
     /// Print the address at which a port of a service is published
@@ -165,6 +196,17 @@ impl ComposeCommand {
             | Self::Start(ComposeStart { files, .. })
             | Self::Restart(ComposeRestart { files, .. })
             | Self::Kill(ComposeKill { files, .. })
+            | Self::Create(ComposeCreate { files, .. })
+            | Self::Scale(ComposeScale { files, .. })
+            | Self::Pause(ComposePause { files, .. })
+            | Self::Unpause(ComposePause { files, .. })
+            | Self::Backup(ComposeBackup { files, .. })
+            | Self::Restore(ComposeRestore { files, .. })
+            | Self::Move(ComposeMove { files, .. })
+            | Self::Top(ComposeTop { files, .. })
+            | Self::Stats(ComposeStats { files, .. })
+            | Self::Images(ComposeImages { files, .. })
+            | Self::Volumes(ComposeVolumes { files, .. })
             | Self::Exec(ComposeExec { files, .. })
             | Self::Cp(ComposeCopy { files, .. })
             | Self::Ps(ComposePs { files, .. })

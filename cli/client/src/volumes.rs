@@ -26,7 +26,10 @@ pub(crate) const fn opens_repository(request: &VolumeRequest) -> bool {
             | VolumeRequest::SetTarget { target: Some(_), .. }
             | VolumeRequest::ResetTarget { .. }
             | VolumeRequest::RestoreObjects { .. }
-            | VolumeRequest::Start { intent: Intent::Restore { .. } | Intent::TestRestore { .. }, .. }
+            | VolumeRequest::Start {
+                intent: Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::TestRestore { .. },
+                ..
+            }
     )
 }
 
@@ -39,7 +42,10 @@ const fn needs_verified_backups(request: &VolumeRequest) -> bool {
             | VolumeRequest::Verify { .. }
             | VolumeRequest::DeleteBackup { .. }
             | VolumeRequest::RestoreObjects { .. }
-            | VolumeRequest::Start { intent: Intent::Undo { .. } | Intent::TestRestore { .. }, .. }
+            | VolumeRequest::Start {
+                intent: Intent::Undo { .. } | Intent::TestRestore { .. } | Intent::RestoreOn { .. },
+                ..
+            }
     )
 }
 

@@ -36,7 +36,10 @@ use tokio::time::{Instant, sleep};
 use self::filter::filter_pods;
 use crate::{
     cordon,
-    volume::evacuate::{self, Evacuation, retained},
+    volume::{
+        bind_mounts,
+        evacuate::{self, Evacuation, retained},
+    },
 };
 
 /// Interval between listing the remaining pods and retrying evictions that a budget blocked.
@@ -56,6 +59,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(
     CliError::if_any(cordon::cordon_nodes(session, &nodes, arguments.dry_run).await?)?;
     let mut errors = Vec::new();
     for node in nodes {
+        bind_mounts::warn_of_stranded(session, &node, arguments.move_volumes).await?;
         let done = if arguments.dry_run {
             drain_dry_run(session, &node, &arguments).await
         } else {

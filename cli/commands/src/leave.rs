@@ -21,11 +21,15 @@ use quorate_proto::{
 use crate::{
     cordon,
     node::{advise_after_removal, wait_of},
-    volume::evacuate::{self, Evacuation},
+    volume::{
+        bind_mounts,
+        evacuate::{self, Evacuation},
+    },
 };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(), CliError> {
     let deadline = follower::deadline(arguments.timeout);
+    bind_mounts::warn_of_stranded(session, &arguments.name, arguments.move_volumes).await?;
     if arguments.move_volumes {
         CliError::if_any(cordon::cordon_nodes(session, std::slice::from_ref(&arguments.name), false).await?)?;
         // A node that leaves also loses its pods without a controller.

@@ -42,7 +42,7 @@ mod taint;
 #[cfg(test)]
 mod tests;
 mod token;
-mod top;
+pub mod top;
 pub mod volume;
 pub mod volume_copy;
 mod wait;

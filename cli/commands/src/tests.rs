@@ -19,6 +19,11 @@ use crate::{
 
 pub(crate) type ScriptedResponses = Vec<Result<Vec<Response>, ApiError>>;
 
+/// Returns the responses that tell `drain` or `leave` that no workload has a host path.
+pub(crate) fn no_bind_mounts() -> ScriptedResponses {
+    vec![Ok(vec![objects(&[]), Response::End]); 5]
+}
+
 /// Runs a command line with the given standard input and scripted responses, and returns its
 /// output.
 pub(crate) async fn run_command(line: &str, stdin: &str, responses: ScriptedResponses) -> String {

@@ -30,7 +30,7 @@ use quorate_proto::{
 };
 
 /// Interval between the two readings.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// CPU in millicores and memory in bytes.
 #[derive(Debug, Clone, Copy, Default)]
@@ -194,7 +194,8 @@ async fn usage(session: &Session<'_>) -> Result<Measurement, ApiError> {
     Ok(Measurement { used: meter.record(readings), nodes, unavailable })
 }
 
-async fn fetch_readings(session: &Session<'_>) -> Result<Vec<MetricsSample>, ApiError> {
+/// Returns the present counters of all nodes.
+pub async fn fetch_readings(session: &Session<'_>) -> Result<Vec<MetricsSample>, ApiError> {
     let request = Request::Usage { forwarded: false };
     let responses = session.client.request_all(request.clone()).await?;
     let readings = responses.into_iter().map(|response| match response {

@@ -6,6 +6,7 @@
 
 mod access;
 mod backups;
+pub(crate) mod bind_mounts;
 pub(crate) mod claims;
 pub mod credentials;
 pub(crate) mod delete_backup;
@@ -17,6 +18,7 @@ pub mod format;
 mod import;
 mod list;
 pub(crate) mod namespace_restore;
+pub mod project;
 mod promote;
 pub(crate) mod restore;
 mod schedule;

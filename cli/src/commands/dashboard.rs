@@ -4,7 +4,9 @@
 //! it is interrupted, and follows the cluster's membership so that it can fail over.
 
 mod connector;
+mod image_volumes;
 mod pasted_compose;
+mod project;
 mod runner;
 
 use std::{convert::Infallible, env, io, net::Ipv4Addr, path::Path, process::Stdio, sync::Arc, time::Duration};

@@ -90,6 +90,7 @@ struct Shared {
     replicated_mounts: watch::Receiver<ReplicatedMounts>,
     device_manager: Arc<DeviceManager>,
     claim_gate: ClaimGate,
+    paused: Arc<sync::paused::PausedContainers>,
     messages: mpsc::Sender<SyncMessage>,
     tasks: TaskTracker,
     /// Wakes the sync loop.
@@ -145,7 +146,11 @@ fn spawn_monitors(
     shutdown: &CancellationToken,
 ) {
     let images = recovery::run(Arc::clone(&executor.runtime), registry.register("image_recovery"));
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(images));
+    let recovered = executor.paused.recovered.clone();
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
+        images.await;
+        recovered.cancel();
+    }));
     let sandboxes = sandbox_health::run(
         Arc::clone(&executor.runtime),
         Arc::clone(&executor.sandbox_suspected),
@@ -225,6 +230,7 @@ impl Agent {
             replicated_mounts: replicated_mounts.clone(),
             device_manager: Arc::clone(&device_manager),
             claim_gate: ClaimGate::default(),
+            paused: Arc::default(),
             messages: messages.clone(),
             tasks: tasks.clone(),
             changed: Arc::clone(&changed),
@@ -272,6 +278,7 @@ impl Agent {
             sandbox_suspected: Arc::default(),
             in_flight: Arc::new(InFlight::new(config.parallel_starts, parallel_pulls)),
             claim_gate: shared.claim_gate.clone(),
+            paused: Arc::clone(&shared.paused),
             claims: ClaimLocks::default(),
         };
         spawn_monitors(&executor, &config.node, &task_registry, tasks, shutdown);

@@ -21,6 +21,7 @@ use std::{
 
 use quorate_objects::{
     accessors::{self, PodStatus},
+    compose::SERVICE_LABEL,
     k8s::api::core::v1::{Container, Pod, PodSpec, Volume},
     k8s::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     meta::resource_list::ResourceList,
@@ -30,6 +31,7 @@ use quorate_objects::{
         features::PodFeatures,
         host_port::{HostPort, host_ports},
         node_capacity::is_increase,
+        run_state,
     },
     snapshot::Stored,
 };
@@ -248,12 +250,35 @@ impl BoundPod {
         matches!(PodStatus::new(&self.status).phase(), Some("Succeeded" | "Failed"))
     }
 
-    /// Returns the grace period of the deletion if there is one, or else the pod's own.
+    pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Returns whether the containers must stay stopped while the pod stays on this node.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.annotation(run_state::STOPPED).is_some()
+    }
+
+    /// Returns whether the running containers must be frozen.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.annotation(run_state::PAUSED).is_some() && !self.is_stopped()
+    }
+
+    /// Returns whether a restarted container keeps its files, as those of Compose do under Docker. A new
+    /// user namespace would see them with other owners.
+    pub(crate) fn keeps_files(&self) -> bool {
+        let is_of_compose = self.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVICE_LABEL));
+        is_of_compose && self.spec.host_users != Some(false)
+    }
+
+    /// Returns the grace period of the deletion if there is one, or else the pod's own, which a stop may shorten.
     pub(crate) fn grace(&self) -> Duration {
         let metadata = &self.metadata;
         let requested = metadata.deletion_grace_period_seconds.filter(|_| self.is_deleting());
         let seconds = requested.or(self.spec.termination_grace_period_seconds);
-        seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(DEFAULT_GRACE, Duration::from_secs)
+        let grace = seconds.and_then(|seconds| u64::try_from(seconds).ok()).map_or(DEFAULT_GRACE, Duration::from_secs);
+        let of_stop = self.annotation(run_state::STOPPED).and_then(|seconds| seconds.parse().ok());
+        of_stop.map_or(grace, |seconds| grace.min(Duration::from_secs(seconds)))
     }
 
     pub(crate) fn host_network(&self) -> bool {

@@ -38,7 +38,7 @@ use crate::{
         cgroup_limits::MachineCapacity,
         observed::{current_sandbox, pod_ip},
     },
-    status::inputs::{ContainerReadiness, Termination, Waiting},
+    status::inputs::{ContainerReadiness, SentSignal, Termination, Waiting},
 };
 
 /// The inputs of a pod's status. The previous status and the wall clock are excluded, because they
@@ -54,6 +54,8 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) waiting: &'a BTreeMap<String, Waiting>,
     /// The reason for which the agent terminated the pod, if it did.
     pub(crate) termination: Option<&'a Termination>,
+    /// The result of the last request for a signal.
+    pub(crate) signal: Option<&'a SentSignal>,
     /// The node's address.
     pub(crate) host: Ipv4Addr,
     pub(crate) ipv6: Ipv6Config,
@@ -66,9 +68,10 @@ impl StatusInputs<'_> {
     /// Hashes the inputs, to detect whether the status must be recomputed.
     fn fingerprint(self) -> u64 {
         // Destructured without `..` so that a new field cannot be forgotten.
-        let Self { bound, observed, readiness, waiting, termination, host, ipv6, machine, scheme } = self;
+        let Self { bound, observed, readiness, waiting, termination, signal, host, ipv6, machine, scheme } = self;
         let mut hasher = DefaultHasher::new();
-        (bound.version(), observed, readiness, waiting, termination, host, ipv6, machine, scheme).hash(&mut hasher);
+        (bound.version(), observed, readiness, waiting, termination, signal).hash(&mut hasher);
+        (host, ipv6, machine, scheme).hash(&mut hasher);
         hasher.finish()
     }
 }

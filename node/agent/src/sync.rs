@@ -20,6 +20,7 @@ mod lifecycle_hook;
 pub(crate) mod network_gate;
 pub(crate) mod node_shutdown;
 pub(crate) mod oom_kills;
+pub(crate) mod paused;
 pub(crate) mod plan;
 pub(crate) mod plan_cache;
 pub(crate) mod pod_state;
@@ -506,6 +507,7 @@ impl SyncLoop {
             readiness: &vitals,
             waiting: &plan.waiting,
             termination: worker.completed_termination(observed),
+            signal: worker.state.signal.as_ref(),
             host: self.config.host_address,
             ipv6: self.config.ipv6,
             machine: info.as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info),
@@ -531,6 +533,9 @@ impl SyncLoop {
         let mut wake_at = None;
         for container in observed.iter().filter(|container| container.is_running()) {
             let Role::Container { name, .. } = &container.role else { continue };
+            if bound.is_paused() || worker.state.is_paused(container) {
+                continue;
+            }
             let Some(memory) = worker.state.containers.get_mut(name) else { continue };
             let Some((_, health)) = memory.health.as_mut().filter(|(id, _)| *id == container.id) else { continue };
             let (due, next) = health.due(now);

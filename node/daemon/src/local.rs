@@ -1,6 +1,7 @@
 //! The local node: its identity, and the background tasks that every node runs, leader or not.
 
 pub(crate) mod backstop_faults;
+pub mod docker_writers;
 pub(crate) mod endpoint_drain;
 pub mod faults;
 pub(crate) mod heartbeat;

@@ -47,6 +47,7 @@ use crate::{
     },
     local::{
         LocalNode,
+        docker_writers::DockerWriters,
         faults::NodeFaults,
         heartbeat::{self, HeartbeatSender},
         kubelet_port::KubeletPort,
@@ -86,6 +87,8 @@ pub struct NodeDeps {
     pub links: Arc<dyn PeerTransport>,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
+    /// Finds Docker's containers that write to the host paths of pods. `None` for simulated pods.
+    pub docker_writers: Option<DockerWriters>,
     /// Whether the runtime is simulated.
     pub simulated: bool,
     /// Maximum number of concurrent container starts.

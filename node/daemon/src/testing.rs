@@ -95,6 +95,7 @@ impl SingleNode {
             },
             links,
             runtime: Arc::new(Arc::new(Simulated::new(runtime, Arc::clone(&clock)))),
+            docker_writers: None,
             simulated: true,
             parallel_starts: 1,
             kubelet_dir: None,

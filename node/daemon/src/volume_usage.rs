@@ -40,7 +40,7 @@ use crate::{
     metrics::{
         MetricsReader,
         reports::NodeReports,
-        volume_meter::{FileSystem, VolumeMeter},
+        volume_meter::{FileSystem, VolumeMeter, place_of},
     },
     task::Spawner,
 };
@@ -200,6 +200,8 @@ fn plan(
             let Some(measured) = file_systems.get(&slot) else { continue };
             let total_bytes = measured.used_bytes.saturating_add(measured.available_bytes);
             volume_space::next_replicated_used_bytes(stored, measured.used_bytes, total_bytes)
+        } else if place_of(snapshot, volume).is_some() {
+            None // The request of a volume in place is nominal.
         } else {
             let Some(measured) = used_bytes(volume.name()) else { continue };
             // The capacity follows the claim's request, and a worker does not see a claim without a pod.

@@ -22,6 +22,8 @@ pub enum Capability {
     CaRotation,
     /// Honours the annotations and container options with which Compose projects behave as under Docker.
     ComposeExtensions,
+    /// Serves volumes in place, and stops, pauses and restarts a container without replacing it.
+    ComposeProjects,
     /// Attaches, mounts and expands CSI and block volumes, and protects their attachments.
     CsiVolumes,
     /// Allocates the devices of DRA drivers.
@@ -114,7 +116,7 @@ impl Capability {
             | Self::Upgrades
             | Self::VolumeOperations
             | Self::VolumeUsage => V0_3,
-            Self::VerifiedBackups => V0_4,
+            Self::ComposeProjects | Self::VerifiedBackups => V0_4,
         }
     }
 

@@ -1,5 +1,8 @@
 //! The marks on the objects of Compose projects and of volume imports that other components must recognise.
 
+mod health;
+
+pub use self::health::{UNHEALTHY_AFTER, unhealthy_containers};
 use crate::object::Object;
 
 /// The annotation of a claim that a restore has created, with the ID of the backup. A project adopts such a claim.
@@ -42,6 +45,39 @@ pub const PIN_CLAIM: &str = "compose-node";
 
 /// The value of [`ROLE_ANNOTATION`] on [`PIN_CLAIM`].
 pub const PIN_ROLE: &str = "pin";
+
+/// The claim that every service with data lists, so that all data of a project is on one node, and is backed up and
+/// moved together. If `up` has run on that node, the claim holds the project's files in place.
+pub const HOME_CLAIM: &str = "compose-home";
+
+/// Maximum length of a DNS label.
+pub const MAX_LABEL_LEN: usize = 63;
+
+/// Returns an RFC 1035 label for a name: lowercase, with `-` for other characters, and starting with a
+/// letter. A name that is too long ends with its hash.
+#[must_use]
+pub fn dns_label(name: &str) -> String {
+    let replace = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' };
+    let label: String = name.chars().map(replace).collect();
+    let label = label.trim_matches('-');
+    let label = match label.chars().next() {
+        Some('a'..='z') => label.to_owned(),
+        Some(_) => format!("x{label}"),
+        None => "x".to_owned(),
+    };
+    if label.len() <= MAX_LABEL_LEN {
+        return label;
+    }
+    // FNV-1a. The result must never change, because it names volumes.
+    let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+    format!("{}-{hash:08x}", &label[..MAX_LABEL_LEN - 9])
+}
+
+/// Returns whether a claim is the [`HOME_CLAIM`] of a project.
+#[must_use]
+pub fn is_home_claim(claim: &Object) -> bool {
+    claim.name() == HOME_CLAIM && claim.label(PROJECT_LABEL).is_some()
+}
 
 /// Returns whether a claim is the [`PIN_CLAIM`] of a project. Release 0.2 wrote no role.
 #[must_use]

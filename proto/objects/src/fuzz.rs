@@ -36,7 +36,7 @@ pub fn container_options_seeds() -> Vec<Vec<u8>> {
         "dnsServers": ["192.0.2.1", "::1"], "containers": {"web": {"user": "unit:0", "groups": ["video"],
         "devices": [{"hostPath": "/dev/dri", "containerPath": "/dev/dri", "permissions": "rwm"}],
         "deviceCgroupRules": ["c 188:* rmw"], "ulimits": {"nofile": {"soft": 1, "hard": -1}}, "pidsLimit": 9,
-        "staysCompleted": true}}}"#;
+        "staysCompleted": true, "startsAfter": {"vpn": "healthy"}}}}"#;
     vec![options.into()]
 }
 

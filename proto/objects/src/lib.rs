@@ -20,6 +20,7 @@ pub mod feature_gate;
 pub mod flex_volume;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod host_paths;
 pub mod identity;
 pub mod image;
 pub mod json_list;

@@ -28,11 +28,13 @@ pub enum NodeFault {
     ObjectsSkipped,
     /// The Ingress proxy skips objects on which it has crashed, or waits before it builds its routes.
     IngressDegraded,
+    /// A container of Docker can write to a host path that a Compose service writes to.
+    HostPathConflict,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -40,6 +42,7 @@ impl NodeFault {
         Self::SafeMode,
         Self::ObjectsSkipped,
         Self::IngressDegraded,
+        Self::HostPathConflict,
     ];
 
     /// Returns the type of the fault's condition, which is also its reason.
@@ -53,6 +56,7 @@ impl NodeFault {
             Self::SafeMode => "SafeMode",
             Self::ObjectsSkipped => "ObjectsSkipped",
             Self::IngressDegraded => "IngressDegraded",
+            Self::HostPathConflict => "HostPathConflict",
         }
     }
 
@@ -72,6 +76,10 @@ impl NodeFault {
             Self::SafeMode => "this is a bug: delete the objects that were applied last, and report the daemon's log",
             Self::ObjectsSkipped | Self::IngressDegraded => {
                 "this is a bug: change or delete the object, and report the daemon's log"
+            }
+            Self::HostPathConflict => {
+                "run `docker update --restart=no CONTAINER` and `docker stop CONTAINER` on the machine, or mount the \
+                 path read-only in one of the two"
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 pub use quorate_proto::rpc::cluster::NodeRole;
 
+pub use crate::object::field_cache::{DOCKER_RUNTIME, NATIVE_RUNTIME};
 use crate::{object::Object, release::Release};
 
 /// The label that names the role of a node that is not a member.
@@ -36,6 +37,9 @@ pub const METERED_LABEL: &str = "quorate.dev/metered";
 
 /// The label that lets a worker serve Ingresses, for which it receives their Secrets.
 pub const INGRESS_LABEL: &str = "quorate.dev/ingress";
+
+/// The label with a node's container runtime, which the leader derives from the node's status.
+pub const RUNTIME_LABEL: &str = "quorate.dev/runtime";
 
 /// Number of heartbeat intervals after which a silent worker is lost.
 const MISSED_HEARTBEATS: u32 = 4;

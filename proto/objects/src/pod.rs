@@ -12,6 +12,7 @@ pub mod node_capacity;
 pub mod pod_level_resources;
 pub mod priority;
 pub mod resources;
+pub mod run_state;
 pub mod sysctl;
 
 pub use crate::{
@@ -46,7 +47,7 @@ pub const RESIZE_PENDING: &str = "PodResizePending";
 pub const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
 /// The conditions of a bound pod that belong to its node. Controllers and clients write the others.
-pub const NODE_CONDITIONS: [&str; 7] = [
+pub const NODE_CONDITIONS: [&str; 9] = [
     READY_TO_START_CONTAINERS,
     "Initialized",
     "Ready",
@@ -54,4 +55,6 @@ pub const NODE_CONDITIONS: [&str; 7] = [
     "PodScheduled",
     RESIZE_PENDING,
     RESIZE_IN_PROGRESS,
+    run_state::PAUSED_CONDITION,
+    run_state::SIGNAL_CONDITION,
 ];

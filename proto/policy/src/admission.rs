@@ -30,6 +30,7 @@ use thiserror::Error;
 use crate::{pod_security::Violations, security_settings::SecuritySettings};
 
 mod admin_access;
+mod in_place;
 mod inline_disks;
 mod leader_writes;
 mod limit_range;
@@ -40,6 +41,7 @@ mod service_account;
 
 use self::resource_quota::QuotaUsage;
 pub use self::{
+    in_place::{PlaceError, changes_place},
     leader_writes::{RefusedWrite, admit_writes, check_replacement},
     limit_range::{LimitRangeError, LimitSubject},
     resource_quota::{QuotaError, is_quota_resource, is_valid_for_scope, with_quota_status},
@@ -62,6 +64,9 @@ pub enum AdmissionError {
     /// The pod violates the namespace's pod security level.
     #[error("violates {0}")]
     PodSecurity(Violations),
+    /// A claim cannot be a volume in place, or a pod cannot mount one.
+    #[error(transparent)]
+    Place(#[from] PlaceError),
     /// A claim or a template has `adminAccess` in a namespace that does not permit it.
     #[error("admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace")]
     AdminAccess,
@@ -122,6 +127,7 @@ impl<'a> Admission<'a> {
         } else if kind == &PERSISTENTVOLUMECLAIMS {
             // A claim that a controller builds from a template has not been defaulted.
             csi::mirror_data_source(object);
+            in_place::check_claim(self.snapshot, None, object)?;
         }
         admin_access::check(self.namespace, kind, None, object)?;
         limit_range::check(&self.ranges, kind, object)?;
@@ -147,6 +153,9 @@ impl<'a> Admission<'a> {
     /// Same as [`Self::admit_create`].
     pub fn admit_update(&mut self, kind: &Kind, before: &Object, after: &Object) -> Result<(), AdmissionError> {
         admin_access::check(self.namespace, kind, Some(before), after)?;
+        if kind == &PERSISTENTVOLUMECLAIMS {
+            in_place::check_claim(self.snapshot, Some(before), after)?;
+        }
         // A new image or container changes what the pod runs, so check it like a new pod.
         let images = |pod| {
             let spec = Object::as_pod(pod).spec();
@@ -187,6 +196,7 @@ impl<'a> Admission<'a> {
     fn check_pod_security(&self, pod: &Object) -> Result<(), AdmissionError> {
         let defaults = &SecuritySettings::read(self.snapshot).pod_security;
         let level = self.namespace.map_or(defaults.enforce, |namespace| defaults.levels(namespace).enforce);
+        in_place::check_pod(self.snapshot, pod)?;
         let violations = Violations::of_object(level, pod);
         violations.map_or(Ok(()), |violations| Err(AdmissionError::PodSecurity(violations)))
     }

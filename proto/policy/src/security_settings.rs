@@ -11,7 +11,7 @@ mod oidc;
 use std::sync::Arc;
 
 use quorate_objects::{
-    kinds::CONFIGMAPS,
+    kinds::{CONFIGMAPS, NAMESPACES},
     object::Object,
     settings::{self, NAMESPACE, SettingError, domain, entries, invalid, words},
     snapshot::Snapshot,
@@ -88,6 +88,15 @@ impl SecuritySettings {
         }
         Ok(())
     }
+}
+
+/// Returns whether the enforced pod security level of an object's namespace allows a `hostPath`.
+#[must_use]
+pub fn allows_host_paths(snapshot: &Snapshot, object: &Object) -> bool {
+    let defaults = &SecuritySettings::read(snapshot).pod_security;
+    let namespace = object.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
+    let level = namespace.map_or(defaults.enforce, |namespace| defaults.levels(&namespace.object).enforce);
+    level == SecurityLevel::Privileged
 }
 
 /// Returns whether an object is the ConfigMap that holds the settings.

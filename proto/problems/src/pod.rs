@@ -5,10 +5,11 @@
 
 use quorate_objects::{
     accessors::{Container, ContainerStateTerminated, ContainerStatus},
+    compose::unhealthy_containers,
     diagnosis::{Finding, Inspector, Lookup, enumerate},
     kinds::{CONFIGMAPS, Kind, NODES, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
-    pod::container_options::has_completed,
+    pod::{container_options::has_completed, run_state},
 };
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
@@ -40,7 +41,7 @@ const OOM_WINDOW: i64 = 900;
 /// Returns whether a pod has done its work, so that it is meant not to be ready.
 #[must_use]
 pub fn is_done(pod: &Object) -> bool {
-    pod.as_pod().status().phase() == Some("Succeeded") || has_completed(pod)
+    pod.as_pod().status().phase() == Some("Succeeded") || has_completed(pod) || run_state::is_stopped(pod)
 }
 
 /// Returns whether [`check`] and [`check_memory`] would find nothing, without parsing the pod.
@@ -82,7 +83,7 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
             return Some(finding.tolerated(pod.creation_time(), SHORT_GRACE));
         }
     }
-    check_readiness(warnings, pod)
+    check_health(warnings, pod, inspector.now).or_else(|| check_readiness(warnings, pod))
 }
 
 /// Describes why a pod has failed.
@@ -178,6 +179,17 @@ pub fn describe_exit(ended: ContainerStateTerminated<'_>) -> String {
         Some(last_line) => format!("exited with code {code}: {last_line}"),
         None => format!("exited with code {code}"),
     }
+}
+
+/// Finds a container of a Compose service that Docker would call unhealthy. Its health check has set the grace period.
+fn check_health(warnings: &Warnings, pod: &Object, now: Timestamp) -> Option<Finding> {
+    let container = unhealthy_containers(pod, now).into_iter().next()?;
+    let cause = match warnings.latest(pod, &["Unhealthy"]) {
+        Some(warning) => format!("container {container} is unhealthy: {}", warning.message),
+        None => format!("container {container} is unhealthy"),
+    };
+    let hint = "check the service's logs, and the `healthcheck` of the service or of its image";
+    Some(Finding::error("Unhealthy", cause).hint(hint))
 }
 
 fn check_readiness(warnings: &Warnings, pod: &Object) -> Option<Finding> {

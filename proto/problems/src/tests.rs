@@ -1,7 +1,7 @@
 //! Tests of the problems that states of a cluster yield.
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, ONE_OFF_LABEL, PLACEHOLDER_PORT, SERVICE_LABEL},
+    compose::{FILL_SOURCE, ONE_OFF_LABEL, PLACEHOLDER_PORT, PROJECT_LABEL, SERVICE_LABEL},
     kinds::Kind,
     object::Object,
     snapshot::Snapshot,
@@ -347,6 +347,17 @@ fn quoted_text_becomes_one_bounded_line() {
     let failed = with(ready_pod("a"), &json!({"status": {"phase": "Failed", "message": message, "conditions": null}}));
     let cause = problems(&[failed]).remove(0).cause;
     assert!(cause.len() < 700 && !cause.contains(char::is_control), "{cause}");
+}
+
+#[test]
+fn compose_service_is_unhealthy_as_soon_as_its_check_has_failed() {
+    let mut container = running(3000);
+    container["started"] = json!(true);
+    let checked = json!({"spec": {"containers": [{"name": "app", "readinessProbe": {"exec": {"command": ["x"]}}}]}});
+    let plain = with(pod("a", false, 5, &container), &checked);
+    assert_eq!(summary(&deployment(1, vec![plain.clone()])), "");
+    let of_project = with(plain, &json!({"metadata": {"labels": {PROJECT_LABEL: "shop"}}}));
+    assert_eq!(summary(&deployment(1, vec![of_project])), "Error Deployment Unhealthy");
 }
 
 #[test]

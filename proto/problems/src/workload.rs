@@ -11,6 +11,7 @@ use quorate_objects::{
         REPLICATIONCONTROLLERS, STATEFULSETS,
     },
     object::Object,
+    pod::run_state,
     snapshot::Snapshot,
 };
 use quorate_policy::workload::cron_schedule::Schedule;
@@ -192,6 +193,9 @@ fn check_pod_creation(snapshot: &Snapshot, warnings: &Warnings, controller: &Obj
 }
 
 fn check_rollout(deployment: &Object) -> Option<Finding> {
+    if deployment.annotation(run_state::STOPPED).is_some() {
+        return None;
+    }
     let stalled = condition(deployment, "Progressing")
         .filter(|progressing| progressing.reason() == Some("ProgressDeadlineExceeded"))?;
     let finding = Finding::warning("RolloutStalled", format!("its rollout makes no progress: {}", message(stalled)));

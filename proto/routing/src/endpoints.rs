@@ -24,6 +24,7 @@ use k8s_openapi::{
 use quorate_objects::{
     accessors::{Container, ContainerPort},
     backstop::{self, Component},
+    compose::SERVICE_LABEL,
     dns_names::DnsNames,
     dual_stack::{DualStack, Family},
     kinds::{PODS, SERVICES},
@@ -338,6 +339,10 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     if selector.is_empty() {
         slices::add_endpoints(&mut found, &stored.object, snapshot, &dual_stack);
     }
+    // Compose sets the field for a single container. A service that is scaled later balances over its healthy pods.
+    if stored.object.label(SERVICE_LABEL).is_some() && found.pods.iter().any(|pod| pod.ready) {
+        found.publish_not_ready = false;
+    }
     found.external_ips = external_ips::addresses(&stored.object);
     found.dns_names = DnsNames::of(&stored.object);
     found.routing.all_ports = stored.object.annotation(ALL_PORTS) == Some("true");
@@ -513,6 +518,20 @@ mod tests {
             .map(|end| (end.endpoint.pod.as_str(), end.port, end.endpoint.ready))
             .collect();
         assert_eq!(seen, [("a", 8080, true), ("b", 8080, false)]);
+    }
+
+    #[test]
+    fn compose_service_uses_unready_pods_only_while_none_is_ready() {
+        let mut plain = service();
+        plain["spec"]["publishNotReadyAddresses"] = json!(true);
+        let mut compose = plain.clone();
+        compose["metadata"]["labels"] = json!({SERVICE_LABEL: "web"});
+        for (service, has_ready_pod, expected) in
+            [(&compose, false, true), (&compose, true, false), (&plain, true, true)]
+        {
+            let services = derive(&snapshot(&[service.clone(), pod("a", false), pod("b", has_ready_pod)]));
+            assert_eq!(services[0].publish_not_ready, expected, "{service} {has_ready_pod}");
+        }
     }
 
     #[test]

@@ -14,6 +14,12 @@ pub struct NodeSummary {
     pub node_count: usize,
     /// Whether one of them runs release 0.1 or 0.2.
     pub has_legacy_nodes: bool,
+    /// Whether all of them serve volumes in place, and keep a container that is restarted.
+    #[serde(default)]
+    pub supports_projects: bool,
+    /// Whether one of them runs its pods on a Docker Engine. Release 0.3 does not tell.
+    #[serde(default)]
+    pub has_docker_node: Option<bool>,
 }
 
 /// The file next to the daemon's socket that tells any local user which node this machine is. Only a

@@ -201,6 +201,15 @@ pub enum Intent {
         /// The ID of a backup, or its start. `None` selects the volumes' latest.
         snapshot: Option<String>,
     },
+    /// Like [`Self::Restore`], on one node. It gives up the copies on other nodes, which must not be Ready.
+    RestoreOn {
+        /// The ID of a backup, or its start.
+        snapshot: String,
+        /// The node that gets the volumes.
+        node: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
 }
 
 /// The phase of an operation. Each kind of operation passes through some of them, in this order.
@@ -310,6 +319,9 @@ pub struct VolumeSummary {
     pub volume: Option<String>,
     /// The node that has the data, or that is to serve a replicated volume.
     pub node: Option<String>,
+    /// The directory of a volume in place on that node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_path: Option<String>,
     /// The claim's storage request, in bytes.
     pub requested_bytes: u64,
     /// The disk space that the data uses. `None` if its node did not answer.

@@ -10,6 +10,7 @@ pub mod backup_target;
 pub mod csi;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod in_place;
 pub mod persistent_volume;
 pub mod replicated_volume;
 pub mod single_writer;

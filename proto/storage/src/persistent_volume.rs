@@ -32,6 +32,9 @@ pub const CLAIM_IN_USE: &str = "kubernetes.io/pvc-protection";
 pub const VOLUME_IN_USE: &str = "kubernetes.io/pv-protection";
 /// The finalizer that retains a volume until its node has removed the data.
 pub const DATA_FINALIZER: &str = "quorate.dev/data";
+/// The claim annotation that tells a provisioner which node a scheduler has chosen.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
 /// The annotation of a claim with the ID of the operation that has locked it.
 pub const LOCK: &str = "quorate.dev/volume-operation";
 /// The annotation of a claim that keeps pods from being scheduled or started. Its value is the keyword of a `Hold`.
@@ -118,6 +121,12 @@ pub fn is_accessible_from(volume: &Object, node: &Object) -> bool {
     if is_provisioned(volume) {
         return is_on(volume, node);
     }
+    volume.as_volume().required_node_affinity().is_none_or(|required| selects_node(required, node))
+}
+
+/// Returns whether a required node affinity allows a node. An invalid one allows none.
+#[must_use]
+pub fn selects_node(required: &Value, node: &Object) -> bool {
     let holds = |rule: &Value, is_field: bool| {
         // `Exists` and `DoesNotExist` have no values.
         let Ok(values) = serde_json::from_value::<Option<Vec<String>>>(rule["values"].clone()) else { return false };
@@ -131,8 +140,7 @@ pub fn is_accessible_from(volume: &Object, node: &Object) -> bool {
         let mut rules = rules("matchExpressions", false).chain(rules("matchFields", true)).peekable();
         rules.peek().is_some() && rules.all(|(rule, is_field)| holds(rule, is_field))
     };
-    let required = volume.as_volume().required_node_affinity();
-    required.is_none_or(|required| items(&required["nodeSelectorTerms"]).iter().any(matches))
+    items(&required["nodeSelectorTerms"]).iter().any(matches)
 }
 
 /// The name of the node that has a volume.

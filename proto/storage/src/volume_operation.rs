@@ -38,6 +38,7 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::in_place::InPlace;
 pub use crate::persistent_volume::{HOLD, LOCK};
 use crate::{backup_target::verification::Verdict, replicated_volume::Slot};
 
@@ -100,6 +101,9 @@ pub struct Operation {
     /// The restore whose replaced data this one brings back, instead of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
+    /// The node that the user has named for a restore, which gives up the copies on nodes that are not Ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_node: Option<NodeRef>,
 }
 
 /// The files of a backup that a scheduled test restores.
@@ -126,6 +130,7 @@ pub enum Origin {
 /// What an operation does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all_fields = "camelCase")]
+#[expect(clippy::large_enum_variant, reason = "an operation has one action, beside a list of such volumes")]
 pub enum Action {
     /// Moves the volumes to another node. A replicated one is switched to the node of its other copy.
     Move {
@@ -225,6 +230,9 @@ pub struct OperationVolume {
     /// Whether the volume has the data of a restore, which a backup records. It is set when `Pending` ends.
     #[serde(default)]
     pub is_restored: bool,
+    /// The place of the data, if the claim is a volume in place. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_place: Option<InPlace>,
 }
 
 /// A node. Another machine with the same name has another UID, and none of the data.
@@ -323,6 +331,7 @@ impl Operation {
             revision: None,
             sample: None,
             undoes: None,
+            restore_node: None,
         }
     }
 

@@ -275,6 +275,7 @@ impl Host {
             settings: settings.clone(),
             links,
             runtime: Arc::new(Arc::clone(&self.runtime)),
+            docker_writers: None,
             simulated: true,
             // A fixed core count makes runs identical across machines.
             parallel_starts: quorate_agent::Config::parallel_starts(CPUS as usize),

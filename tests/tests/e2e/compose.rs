@@ -81,7 +81,7 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     let unchanged = || ["db", "app"].map(|service| pod(&cluster, service)["metadata"]["uid"].clone());
     let before = unchanged();
     let _ = shell(&cluster, "sed -i 's/X-Version 1/X-Version 2/' guestbook/nginx.conf").expect_success();
-    assert!(compose(&cluster, "up").contains("deployment.apps/debug deleted"));
+    assert!(compose(&cluster, "up --remove-orphans").contains("deployment.apps/debug deleted"));
     wait_for_response(&cluster, "https://guestbook.test/", &["signed by ada", "x-version: 2"]);
     assert_eq!(unchanged(), before);
 
@@ -98,10 +98,11 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     let _ = cluster.run_ok(&format!("dev start {lost}"));
     let remaining = || cluster.run_ok("get deployments,pods,services,configmaps,pvc -n guestbook -o name");
     compose(&cluster, "down");
-    let kept = "configmap/foreign\nconfigmap/kube-root-ca.crt\npersistentvolumeclaim/data\n";
-    assert_eq!(remaining(), format!("configmap/compose-record-guestbook\n{kept}"));
+    let foreign = "configmap/foreign\nconfigmap/kube-root-ca.crt\n";
+    let claims = "persistentvolumeclaim/compose-home\npersistentvolumeclaim/data\n";
+    assert_eq!(remaining(), format!("configmap/compose-record-guestbook\n{foreign}{claims}"));
     compose(&cluster, "down -v");
-    assert_eq!(remaining(), "configmap/foreign\nconfigmap/kube-root-ca.crt\n");
+    assert_eq!(remaining(), foreign);
 }
 
 #[test]

@@ -157,10 +157,14 @@ fn check_lifecycle(cluster: &DevCluster) {
     let restarted = compose(cluster, "restart --no-deps my_db");
     assert!(restarted.starts_with("my_db: stopped\nmy_db: "), "{restarted}");
     assert_eq!(compose(cluster, "ps -q web"), before);
-    compose(cluster, "restart my_db");
-    assert_ne!(compose(cluster, "ps -q web"), before, "`restart: true` restarts the dependent");
+    let restarted = compose(cluster, "restart my_db");
+    assert!(restarted.starts_with("web: stopped\nmy_db: stopped\n"), "`restart: true` restarts the dependent");
+    assert_eq!(compose(cluster, "ps -q web"), before, "a restart keeps the pod");
 
-    cluster.run("compose kill -s SIGHUP web").assert_error(2, &["only to stop a pod"]);
+    assert_eq!(compose(cluster, "kill -s SIGWINCH web"), "web: signalled\n");
+    assert_eq!(compose(cluster, "pause web"), "web: paused\n");
+    cluster.run("compose exec web ls").assert_error(1, &["service `web` is paused"]);
+    assert_eq!(compose(cluster, "unpause"), "web: unpaused\n");
     compose(cluster, "kill");
     assert_eq!(cluster.run_with_stdin("compose rm web", "n\n").expect_success(), "");
     assert_eq!(cluster.run_with_stdin("compose rm web", "y\n").expect_success(), "deployment.apps/web deleted\n");

@@ -28,7 +28,7 @@ configs:
       error_log stderr;
       pid /tmp/nginx.pid;
       events {}
-      http { access_log off; server { listen my_app:8080; return 200 $$hostname; } }
+      http { access_log off; server { listen my_app:8080; return 200 "$$hostname $$server_addr"; } }
   nginx:
     content: |
       error_log stderr;
@@ -57,17 +57,23 @@ fn up(cluster: &DevCluster, project: &str, text: &str) {
     let _ = output.expect_success();
 }
 
-/// Returns the name of the pod of `my_app`, which is also its response.
-fn app_pod(cluster: &DevCluster) -> Result<String, String> {
+/// Returns a text field of the pod of `my_app`, by its JSON pointer.
+fn app_field(cluster: &DevCluster, pointer: &str) -> Result<String, String> {
     let pods = cluster.json("get pods -n site -l quorate.dev/compose-service=my-app")?;
-    pods["items"][0]["metadata"]["name"].as_str().map(str::to_owned).ok_or_else(|| pods.to_string())
+    let field = pods["items"][0].pointer(pointer).and_then(|field| field.as_str());
+    field.map(str::to_owned).ok_or_else(|| pods.to_string())
 }
 
-/// Waits until the current pod of `my_app` responds to a client at `address`.
+fn app_pod(cluster: &DevCluster) -> Result<String, String> {
+    app_field(cluster, "/metadata/name")
+}
+
+/// Waits until the current pod of `my_app` responds to a client at `address`. Every pod has the same host name.
 fn wait_for_app(cluster: &DevCluster, client: &str, address: &str) {
     wait_for(&format!("a response from {address}"), WAIT_TIMEOUT, || {
         let output = cluster.run(&format!("exec {client} -- busybox wget -q -O - http://{address}/"));
-        ensure(output.stdout.trim() == app_pod(cluster)?, output.to_string())
+        let expected = format!("my-app {}", app_field(cluster, "/status/podIP")?);
+        ensure(output.stdout.trim() == expected, output.to_string())
     });
 }
 

@@ -36,6 +36,8 @@ fn mounts_stay_with_their_data_whichever_machine_runs_up() {
     assert!(refusal.code == Some(1) && refusal.stderr.contains("/run/media is a path of a node"), "{refusal}");
     let output = run_on(&cluster, "n2", &format!("{on_node} up")).expect_success();
     assert!(output.contains("volume x on node n2; cannot fail over"), "{output}");
+    let claims = ["bind-data", "compose-home", "x"].map(|claim| format!("persistentvolumeclaim/{claim}\n"));
+    assert_eq!(cluster.run_ok("get pvc -n local -o name"), claims.concat());
     assert_eq!(inside(&cluster, "local", "echo kept > /data/file; echo gone > /x/file; ls /media"), "found\n");
 
     let _ = cluster.run_ok(&format!("{on_node} down"));
@@ -45,6 +47,7 @@ fn mounts_stay_with_their_data_whichever_machine_runs_up() {
     assert!(output.stderr.contains("/run/media remains on node n2"), "{output}");
     assert_eq!(inside(&cluster, "local", "ls /media; cat /x/file"), "found\ngone\n");
     let _ = cluster.run_ok(&format!("{on_node} down -v"));
+    assert_eq!(cluster.run_ok("get pvc -n local -o name"), "");
     assert_eq!(fs::read_to_string(cluster.directory().join("local/data/file")).unwrap(), "kept\n");
     let _ = cluster.run_ok(&format!("{on_node} up"));
     assert_eq!(inside(&cluster, "local", "ls /media; cat /data/file; ls /x"), "found\nkept\n");
@@ -70,5 +73,5 @@ fn mounts_stay_with_their_data_whichever_machine_runs_up() {
     assert!(refusal.code == Some(1) && refusal.stderr.contains("hostPath volumes"), "{refusal}");
     let _ = cluster.run_ok("label namespace tenant pod-security.kubernetes.io/enforce=baseline");
     let output = run_on(&cluster, "n1", &format!("{tenant} up")).expect_success();
-    assert!(output.contains("bind-data"), "{output}");
+    assert!(output.contains("volume bind-data (not synchronised with"), "{output}");
 }

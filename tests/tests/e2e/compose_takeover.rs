@@ -2,6 +2,7 @@
 //! manifests to `quorate compose up`.
 
 use std::{
+    collections::BTreeSet,
     fs,
     os::unix::fs::{MetadataExt as _, chown},
     path::PathBuf,
@@ -47,6 +48,17 @@ services:
     stop_grace_period: 1s
 volumes:
   uploads: {}
+"#;
+
+/// Each start of a container appends its host name to a file in the bind mount.
+const LEDGER_PROJECT: &str = r#"version: "3.8"
+services:
+  ledger:
+    image: guestbook/nginx:1
+    restart: always
+    command: [sh, -c, 'trap exit TERM; hostname >>/data/writers; sleep 9999 & wait']
+    volumes: ["./data:/data"]
+    network_mode: none
 "#;
 
 /// A project in the directory `my_shop`, beside a cluster of one node.
@@ -170,6 +182,54 @@ fn docker_project_is_taken_over_updated_and_removed_with_its_data_intact() {
     let original = shop.shell("docker run --rm --network=none -v my_shop_uploads:/uploads shop/files:1 cat /uploads/a");
     assert_eq!(original, "photo\n");
     assert_eq!(shop.shell("docker ps --all --quiet --filter name=quorate-import"), "");
+}
+
+#[test]
+fn stopped_docker_container_does_not_return_after_a_reboot() {
+    let shop = Shop::new(LEDGER_PROJECT);
+    shop.load("guestbook/nginx:1");
+    let _ = shop.shell(
+        "docker-compose up -d; docker-compose stop
+        docker run -d --name bystander --restart=always --network=none guestbook/nginx:1 sleep 9999
+        docker stop -t 0 bystander
+        : >data/writers",
+    );
+    let state = |container: &str| {
+        let format = "'{{.HostConfig.RestartPolicy.Name}} {{.State.Status}}'";
+        shop.shell(&format!("docker inspect --format {format} {container}"))
+    };
+    let wait_for_writers = |count: usize| {
+        wait_for("the service to start", WAIT_TIMEOUT, || {
+            let writers = fs::read_to_string(shop.directory.join("data/writers")).unwrap();
+            ensure(writers.lines().count() >= count, &writers).map(|()| writers)
+        })
+    };
+
+    let output = shop.compose_on_node("up --import-volumes");
+    let notice = "Turned off the restart policy of Docker's stopped container my_shop_ledger_1";
+    assert!(output.stderr.contains(notice), "{output}");
+    assert!(output.stderr.contains("`docker update --restart=always my_shop_ledger_1`"), "{output}");
+    let _ = output.expect_success();
+    assert_eq!([state("my_shop_ledger_1"), state("bystander")], ["no exited\n", "always exited\n"]);
+    wait_for_writers(1);
+
+    // The bystander shows that the engine has restarted the containers that still have the policy.
+    let _ = shop.cluster.run_ok("dev kill n1");
+    let _ = shop.cluster.run_ok("dev start n1");
+    wait_for("Docker to restart the bystander", WAIT_TIMEOUT, || {
+        let found = state("bystander");
+        ensure(found == "always running\n", found)
+    });
+    let writers = wait_for_writers(2);
+    assert_eq!(writers.lines().collect::<BTreeSet<_>>(), BTreeSet::from(["ledger"]));
+    assert_eq!(state("my_shop_ledger_1"), "no exited\n");
+
+    // The node keeps checking, because a user can still start the container.
+    let _ = shop.shell("docker start my_shop_ledger_1");
+    wait_for("the node to report the second writer", WAIT_TIMEOUT * 2, || {
+        let problems = shop.cluster.run("problems");
+        ensure(problems.stdout.contains("Docker's container my_shop_ledger_1 can write to"), problems.to_string())
+    });
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! The web dashboard in headless Chromium, against three real hosts.
 //!
-//! The assertions about pages are in `tests/tests/e2e/dashboard/steps.js`. If `DASHBOARD_SCREENSHOTS`
+//! The assertions about pages are in `tests/tests/e2e/dashboard/*steps.js`. If `DASHBOARD_SCREENSHOTS`
 //! names a directory, each step leaves a screenshot there.
 
 mod browser;
@@ -15,13 +15,61 @@ use serde_json::Value;
 
 use self::browser::{Browser, ProcessGroup};
 
+/// Serves the dashboard until the group is dropped, and returns its link.
+fn serve(cluster: &DevCluster) -> (ProcessGroup, String) {
+    let mut command = cluster.command("dashboard --no-open --port 0 --endpoint 10.99.0.1:7443");
+    ProcessGroup::spawn(&mut command, &cluster.directory().join("links"), "http://")
+}
+
+#[test]
+fn browser_operates_a_project_and_its_data() {
+    let cluster = DevCluster::up();
+    cluster.load_images();
+    let target = cluster.directory().join("target");
+    fs::create_dir(&target).unwrap();
+    fs::write(cluster.directory().join("password"), "correct horse battery").unwrap();
+    let _ = cluster.run_ok(&format!("volume target set {} --password-file password", target.display()));
+    fs::write(cluster.directory().join("project.yaml"), browser::read("project.yaml")).unwrap();
+    let _ = cluster.run_ok("compose -f project.yaml up");
+    // A restore and a move replace the pod, which may not run yet.
+    let in_store = |script: &str| {
+        wait_for("a shell in the service", WAIT_TIMEOUT, || {
+            let output = cluster.run_with_stdin("exec -i -n notes deploy/store -- sh", &format!("{script}\n"));
+            if output.code == Some(0) { Ok(output.stdout) } else { Err(output.to_string()) }
+        })
+    };
+    in_store("echo first > /data/note");
+
+    let (_gateway, link) = serve(&cluster);
+    let browser = Browser::start(cluster.directory());
+    let step = |name: &str| browser.step(name, &Value::Null);
+    browser.open(&link);
+    for name in ["projectList", "projectPage", "projectLogs", "placeholderPort", "stopProject", "restartProject"] {
+        step(name);
+    }
+    step("backUpProject");
+    in_store("echo second > /data/note");
+    step("confirmRestore");
+    step("restoreProject");
+    assert_eq!(in_store("cat /data/note"), "first\n");
+
+    in_store("echo third > /data/note");
+    for name in ["moveProject", "volumeActions", "volumeList"] {
+        step(name);
+    }
+    assert_eq!(in_store("cat /data/note"), "third\n");
+    browser.on_phone(|| {
+        step("projectOnPhone");
+    });
+    step("reviewUnknownImage");
+}
+
 #[test]
 fn browser_operates_the_cluster_and_sees_hosts_fail() {
     let cluster = DevCluster::up();
     cluster.load_images();
     cluster.apply(&browser::read("objects.yaml"));
-    let mut command = cluster.command("dashboard --no-open --port 0 --endpoint 10.99.0.1:7443");
-    let (_gateway, link) = ProcessGroup::spawn(&mut command, &cluster.directory().join("links"), "http://");
+    let (_gateway, link) = serve(&cluster);
     let browser = Browser::start(cluster.directory());
     let step_with = |name: &str, argument: &Value| {
         let started = now();
@@ -32,7 +80,7 @@ fn browser_operates_the_cluster_and_sees_hosts_fail() {
     let step = |name: &str| step_with(name, &Value::Null);
 
     browser.open(&link);
-    for name in ["overview", "lists", "hostileText", "secrets", "logs", "nodeDisks"] {
+    for name in ["overview", "lists", "hostileText", "secrets", "logs", "nodeDisks", "namespaceAsProject"] {
         step(name);
     }
     browser.on_phone(|| {

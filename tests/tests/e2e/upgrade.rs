@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::node_role::{ISSUER, PUBLIC_KEY};
+use quorate_objects::node_role::{ISSUER, PUBLIC_KEY, RUNTIME_LABEL};
 use quorate_storage::replicated_volume::{self, SUPPORT};
 use quorate_storage::volume_space::FREE_BYTES;
 use quorate_tests::{
@@ -229,7 +229,9 @@ fn objects(cluster: &DevCluster) -> String {
     }
     for node in list["items"].as_array_mut().unwrap().iter_mut().filter(|item| item["kind"] == "Node") {
         let labels = node["metadata"]["labels"].as_object_mut().unwrap();
-        labels.retain(|label, _| !["beta.kubernetes.io/arch", "beta.kubernetes.io/os"].contains(&label.as_str()));
+        labels.retain(|label, _| {
+            !["beta.kubernetes.io/arch", "beta.kubernetes.io/os", RUNTIME_LABEL].contains(&label.as_str())
+        });
         let mut annotations = node["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
         annotations.retain(|annotation, _| ![ISSUER, PUBLIC_KEY, FREE_BYTES, SUPPORT].contains(&annotation.as_str()));
         node["metadata"]["annotations"] = annotations.into();

@@ -24,6 +24,7 @@ pub enum ListFormat {
 pub enum ContainerState {
     Created,
     Running,
+    Paused,
     Restarting,
     Removing,
     #[value(alias = "stopped")]
@@ -52,9 +53,10 @@ pub struct ComposePs {
     /// Same as --status, written status=STATE
     #[arg(long, hide = true, value_parser = status_filter)]
     pub filter: Vec<ContainerState>,
-    /// Set the output format; json prints one object per line
+    /// Set the output format: table, json (one object per line), or a template such as '{{.Name}}' or
+    /// 'table {{.Service}}\t{{.Status}}'
     #[arg(long, value_name = "FORMAT", default_value = "table")]
-    pub format: ListFormat,
+    pub format: String,
     /// Shorten nothing, which is the default
     #[arg(long, hide = true)]
     no_trunc: bool,

@@ -26,9 +26,9 @@ pub struct ComposeDown {
     /// Wait at most this long for the pods to stop: 30s, 5m
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = seconds_or_duration)]
     pub wait_timeout: Duration,
-    /// Delete the services that the file no longer has, which is the default
-    #[arg(long, hide = true)]
-    remove_orphans: bool,
+    /// Also delete the project's services that other files have defined
+    #[arg(long)]
+    pub remove_orphans: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -91,12 +91,21 @@ pub struct ComposeKill {
     pub services: Vec<String>,
     #[command(flatten)]
     pub(super) files: ComposeFiles,
-    /// Only SIGKILL is accepted
-    #[arg(short, long, hide = true, default_value = "SIGKILL")]
+    /// Send this signal, by name or number; only SIGKILL and SIGTERM keep the services stopped
+    #[arg(short, long, default_value = "SIGKILL")]
     pub signal: String,
     /// Include the services that the file no longer has, which is the default
     #[arg(long, hide = true)]
     remove_orphans: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposePause {
+    /// Affect only these services
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
 }
 
 #[derive(Debug, Args)]

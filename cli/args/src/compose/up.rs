@@ -73,9 +73,9 @@ pub struct ComposeUp {
     /// Wait for the health checks even with --detach
     #[arg(long, hide = true)]
     pub wait: bool,
-    /// Delete the services that the file no longer has, which is the default
-    #[arg(long, hide = true)]
-    remove_orphans: bool,
+    /// Also delete the project's services that other files have defined
+    #[arg(long)]
+    pub remove_orphans: bool,
     /// Print no colors, which is the default
     #[arg(long, hide = true)]
     no_color: bool,
@@ -89,6 +89,48 @@ pub struct ComposeUp {
 pub struct Scale {
     pub service: String,
     pub replicas: u16,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposeCreate {
+    /// Create only these services and their dependencies
+    #[arg(value_name = "SERVICE")]
+    pub services: Vec<String>,
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    /// Pull the images by this policy instead of each service's `pull_policy`
+    #[arg(long, value_enum, value_name = "POLICY")]
+    pub pull: Option<PullFlag>,
+    /// Build the images even if they could be pulled
+    #[arg(long, conflicts_with = "no_build")]
+    pub build: bool,
+    /// Use the images that are already loaded instead of building them
+    #[arg(long)]
+    pub no_build: bool,
+    /// Give a service this many pods until the next `up`; may be repeated
+    #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
+    pub scale: Vec<Scale>,
+    /// Do not report pulls
+    #[arg(long)]
+    pub quiet_pull: bool,
+    /// Leave the running services as they are, which is the default
+    #[arg(long, hide = true)]
+    no_recreate: bool,
+    /// Ask no questions, which is the default
+    #[arg(short, long, hide = true)]
+    yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposeScale {
+    /// The services, each with its number of pods
+    #[arg(value_name = "SERVICE=COUNT", value_parser = scale, required = true)]
+    pub scale: Vec<Scale>,
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    /// Leave the dependencies of the services alone
+    #[arg(long)]
+    pub no_deps: bool,
 }
 
 #[derive(Debug, Args)]

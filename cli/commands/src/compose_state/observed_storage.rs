@@ -15,6 +15,7 @@ use quorate_objects::{
 };
 use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::{
+    in_place::InPlace,
     persistent_volume,
     replicated_volume::{self, Slot},
 };
@@ -44,6 +45,7 @@ pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture
                 cluster.services.insert(service.to_owned(), deployed_service(&workload, &pods));
             }
         }
+        cluster.follow_moves();
         Ok(cluster)
     })
 }
@@ -80,6 +82,8 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
         node: node.map(str::to_owned),
         replicated_class: class.filter(|_| is_replicated).map(str::to_owned),
         size: claim.as_claim().requested_storage().map(str::to_owned),
+        // Only a node of an earlier release stores invalid annotations, and it treats the claim as an ordinary one.
+        in_place: InPlace::of(claim).unwrap_or_default(),
     }
 }
 

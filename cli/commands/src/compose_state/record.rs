@@ -48,16 +48,16 @@ pub async fn write<T: Serialize>(session: &Session<'_>, project: &str, key: &str
     session.create(&record).await.map(drop)
 }
 
-/// Removes all entries of the record but one.
-pub async fn retain(session: &Session<'_>, project: &str, key: &str) -> Result<(), ApiError> {
-    let only_key = |record: &Object| {
+/// Removes all entries of the record but `keys`.
+pub async fn retain(session: &Session<'_>, project: &str, keys: &[&str]) -> Result<(), ApiError> {
+    let only_keys = |record: &Object| {
         let mut changed = record.clone();
-        for other in record.strings(&["data"]).into_keys().filter(|other| *other != key) {
+        for other in record.strings(&["data"]).into_keys().filter(|other| !keys.contains(other)) {
             changed.unset(&["data", other]);
         }
         Ok(changed)
     };
-    session.edit(&CONFIGMAPS, &name(project), false, only_key).await.map(drop)
+    session.edit(&CONFIGMAPS, &name(project), false, only_keys).await.map(drop)
 }
 
 /// Deletes the record, unless the project has none.

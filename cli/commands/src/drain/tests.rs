@@ -8,7 +8,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::tests::{run_command, run_with_transport};
+use crate::tests::{no_bind_mounts, run_command, run_with_transport};
 
 type ScriptedResponse = Result<Vec<Response>, ApiError>;
 
@@ -18,6 +18,11 @@ fn node() -> ScriptedResponse {
         ChangeKind::Configured,
         &json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "spec": {"taints": taints}}),
     )
+}
+
+/// Returns the responses to the cordon and to the search for bind mounts, followed by `rest`.
+fn cordoned(rest: Vec<ScriptedResponse>) -> Vec<ScriptedResponse> {
+    [vec![node()], no_bind_mounts(), rest].concat()
 }
 
 fn pod(name: &str, owner: Option<&str>) -> Value {
@@ -51,7 +56,7 @@ async fn drain_respects_budgets_until_all_pods_are_evicted() {
     let mut local = pod("cache", None);
     local["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
     let all = || list(&[pod("logs", Some("DaemonSet")), local.clone()]);
-    let waits = || vec![node(), both(), deleted("a"), blocked_by_budget()];
+    let waits = || cordoned(vec![both(), deleted("a"), blocked_by_budget()]);
     insta::assert_snapshot!(
         [
             run_command(
@@ -74,11 +79,11 @@ async fn drain_respects_budgets_until_all_pods_are_evicted() {
             run_command("quorate drain n1 --timeout 1s", "", [waits(), vec![one(), blocked_by_budget()]].concat())
                 .await,
             run_command("quorate drain n1 --dry-run", "", waits()).await,
-            run_command("quorate drain n1", "", vec![node(), all()]).await,
+            run_command("quorate drain n1", "", cordoned(vec![all()])).await,
             run_command(
                 "quorate drain n1 --ignore-daemonsets --delete-emptydir-data --force",
                 "",
-                vec![node(), all(), deleted("cache"), list(&[pod("logs", Some("DaemonSet"))])]
+                cordoned(vec![all(), deleted("cache"), list(&[pod("logs", Some("DaemonSet"))])])
             )
             .await,
             run_command(
@@ -95,17 +100,17 @@ async fn drain_respects_budgets_until_all_pods_are_evicted() {
 #[tokio::test(start_paused = true)]
 async fn disable_eviction_deletes_and_overdue_pods_are_skipped() {
     let left = || list(&[pod("b", Some("ReplicaSet"))]);
-    let transport = MockTransport::new([node(), left(), deleted("b"), list(&[])]);
+    let transport = MockTransport::new(cordoned(vec![left(), deleted("b"), list(&[])]));
     let printed = run_with_transport(&transport, "quorate drain n1 --disable-eviction --grace-period=0", "").await;
     assert!(printed.contains("node/n1 drained"), "{printed}");
-    let [_, _, Request::Delete { grace_seconds: Some(1), .. }, _] = &transport.requests()[..] else {
+    let [.., Request::Delete { grace_seconds: Some(1), .. }, _] = &transport.requests()[..] else {
         panic!("unexpected requests")
     };
 
     let mut lost = terminating_pod("a");
     lost["metadata"]["deletionTimestamp"] = "2027-01-01T11:59:00Z".into();
     let line = "quorate drain n1 --skip-wait-for-delete-timeout=30";
-    let printed = run_command(line, "", vec![node(), list(&[lost])]).await;
+    let printed = run_command(line, "", cordoned(vec![list(&[lost])])).await;
     assert!(printed.contains("node/n1 drained"), "{printed}");
     assert!(printed.contains("warning: not waiting for pod shop/a: its grace period has expired"), "{printed}");
 }
@@ -115,7 +120,7 @@ async fn timeout_applies_per_node() {
     let left = || list(&[pod("b", Some("ReplicaSet"))]);
     let first = vec![left(), blocked_by_budget(), left(), blocked_by_budget()];
     let second = vec![left(), deleted("b"), list(&[])];
-    let responses = [vec![node(), node()], first, second].concat();
+    let responses = [vec![node(), node()], no_bind_mounts(), first, no_bind_mounts(), second].concat();
     let printed = run_command("quorate drain n1 n2 --timeout 1s", "", responses).await;
     assert!(printed.contains("node/n2 drained") && printed.contains("error: failed to drain node/n1"), "{printed}");
 }

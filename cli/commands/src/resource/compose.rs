@@ -27,7 +27,7 @@ impl FileSystem for LocalFiles {
             _ => FileKind::Other,
         };
         let is_symlink = path.is_symlink();
-        Ok(Metadata { kind, mode: metadata.mode() & 0o777, uid: metadata.uid(), is_symlink })
+        Ok(Metadata { kind, mode: metadata.mode() & 0o777, uid: metadata.uid(), gid: metadata.gid(), is_symlink })
     }
 
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {

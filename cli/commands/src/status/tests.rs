@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use serde_json::json;
 
-use crate::tests::{ScriptedResponses, run_command};
+use crate::tests::{ScriptedResponses, no_bind_mounts, run_command};
 
 fn member(id: u64, role: Role) -> MemberHealth {
     MemberHealth {
@@ -160,14 +160,19 @@ async fn leave_reports_what_the_node_is_waiting_for() {
         ApiError::new(Reason::Conflict, "failed to mark node/n4 as leaving", "it is the only node in the cluster")
             .hint("add another node first, or stop its daemon instead");
     let waits = || health_response(&degraded());
-    let responses: ScriptedResponses = vec![left(), present(), waits(), present(), waits(), gone()];
+    let checked = |rest: ScriptedResponses| [no_bind_mounts(), rest].concat();
+    let responses = checked(vec![left(), present(), waits(), present(), waits(), gone()]);
     insta::assert_snapshot!(
         [
             run_command("quorate leave n4", "", responses).await,
-            run_command("quorate leave n4 --wait=false", "", vec![left()]).await,
-            run_command("quorate leave n4 --timeout 400ms", "", vec![left(), present(), waits(), present(), waits()])
-                .await,
-            run_command("quorate leave n4", "", vec![Ok(vec![Response::Error(last)])]).await,
+            run_command("quorate leave n4 --wait=false", "", checked(vec![left()])).await,
+            run_command(
+                "quorate leave n4 --timeout 400ms",
+                "",
+                checked(vec![left(), present(), waits(), present(), waits()])
+            )
+            .await,
+            run_command("quorate leave n4", "", checked(vec![Ok(vec![Response::Error(last)])])).await,
         ]
         .join("\n")
     );

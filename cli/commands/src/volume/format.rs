@@ -18,7 +18,9 @@ pub(super) const UNKNOWN_COVERAGE: &str = "the node runs a release before 0.4, w
 /// The time by which a backup may lie in the future and still be called new.
 const TOLERATED_SKEW_SECONDS: i64 = 300;
 
-pub(super) fn size(bytes: u64) -> String {
+/// Formats a number of bytes with a binary unit.
+#[must_use]
+pub fn size(bytes: u64) -> String {
     HumanBytes(bytes).to_string()
 }
 

@@ -10,7 +10,10 @@ use quorate_client::{
     session::{Filter, Session},
     volumes,
 };
-use quorate_objects::{compose::is_import_unfinished, kinds::PERSISTENTVOLUMECLAIMS};
+use quorate_objects::{
+    compose::{HOME_CLAIM, is_import_unfinished},
+    kinds::PERSISTENTVOLUMECLAIMS,
+};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
@@ -32,7 +35,7 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
     if arguments.output == StatusOutput::Json {
         return output::json(&list, session.console.out);
     }
-    let headings = [
+    let mut headings = vec![
         "NAMESPACE",
         "CLAIM",
         "STATUS",
@@ -46,7 +49,13 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
         "OPERATION",
     ];
     let now = session.clock.wall();
-    let rows = list.items.iter().map(|summary| volume_row(summary, now)).collect();
+    let mut rows: Vec<Vec<String>> = list.items.iter().map(|summary| volume_row(summary, now)).collect();
+    if list.items.iter().any(|summary| summary.host_path.is_some()) {
+        headings.push("PATH");
+        for (row, summary) in rows.iter_mut().zip(&list.items) {
+            row.push(summary.host_path.as_deref().unwrap_or(NONE).to_owned());
+        }
+    }
     print_table(session, &headings, rows, arguments.all_namespaces)?;
     for summary in &list.items {
         let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
@@ -75,18 +84,21 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
 }
 
 fn volume_row(summary: &VolumeSummary, now: Timestamp) -> Vec<String> {
+    let is_empty_home = summary.claim == HOME_CLAIM && summary.host_path.is_none();
     let used = match (summary.used_bytes, &summary.volume) {
         (Some(bytes), _) => format::size(bytes),
-        (None, Some(_)) => "<unknown>".to_owned(),
-        (None, None) => NONE.to_owned(),
+        (None, Some(_)) if !is_empty_home => "<unknown>".to_owned(),
+        (None, _) => NONE.to_owned(),
     };
+    // The request of these is nominal.
+    let has_request = summary.host_path.is_none() && !is_empty_home;
     vec![
         summary.namespace.clone(),
         summary.claim.clone(),
         summary.phase.clone(),
         summary.node.as_deref().unwrap_or(NONE).to_owned(),
         used,
-        format::size(summary.requested_bytes),
+        if has_request { format::size(summary.requested_bytes) } else { NONE.to_owned() },
         copies_cell(summary),
         format::ago(summary.last_backup, now),
         verified_cell(summary, now),

@@ -99,7 +99,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn restore_objects(
+pub(super) async fn restore_objects(
     session: &Session<'_>,
     snapshot: Option<String>,
     dry_run: bool,
@@ -111,7 +111,7 @@ async fn restore_objects(
     volumes::request(&session.client, request, what).await
 }
 
-fn refusals(objects: &RestoredObjects) -> Vec<ApiError> {
+pub(super) fn refusals(objects: &RestoredObjects) -> Vec<ApiError> {
     let mut errors = Vec::new();
     for (object, reason) in &objects.refused {
         let error = ApiError::new(Reason::Invalid, format!("cannot restore {object}"), reason);

@@ -128,7 +128,7 @@ async fn refusal(
 }
 
 /// Returns whether the cluster keeps the data that a restore replaces.
-async fn keeps_replaced_data(session: &Session<'_>) -> Result<bool, ApiError> {
+pub(super) async fn keeps_replaced_data(session: &Session<'_>) -> Result<bool, ApiError> {
     match backups::are_nodes_upgraded(session).await? {
         Some(are_upgraded) => Ok(are_upgraded),
         // A tenant can tell only the release of the node that answers.
@@ -200,7 +200,7 @@ fn restore_to_undo(claim: &Object, operation: Option<&str>, what: &str) -> Resul
 }
 
 /// Runs the operation, and then prints the command that brings back the data of the `undoable` claims.
-async fn replace(
+pub(super) async fn replace(
     session: &mut Session<'_>,
     names: &[String],
     intent: &Intent,
@@ -222,6 +222,6 @@ async fn replace(
     Ok(())
 }
 
-fn name_claims(names: &[String]) -> String {
+pub(super) fn name_claims(names: &[String]) -> String {
     format!("pvc/{}", names.join(", pvc/"))
 }

@@ -119,7 +119,7 @@ impl VolumeBackups {
 }
 
 /// Backs up the objects and images. `later` are the backups of volumes that run meanwhile.
-async fn back_up_objects(
+pub(super) async fn back_up_objects(
     session: &mut Session<'_>,
     wait: OperationWaitArgs,
     later: &mut [OperationStatus],
@@ -132,7 +132,7 @@ async fn back_up_objects(
 }
 
 /// Returns the failures of a part, unless they end the whole command.
-fn api_errors(outcome: Result<(), CliError>) -> Result<Vec<ApiError>, CliError> {
+pub(super) fn api_errors(outcome: Result<(), CliError>) -> Result<Vec<ApiError>, CliError> {
     match outcome {
         Ok(()) => Ok(Vec::new()),
         Err(CliError::Api(errors)) => Ok(errors),

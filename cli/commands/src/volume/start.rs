@@ -140,7 +140,7 @@ pub(super) async fn start(
     let verb = match intent {
         Intent::Move { .. } => "move",
         Intent::Backup => "back up",
-        Intent::Restore { .. } => "restore",
+        Intent::Restore { .. } | Intent::RestoreOn { .. } => "restore",
         Intent::Migrate { .. } => "migrate",
         Intent::Undo { .. } => "undo the restore of",
         Intent::TestRestore { .. } => "test the restore of",

@@ -10,7 +10,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use crate::tests::{run_command, run_with_transport};
+use crate::tests::{no_bind_mounts, run_command, run_with_transport};
 
 type ScriptedResponse = Result<Vec<Response>, ApiError>;
 
@@ -96,7 +96,7 @@ async fn older_cluster_is_told_apart_from_a_bad_request() {
 #[tokio::test(start_paused = true)]
 async fn node_leaves_only_after_its_volumes_have_moved() {
     for (end, has_left) in [("Succeeded", true), ("Aborting", false)] {
-        let transport = MockTransport::new([
+        let transport = MockTransport::new(no_bind_mounts().into_iter().chain([
             node(),
             empty_list(),
             answer(&json!([])),
@@ -108,7 +108,7 @@ async fn node_leaves_only_after_its_volumes_have_moved() {
             answer(&json!([])),
             claims_on("n2"),
             node(),
-        ]);
+        ]));
         let printed = run_with_transport(&transport, "quorate leave n1 --move-volumes --wait=false", "").await;
         assert_eq!(transport.requests().iter().any(|it| matches!(it, Request::Leave { .. })), has_left, "{printed}");
         assert_eq!(printed.contains("the disk is full"), !has_left, "{printed}");
@@ -118,7 +118,6 @@ async fn node_leaves_only_after_its_volumes_have_moved() {
 #[tokio::test(start_paused = true)]
 async fn repeated_drain_follows_the_move_that_is_running() {
     let responses = vec![
-        node(),
         empty_list(),
         empty_list(),
         polled("Move", "Copying"),
@@ -130,6 +129,7 @@ async fn repeated_drain_follows_the_move_that_is_running() {
         claims_on("n2"),
         empty_list(),
     ];
+    let responses = [vec![node()], no_bind_mounts(), responses].concat();
     let printed = run_command("quorate drain n1 --move-volumes", "", responses).await;
     assert!(printed.contains("pvc/data, pvc/logs moved to node/n2\nnode/n1 drained\n"), "{printed}");
 }

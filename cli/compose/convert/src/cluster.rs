@@ -8,7 +8,8 @@ use std::{
     fmt,
 };
 
-pub use quorate_objects::compose::{PIN_CLAIM, ROLE_ANNOTATION};
+pub use quorate_objects::compose::{HOME_CLAIM, PIN_CLAIM, ROLE_ANNOTATION};
+use quorate_storage::in_place::InPlace;
 use serde::{Deserialize, Serialize};
 
 /// The label of a project's record. Its value is the project's name.
@@ -24,12 +25,43 @@ pub struct Cluster {
     pub node_count: usize,
     /// The labels of those nodes, by name. Empty if the user may not list nodes.
     pub nodes: BTreeMap<String, BTreeMap<String, String>>,
+    /// The nodes that take no new pods, because they are cordoned or tainted.
+    pub closed_nodes: BTreeSet<String>,
     /// The claims of the namespace, by name.
     pub claims: BTreeMap<String, ExistingClaim>,
     /// The services that have a workload, by [`crate::Service::name`].
     pub services: BTreeMap<String, DeployedService>,
     /// The record of the last `up`. Release 0.2 and `quorate apply` write none.
     pub record: Option<MountRecord>,
+}
+
+impl Cluster {
+    /// Returns the project's claim in place that contains an absolute path, with its name.
+    pub(crate) fn claim_in_place(&self, path: &str) -> Option<(&str, &ExistingClaim)> {
+        let mut own = self.claims.iter().filter(|(_, claim)| claim.is_own);
+        let (name, claim) = own.find(|(_, claim)| claim.in_place.as_ref().is_some_and(|place| place.contains(path)))?;
+        Some((name.as_str(), claim))
+    }
+
+    /// Updates the record with the nodes to which moves and restores have brought the claims in place.
+    pub fn follow_moves(&mut self) {
+        let Some(mut record) = self.record.take() else { return };
+        let node_of = |path: &str| self.claim_in_place(path).and_then(|(_, claim)| claim.node.clone());
+        for directory in record.directories.values_mut() {
+            if let Place::Host { node, path } = &mut directory.place
+                && let Some(current) = node_of(path)
+            {
+                *node = current;
+            }
+        }
+        for (path, pins) in &mut record.host_paths {
+            // Services that select different nodes use different directories of the same name.
+            if let Some(current) = node_of(path).filter(|_| pins.len() == 1) {
+                *pins = BTreeSet::from([Pin::Node(current)]);
+            }
+        }
+        self.record = Some(record);
+    }
 }
 
 /// A claim in the namespace.
@@ -49,6 +81,8 @@ pub struct ExistingClaim {
     pub replicated_class: Option<String>,
     /// Its storage request, as a quantity.
     pub size: Option<String>,
+    /// The place of its data on its node, if it is a volume in place.
+    pub in_place: Option<InPlace>,
 }
 
 /// The storage of a workload in the cluster.
@@ -80,6 +114,8 @@ pub enum ClaimRole {
     Directory,
     /// [`PIN_CLAIM`].
     Pin,
+    /// [`HOME_CLAIM`].
+    Home,
     /// A named volume that the file no longer defines, or now marks as external.
     Retained,
 }
@@ -94,6 +130,7 @@ impl ClaimRole {
             ("named", _) => Self::Named,
             ("directory", _) => Self::Directory,
             ("pin", _) => Self::Pin,
+            ("home", _) => Self::Home,
             _ => Self::Retained,
         }
     }
@@ -106,6 +143,7 @@ impl fmt::Display for ClaimRole {
             Self::Anonymous { service, path } => write!(formatter, "anonymous:{service}:{path}"),
             Self::Directory => formatter.write_str("directory"),
             Self::Pin => formatter.write_str("pin"),
+            Self::Home => formatter.write_str("home"),
             Self::Retained => formatter.write_str("retained"),
         }
     }
@@ -167,7 +205,8 @@ pub(crate) struct Directory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 pub(crate) enum Place {
-    /// A ConfigMap or a Secret, which each `up` renews.
+    /// A ConfigMap or a Secret, which `up`, `start` and `restart` renew. A service that is tied to the node of `up`
+    /// anyway mounts the path itself.
     Copy,
     /// A claim, or a path inside the claim of a parent directory.
     Claim { name: String, sub_path: Option<String> },

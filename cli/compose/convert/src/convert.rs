@@ -15,6 +15,7 @@ mod external;
 mod file_mount;
 mod graph;
 mod health_check;
+mod home;
 mod host_gateway;
 mod host_path;
 mod images;
@@ -26,6 +27,7 @@ mod mount_syntax;
 mod mounts;
 mod network;
 pub(crate) mod outline;
+mod path_choices;
 mod pinning;
 mod placement;
 mod pod;
@@ -40,6 +42,7 @@ mod workload;
 
 use std::collections::BTreeMap;
 
+use quorate_storage::in_place::EXCLUDED_PATHS;
 use serde_json::json;
 
 use self::{
@@ -158,6 +161,7 @@ impl<'a> Plan<'a> {
             builds.extend(build);
         }
         let storage = storage.pin(context, &mut pod, group)?;
+        placement::require_docker_socket(context, &mut pod, group, storage.node.as_deref())?;
 
         let ports = self.ports.concat();
         // Docker resolves a name as soon as its container starts. Swarm balances over healthy tasks.
@@ -174,11 +178,16 @@ impl<'a> Plan<'a> {
         resources.extend(network::policy(context, &mut pod, group, groups, &ports)?);
         resources.extend(traefik::ingresses(context, group, &self.routes)?);
         resources.append(&mut pod.resources);
+        let mut workload = workload::convert(context, group, pod, replication)?;
+        if !storage.excluded_paths.is_empty() {
+            workload.object["metadata"]["annotations"][EXCLUDED_PATHS] =
+                json!(json!(storage.excluded_paths).to_string());
+        }
         Ok(Service {
             name: group.name().to_owned(),
             is_selected: group.is_selected,
             resources,
-            workload: workload::convert(context, group, pod, replication)?,
+            workload,
             images,
             pull_policies: images::pull_policies(context, group)?,
             builds,

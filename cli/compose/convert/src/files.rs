@@ -34,6 +34,8 @@ pub struct Metadata {
     pub mode: u32,
     /// The owner.
     pub uid: u32,
+    /// The group.
+    pub gid: u32,
     /// Whether the path is a symbolic link. The other fields describe its target.
     pub is_symlink: bool,
 }

@@ -27,12 +27,13 @@ mod units;
 mod yaml;
 
 pub use cluster::{
-    ClaimRole, Cluster, DeployedService, ExistingClaim, MountRecord, PIN_CLAIM, RECORD_LABEL, ROLE_ANNOTATION,
+    ClaimRole, Cluster, DeployedService, ExistingClaim, HOME_CLAIM, MountRecord, PIN_CLAIM, RECORD_LABEL,
+    ROLE_ANNOTATION,
 };
 pub use convert::{
     anonymous::image_volume_paths,
     convert,
-    outline::{DeclaredVolumes, Outline, ServiceOutline, declared_volumes, outline},
+    outline::{Declarations, Outline, ServiceOutline, declarations, outline},
     render::{EnvFiles, Rendered, render},
 };
 pub use diagnostic::{Diagnostic, Location};

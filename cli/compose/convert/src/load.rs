@@ -37,6 +37,8 @@ pub struct Options {
     /// The files to merge, where `-` stands for [`Self::stdin`]. If empty, `COMPOSE_FILE` or the
     /// default files in the working directory or its closest parent are used.
     pub files: Vec<PathBuf>,
+    /// Whether the project has no files here, so that none is searched for.
+    pub ignores_files: bool,
     /// The contents of standard input.
     pub stdin: Vec<u8>,
     /// The absolute base of the relative paths in these options.
@@ -115,8 +117,9 @@ pub fn read_variables(
 }
 
 fn project_id(options: &Options, name: &str) -> ProjectId {
-    let name = dns_label(name);
-    ProjectId { namespace: options.namespace.clone().unwrap_or_else(|| name.clone()), name }
+    let label = dns_label(name);
+    let namespace = options.namespace.clone().unwrap_or_else(|| label.clone());
+    ProjectId { name: label, namespace, engine_name: engine_project_name(name) }
 }
 
 fn non_empty<'a>(variables: &'a Variables, name: &str) -> Option<&'a String> {
@@ -211,6 +214,9 @@ impl<'a> Loader<'a> {
     /// Returns the files to merge. `env_files` are absolute.
     fn paths(&mut self, env_files: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let Options { files, working_directory, project_directory, environment, .. } = self.options;
+        if self.options.ignores_files {
+            return Err(Diagnostic::new("the command runs without the project's files"));
+        }
         if !files.is_empty() {
             return Ok(files.clone());
         }

@@ -1,27 +1,7 @@
 //! Conversion of Compose names to the stricter names of Kubernetes.
 
-/// Maximum length of a DNS label.
-const MAX_LABEL_LEN: usize = 63;
-
-/// Returns an RFC 1035 label for a name: lowercase, with `-` for other characters, and starting with a
-/// letter. A name that is too long ends with its hash.
-#[must_use]
-pub fn dns_label(name: &str) -> String {
-    let replace = |letter: char| if letter.is_ascii_alphanumeric() { letter.to_ascii_lowercase() } else { '-' };
-    let label: String = name.chars().map(replace).collect();
-    let label = label.trim_matches('-');
-    let label = match label.chars().next() {
-        Some('a'..='z') => label.to_owned(),
-        Some(_) => format!("x{label}"),
-        None => "x".to_owned(),
-    };
-    if label.len() <= MAX_LABEL_LEN {
-        return label;
-    }
-    // FNV-1a. The result must never change, because it names volumes.
-    let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    format!("{}-{hash:08x}", &label[..MAX_LABEL_LEN - 9])
-}
+use quorate_objects::compose::MAX_LABEL_LEN;
+pub use quorate_objects::compose::dns_label;
 
 /// Returns a project's name as Docker Compose writes it in labels and in the names of volumes.
 pub(crate) fn engine_project_name(name: &str) -> String {

@@ -6,6 +6,7 @@ use std::{
 };
 
 pub use quorate_objects::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
@@ -20,6 +21,8 @@ pub struct ProjectId {
     pub name: String,
     /// The namespace, which is the name unless an option sets it.
     pub namespace: String,
+    /// The name as Docker Compose normalises it. Several of these map to one [`Self::name`].
+    pub engine_name: String,
 }
 
 /// A converted project.
@@ -94,7 +97,8 @@ pub struct Service {
 }
 
 /// An entry of `depends_on`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Dependency {
     /// The [`Service::name`] of the dependency.
     pub service: String,
@@ -107,7 +111,8 @@ pub struct Dependency {
 }
 
 /// A condition of `depends_on`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum Condition {
     /// The containers are running.
     Started,
@@ -203,6 +208,10 @@ pub enum ClaimOrigin {
 pub struct ServiceStorage {
     /// The paths on its node that hold data.
     pub host_paths: BTreeSet<String>,
+    /// The paths on its node that the file excludes from backups.
+    pub excluded_paths: BTreeSet<String>,
+    /// The names of its ConfigMaps and Secrets that are copies of local files.
+    pub copies: BTreeSet<String>,
     /// What keeps it on one node, such as "the device /dev/ttyUSB0". Its own claims are not listed.
     pub pinned_by: Option<String>,
     /// That node, if it is known before the service starts.
@@ -218,4 +227,10 @@ pub struct ProjectStorage {
     pub named_volumes: BTreeSet<String>,
     /// The claims of the volumes that the file marks as external.
     pub external_volumes: BTreeSet<String>,
+    /// The name in the file of each of the named volumes, by its claim.
+    pub volume_names: BTreeMap<String, String>,
+    /// The claims that must get their volume on a certain node before a pod lists them, with that node.
+    pub placements: BTreeMap<String, String>,
+    /// The claims in place whose directories the file now excludes. Deleting them deletes no data.
+    pub released: BTreeSet<String>,
 }

@@ -15,6 +15,12 @@ pub struct Site {
     pub local_node: Option<String>,
     /// Whether a node runs release 0.1 or 0.2, which would ignore the annotations of later releases.
     pub has_legacy_nodes: bool,
+    /// Whether a node runs a release before 0.4, which has no volumes in place and replaces restarted containers.
+    pub lacks_project_support: bool,
+    /// Whether the namespace admits no pod with a host path.
+    pub forbids_host_paths: bool,
+    /// Whether a node runs its pods on a Docker Engine, if that is known.
+    pub has_docker_node: Option<bool>,
     /// The nodes, and the storage that the project already has. `None` without a cluster.
     pub cluster: Option<Cluster>,
     /// The images that have been resolved, by their names in the file.
@@ -25,6 +31,11 @@ impl Site {
     /// Returns the claim of that name, if the cluster has one.
     pub(crate) fn claim(&self, name: &str) -> Option<&ExistingClaim> {
         self.cluster.as_ref()?.claims.get(name)
+    }
+
+    /// Returns whether the project may get new volumes in place, and real paths in place of read-only copies.
+    pub(crate) const fn allows_paths_in_place(&self) -> bool {
+        !self.lacks_project_support && !self.forbids_host_paths
     }
 
     /// Returns the record of the previous deployment, if the cluster has one.

@@ -1,6 +1,7 @@
 //! Tests of loading and conversion, through the crate's public functions.
 
 mod bind_mounts;
+mod docker_socket;
 mod images;
 mod loading;
 mod networking;

@@ -9,12 +9,14 @@ use std::{
     io::{self, Seek as _, Write as _},
     path::Path,
     process::{Child, Stdio},
+    time::Duration,
 };
 
 use quorate_args::{Image, Load, Verb, compose::ComposeBuild};
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::image;
+use quorate_commands::{compose_state::observed_storage::list_if_allowed, image};
 use quorate_compose::{Build, Options};
+use quorate_objects::{kinds::NODES, node_role::DOCKER_RUNTIME};
 use quorate_process::Program;
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -22,6 +24,9 @@ use quorate_proto::{
 };
 
 use crate::prepare;
+
+/// Timeout for the first response of the engine, which systemd may have to start.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(
     session: &mut Session<'_>,
@@ -81,8 +86,29 @@ pub(crate) fn has_dockerfile(build: &Build) -> bool {
     }
 }
 
+/// Fails unless this machine can use a Docker Engine. The error says where the build would work.
+pub(crate) async fn ensure_engine(session: &Session<'_>, build: &Build) -> Result<(), ApiError> {
+    let query = Program::new("docker").arg("version").share_process_group().timeout(ENGINE_TIMEOUT);
+    let Err(error) = query.run().await else { return Ok(()) };
+    let nodes = list_if_allowed(session, &NODES).await?;
+    let example = match nodes.iter().find(|node| node.as_node().runtime() == Some(DOCKER_RUNTIME)) {
+        Some(node) => format!("node {}", node.name()),
+        None => "a workstation with access to the cluster".to_owned(),
+    };
+    let because = format!(
+        "{}: building needs Docker on the machine that runs this command, whatever runtime the nodes use: {}",
+        build.location,
+        error.plain_message()
+    );
+    Err(ApiError::new(Reason::BadRequest, format!("failed to build image {}", build.image), because).hint(format!(
+        "run the command where Docker works, such as on {example}; or load the image with `quorate image load`, and \
+         run `up --no-build`"
+    )))
+}
+
 /// Builds an image, and loads it unless the cluster already has the result.
 pub(crate) async fn build_and_load(session: &mut Session<'_>, build: &Build, is_quiet: bool) -> Result<(), CliError> {
+    Box::pin(ensure_engine(session, build)).await?;
     let failed = |mut error: ApiError| {
         error.what = format!("failed to build image {}", build.image);
         error.because = format!("{}: {}", build.location, error.because);
@@ -157,12 +183,7 @@ fn docker() -> Program {
 }
 
 fn start(command: Program) -> Result<Child, ApiError> {
-    command.spawn_detached().map_err(|error| {
-        docker_error(format!("failed to run `docker`: {error}")).hint(
-            "building needs Docker on this machine, also if the nodes use the native runtime; run the command where \
-             Docker is installed, or load the image with `quorate image load` and add --no-build",
-        )
-    })
+    command.spawn_detached().map_err(|error| docker_error(format!("failed to run `docker`: {error}")))
 }
 
 /// Waits for `docker` and returns its output, if that is captured.

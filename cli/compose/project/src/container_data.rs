@@ -41,7 +41,7 @@ pub(crate) async fn ensure_none(
                 Ok(Some(config)) => {
                     let paths = unmounted_volumes(container, &config).join(", ");
                     if !paths.is_empty() {
-                        let because = format!("the data in {paths} is only in its container, which would be deleted");
+                        let because = format!("the data in {paths} is only in its container, and could be lost");
                         errors.push(refuse(&because, "run `quorate compose up` first, which moves it into a volume"));
                     }
                 }
@@ -49,7 +49,7 @@ pub(crate) async fn ensure_none(
                 Ok(None) => {}
                 Err(Failure::Unsupported(error)) => {
                     let because = format!(
-                        "its container would be deleted, and whether it has data in a VOLUME of {image} is unknown: {}",
+                        "whether only its container has the data of a VOLUME of {image} is unknown: {}",
                         error.because
                     );
                     errors.push(refuse(&because, "run `quorate compose up` first, on nodes of release 0.3 or later"));

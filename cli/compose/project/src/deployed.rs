@@ -1,7 +1,6 @@
 //! The deployed services of a project in start order, and their selection by name.
 //!
-//! The cluster does not know `depends_on`, so the order comes from the files. Without them, as with
-//! `-p` in another directory, the services have no order.
+//! The order comes from the files. Without them, as with `-p` in another directory, it comes from the record.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +13,7 @@ use quorate_compose::{Dependency, Diagnostic, Options, Outline, dns_label};
 use quorate_objects::object::Object;
 use quorate_proto::error::{ApiError, Reason};
 
-use crate::replicas::STATE_HINT;
+use crate::{definitions::Definitions, replicas::STATE_HINT};
 
 /// A service that has a workload in the cluster.
 #[derive(Debug, Clone)]
@@ -36,6 +35,8 @@ pub(crate) struct DeployedProject {
     pub(crate) services: Vec<DeployedService>,
     /// The names of all services in the files.
     defined: Vec<String>,
+    /// The services that the files enable. `None` without files, when a command concerns all services.
+    enabled: Option<Selection>,
 }
 
 /// Returns the structure of a project with the services of all profiles.
@@ -52,25 +53,27 @@ pub(crate) fn container_names(workload: &Object) -> Vec<&str> {
 impl DeployedProject {
     pub(crate) async fn load(session: &mut Session<'_>, options: &Options, project: &str) -> Result<Self, CliError> {
         let workloads = inventory::list(session, project, WORKLOAD_KINDS).await?;
-        let outline = match full_outline(options) {
-            Ok(outline) => outline.services,
-            Err(error) => {
-                let cause = error.to_string();
-                writeln!(session.console.err, "note: ignoring `depends_on`: {cause}")?;
-                Vec::new()
+        let definitions = Definitions::read(session, project).await?;
+        let (mut outline, mut enabled) = (Vec::new(), None);
+        if definitions.given_files(options).is_some() {
+            match full_outline(options) {
+                Ok(full) => outline = full.services,
+                Err(error) => {
+                    writeln!(session.console.err, "note: following the last `up` in place of the files: {error}")?
+                }
             }
-        };
-        let position = |name: &str| outline.iter().position(|service| service.workload == name);
+            enabled = quorate_compose::declarations(options, &LocalFiles).ok().map(|declared| declared.enabled);
+        }
         let mut services = Vec::new();
         for workload in workloads.into_iter().filter(|workload| !workload.is_terminating()) {
             let Some(name) = service_of(&workload).map(str::to_owned) else { continue };
-            let dependencies = position(&name).map(|at| outline[at].dependencies.clone()).unwrap_or_default();
             let defined = outline.iter().find(|service| dns_label(&service.name) == name);
+            let dependencies = defined.map_or_else(|| definitions.dependencies(&name), |it| it.dependencies.clone());
             let display_name = defined.map_or(&name, |service| &service.name).clone();
             services.push(DeployedService { name, display_name, workload, dependencies });
         }
-        services.sort_by_key(|service| position(&service.name));
-        Ok(Self { services, defined: outline.into_iter().map(|service| service.name).collect() })
+        let defined = outline.into_iter().map(|service| service.name).collect();
+        Ok(Self { services: in_start_order(services), defined, enabled })
     }
 
     /// Returns the deployed service whose pods have the container of this Compose service.
@@ -79,7 +82,7 @@ impl DeployedProject {
         self.services.iter().find(|service| container_names(&service.workload).contains(&container.as_str()))
     }
 
-    /// Resolves the names from the command line, or selects all services if there are none. Skips a
+    /// Resolves the names from the command line, or selects the enabled services if there are none. Skips a
     /// service that is defined but not deployed, as Docker Compose does.
     pub(crate) fn select(
         &self,
@@ -88,7 +91,8 @@ impl DeployedProject {
         what: &str,
     ) -> Result<Selection, CliError> {
         if names.is_empty() {
-            return Ok(self.services.iter().map(|service| service.name.clone()).collect());
+            let deployed = self.services.iter().map(|service| service.name.clone());
+            return Ok(deployed.filter(|name| self.enabled.as_ref().is_none_or(|it| it.contains(name))).collect());
         }
         let mut selection = Selection::new();
         for name in names {
@@ -133,6 +137,20 @@ impl DeployedProject {
     }
 }
 
+/// Sorts services so that each follows its dependencies. Different files can leave a cycle, which is broken anywhere.
+fn in_start_order(mut pending: Vec<DeployedService>) -> Vec<DeployedService> {
+    let mut ordered = Vec::new();
+    while !pending.is_empty() {
+        let names: Selection = pending.iter().map(|service| service.name.clone()).collect();
+        let is_pending = |dependency: &Dependency| names.contains(&dependency.service);
+        let first = pending.iter().position(|service| !service.dependencies.iter().any(is_pending));
+        let mut next = pending.remove(first.unwrap_or_default());
+        next.dependencies.retain(|dependency| !is_pending(dependency));
+        ordered.push(next);
+    }
+    ordered
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_compose::Condition;
@@ -163,7 +181,7 @@ mod tests {
     fn selection_follows_dependencies_in_both_directions() {
         let services =
             vec![service("db", None), service("app", Some(("db", true))), service("web", Some(("app", false)))];
-        let project = DeployedProject { services, defined: Vec::new() };
+        let project = DeployedProject { services, defined: Vec::new(), enabled: None };
         let only = |name: &str| Selection::from([name.to_owned()]);
         assert_eq!(Vec::from_iter(project.with_dependencies(only("web"))), ["app", "db", "web"]);
         assert_eq!(Vec::from_iter(project.with_restarting_dependents(only("db"))), ["app", "db"]);

@@ -1,6 +1,6 @@
 //! Routing of the `quorate compose` subcommands, and those that need no module of their own.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use futures_util::future::LocalBoxFuture;
 use quorate_args::{
@@ -18,7 +18,10 @@ use quorate_compose::{MAX_FILE_BYTES, Options};
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::json;
 
-use crate::{build, config, copy, down, exec, lifecycle, list, logs, port, ps, pull, remove, up};
+use crate::{
+    build, config, copy, data, definitions, down, dry_run, exec, lifecycle, list, logs, port, ps, pull, remove, up,
+    views,
+};
 
 /// Runs a command that needs no cluster.
 pub fn run_offline(
@@ -36,70 +39,106 @@ pub fn run<'a>(
     arguments: ComposeArgs,
     stdin: &'a mut dyn Read,
 ) -> LocalBoxFuture<'a, Result<(), CliError>> {
-    Box::pin(route(session, arguments, stdin))
+    Box::pin(async move {
+        let options = options(&arguments, session.named_namespace.clone(), stdin)?;
+        Box::pin(route(session, &arguments, options, stdin)).await
+    })
 }
 
-async fn route(session: &mut Session<'_>, arguments: ComposeArgs, stdin: &mut dyn Read) -> Result<(), CliError> {
+/// Runs a subcommand on the project that `-p` names, without the files, the environment or the programs of this machine.
+pub fn run_without_files<'a>(
+    session: &'a mut Session<'_>,
+    arguments: ComposeArgs,
+) -> LocalBoxFuture<'a, Result<(), CliError>> {
+    use ComposeCommand::{Backup, Ls, Move, Pause, Ps, Restart, Restore, Start, Stop, Unpause};
+    Box::pin(async move {
+        let needs_no_files = matches!(
+            arguments.command,
+            Backup(_) | Ls(_) | Move(_) | Pause(_) | Ps(_) | Restart(_) | Restore(_) | Start(_) | Stop(_) | Unpause(_)
+        );
+        if !needs_no_files {
+            return Err(CliError::usage("failed to run the command", "it needs local files", "run it in a terminal"));
+        }
+        let options = Options {
+            ignores_files: true,
+            project_name: arguments.project_name(),
+            namespace: session.named_namespace.clone(),
+            ..Options::default()
+        };
+        Box::pin(route(session, &arguments, options, &mut io::empty())).await
+    })
+}
+
+async fn route(
+    session: &mut Session<'_>,
+    arguments: &ComposeArgs,
+    mut options: Options,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
     if arguments.hides_progress_bars() {
         progress::disable();
     }
-    let options = options(&arguments, session.named_namespace.clone(), stdin)?;
-    match &arguments.command {
+    let command = &arguments.command;
+    match command {
         ComposeCommand::Convert(_) | ComposeCommand::Config(_) | ComposeCommand::Version(_) => {
-            offline(options, &arguments.command, &mut session.console)
+            return offline(options, command, &mut session.console);
         }
-        ComposeCommand::Up(arguments) => Box::pin(up::run(session, &options, arguments)).await,
-        ComposeCommand::Pull(arguments) => Box::pin(pull::run(session, &options, arguments)).await,
-        ComposeCommand::Build(arguments) => Box::pin(build::run(session, &options, arguments)).await,
-        ComposeCommand::Ls(arguments) => list::run(session, arguments).await,
-        ComposeCommand::Down(arguments) => {
-            let project = select_project(session, &options).map_err(|error| down::suggest_name(error, "NAME"))?;
-            Box::pin(remove::down(session, &options, &project, arguments)).await
-        }
-        ComposeCommand::Stop(arguments) => {
-            let project = select_project(session, &options)?;
-            lifecycle::stop(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Start(arguments) => {
-            let project = select_project(session, &options)?;
-            lifecycle::start(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Restart(arguments) => {
-            let project = select_project(session, &options)?;
-            lifecycle::restart(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Kill(arguments) => {
-            let project = select_project(session, &options)?;
-            lifecycle::kill(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Rm(arguments) => {
-            let project = select_project(session, &options)?;
-            remove::run(session, &options, &project, arguments, stdin).await
-        }
-        ComposeCommand::Exec(arguments) => {
-            let project = select_project(session, &options)?;
-            exec::run(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Run(arguments) => {
-            let project = select_project(session, &options)?;
-            Box::pin(crate::run::run(session, &options, &project, arguments)).await
-        }
-        ComposeCommand::Cp(arguments) => {
-            let project = select_project(session, &options)?;
-            copy::run(session, &project, arguments).await
-        }
-        ComposeCommand::Ps(arguments) => {
-            let project = select_project(session, &options)?;
-            ps::run(session, &options, &project, arguments).await
-        }
-        ComposeCommand::Logs(arguments) => {
-            let project = select_project(session, &options)?;
-            logs::run(session, &project, arguments).await
-        }
-        ComposeCommand::Port(arguments) => {
-            let project = select_project(session, &options)?;
-            port::run(session, &project, arguments).await
-        }
+        ComposeCommand::Ls(arguments) => return list::run(session, arguments).await,
+        _ => {}
+    }
+
+    let id = match quorate_compose::identify(&options, &LocalFiles).map_err(compose::load_error) {
+        Err(error) if matches!(command, ComposeCommand::Down(_)) => Err(down::suggest_name(error, "NAME")),
+        identified => identified,
+    }?;
+    session.named_namespace = Some(id.namespace.clone());
+    Box::pin(definitions::check_project_name(session, &options, &id)).await?;
+    if let Some((services, settings)) = up::request_of(command) {
+        options.services = services;
+        return match arguments.dry_run {
+            true => Box::pin(dry_run::deploy(session, &options, &settings)).await,
+            false => Box::pin(up::run(session, &options, &settings)).await,
+        };
+    }
+    if arguments.dry_run && dry_run::applies_to(command) {
+        return Box::pin(dry_run::run(session, &options, &id.name, command)).await;
+    }
+    Box::pin(run_on_project(session, &options, &id.name, command, stdin)).await
+}
+
+/// Runs a command in the session's namespace, which is that of `project`.
+async fn run_on_project(
+    session: &mut Session<'_>,
+    options: &Options,
+    project: &str,
+    command: &ComposeCommand,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    match command {
+        ComposeCommand::Pull(arguments) => Box::pin(pull::run(session, options, arguments)).await,
+        ComposeCommand::Build(arguments) => Box::pin(build::run(session, options, arguments)).await,
+        ComposeCommand::Down(arguments) => Box::pin(down::run(session, options, project, arguments)).await,
+        ComposeCommand::Stop(arguments) => Box::pin(lifecycle::stop(session, options, project, arguments)).await,
+        ComposeCommand::Start(arguments) => Box::pin(lifecycle::start(session, options, project, arguments)).await,
+        ComposeCommand::Restart(arguments) => Box::pin(lifecycle::restart(session, options, project, arguments)).await,
+        ComposeCommand::Kill(arguments) => Box::pin(lifecycle::kill(session, options, project, arguments)).await,
+        ComposeCommand::Pause(arguments) => Box::pin(lifecycle::pause(session, options, project, arguments)).await,
+        ComposeCommand::Unpause(arguments) => Box::pin(lifecycle::unpause(session, options, project, arguments)).await,
+        ComposeCommand::Rm(arguments) => Box::pin(remove::run(session, options, project, arguments, stdin)).await,
+        ComposeCommand::Backup(arguments) => Box::pin(data::back_up(session, project, arguments)).await,
+        ComposeCommand::Restore(arguments) => Box::pin(data::restore(session, project, arguments, stdin)).await,
+        ComposeCommand::Move(arguments) => Box::pin(data::move_project(session, project, arguments)).await,
+        ComposeCommand::Exec(arguments) => exec::run(session, options, project, arguments).await,
+        ComposeCommand::Run(arguments) => Box::pin(crate::run::run(session, options, project, arguments)).await,
+        ComposeCommand::Cp(arguments) => copy::run(session, project, arguments).await,
+        ComposeCommand::Ps(arguments) => ps::run(session, options, project, arguments).await,
+        ComposeCommand::Top(arguments) => Box::pin(views::top(session, options, project, arguments)).await,
+        ComposeCommand::Stats(arguments) => Box::pin(views::stats(session, options, project, arguments)).await,
+        ComposeCommand::Images(arguments) => Box::pin(views::images(session, options, project, arguments)).await,
+        ComposeCommand::Volumes(arguments) => Box::pin(views::volumes(session, options, project, arguments)).await,
+        ComposeCommand::Logs(arguments) => logs::run(session, project, arguments).await,
+        ComposeCommand::Port(arguments) => port::run(session, project, arguments).await,
+        _ => Err(ApiError::new(Reason::Internal, "failed to run the command", "it has no handler").into()),
     }
 }
 
@@ -127,13 +166,6 @@ fn options(arguments: &ComposeArgs, namespace: Option<String>, stdin: &mut dyn R
         profiles: arguments.profile.clone(),
         ..compose::options(files, input)?
     })
-}
-
-/// Switches the session to the project's namespace, and returns the project's name.
-fn select_project(session: &mut Session<'_>, options: &Options) -> Result<String, ApiError> {
-    let id = quorate_compose::identify(options, &LocalFiles).map_err(compose::load_error)?;
-    session.named_namespace = Some(id.namespace);
-    Ok(id.name)
 }
 
 fn convert(mut options: Options, arguments: &ComposeConvert, console: &mut Console<'_>) -> Result<(), CliError> {

@@ -13,8 +13,9 @@ use quorate_client::{
 };
 use quorate_commands::resource::pod_selection;
 use quorate_compose::{Options, dns_label};
+use quorate_objects::pod::run_state;
 use quorate_proto::{
-    error::Reason,
+    error::{ApiError, Reason},
     rpc::streaming::{ExecOptions, StreamKind, check_arg_count},
 };
 
@@ -47,6 +48,14 @@ pub(crate) async fn run(
         is_detached: flags.detach,
     };
     let pod = replicas::select_one(session, project, service, arguments.index, FAILED).await?;
+    if run_state::is_stopped(&pod) {
+        let because = format!("service `{service}` of project {project} is not running");
+        return Err(ApiError::new(Reason::NotFound, FAILED, because).hint(replicas::STATE_HINT).into());
+    }
+    if run_state::is_paused(&pod) {
+        let error = ApiError::new(Reason::Conflict, FAILED, format!("service `{service}` is paused"));
+        return Err(error.hint("run `quorate compose unpause`").into());
+    }
 
     let keyboard = InputSource::stdin()?;
     let Streams { stdin, tty } = Streams::new(flags, &keyboard);

@@ -73,6 +73,34 @@ pub(crate) enum BuildMode {
     Never,
 }
 
+impl Wanted<'_> {
+    /// Returns whether `up` builds the image without trying a pull first.
+    fn is_built_first(&self, mode: BuildMode, is_loaded: bool) -> bool {
+        let has_dockerfile = self.builds.iter().all(|build| build::has_dockerfile(build));
+        match mode {
+            _ if self.builds.is_empty() => false,
+            BuildMode::Always => true,
+            BuildMode::ByPolicy => policy::prefers_build(self.policy, has_dockerfile, is_loaded),
+            BuildMode::Never => false,
+        }
+    }
+}
+
+/// Fails if `up` would build one of `images` and this machine has no Docker. Changes nothing.
+pub(crate) async fn ensure_buildable(
+    session: &Session<'_>,
+    images: &[Wanted<'_>],
+    mode: BuildMode,
+) -> Result<(), ApiError> {
+    if images.iter().all(|image| image.builds.is_empty()) {
+        return Ok(());
+    }
+    let loaded = build::loaded_images(session).await?;
+    let is_built = |image: &&Wanted<'_>| image.is_built_first(mode, !build::loaded_ids(&loaded, image.name).is_empty());
+    let Some(first) = images.iter().find(is_built).and_then(|image| image.builds.first()) else { return Ok(()) };
+    build::ensure_engine(session, first).await
+}
+
 /// The reason why a name was not resolved.
 #[derive(Debug)]
 pub(crate) enum Failure {
@@ -167,10 +195,8 @@ impl Resolver {
         is_quiet_build: bool,
     ) -> Result<(), CliError> {
         let can_build = !image.builds.is_empty() && mode != BuildMode::Never;
-        let has_dockerfile = image.builds.iter().all(|build| build::has_dockerfile(build));
         let is_loaded = !self.loaded_ids(image.name).is_empty();
-        let prefers_build = mode == BuildMode::Always || policy::prefers_build(image.policy, has_dockerfile, is_loaded);
-        if !(can_build && prefers_build) {
+        if !image.is_built_first(mode, is_loaded) {
             match Box::pin(self.obtain(session, image.name, image.policy.unwrap_or(PullPolicy::Missing))).await {
                 Err(Failure::Unobtainable(error)) if can_build => note(session, &error, "building it instead")?,
                 Err(Failure::Unsupported(_)) if can_build => {}

@@ -1,10 +1,14 @@
 //! `quorate compose stop`, `start`, `restart` and `kill`.
 //!
-//! A pod cannot be stopped, so a stopped service is a workload that runs no pods. The state is in
-//! the workload, and therefore survives reboots and failovers.
+//! A stopped service keeps its pods, and with them its containers' files. Its workload has the same
+//! annotation as they, so the state survives reboots and failovers. Nodes before release 0.4 cannot
+//! stop a pod, so there a stopped service is a workload that runs no pods.
 //!
 //! Invariant: a running pod is never deleted while its controller would replace it, because the
 //! replacement would open the same data before the old process has exited.
+
+mod in_place;
+mod processes;
 
 use std::time::Duration;
 
@@ -14,12 +18,12 @@ use quorate_client::{
     output::{object_name, progress::Progress},
     session::Session,
 };
-use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL};
-use quorate_compose::{Condition, Options};
+use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
+use quorate_compose::{Condition, Options, PROJECT_LABEL};
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, SERVICES},
     object::Object,
-    pod::container_options::has_completed,
+    pod::{container_options::has_completed, run_state},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -30,19 +34,30 @@ use quorate_schema::patch::LAST_APPLIED;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::{
+    in_place::run_again,
+    processes::{pause, unpause},
+};
 use crate::{
     container_data,
     deployed::{DeployedProject, DeployedService, Selection},
-    readiness::{self, Obstacle, Phase},
-    replicas,
+    readiness::{self, HealthWaiter, Obstacle, Phase},
+    renew, replicas,
 };
 
-/// The annotation of a stopped workload, whose value is a Deployment's number of replicas. It is also
-/// the node label that a stopped DaemonSet selects, and that no node has.
+/// The annotation of a workload that is stopped without pods, whose value is a Deployment's number of
+/// replicas. It is also the node label that such a DaemonSet selects, and that no node has.
 const STOPPED: &str = "quorate.dev/compose-stopped";
 
 /// Time after the grace period within which a service's pods must be gone.
 const STOP_MARGIN: Duration = Duration::from_secs(120);
+
+/// What a stop does with a service's pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopMode {
+    KeepPods,
+    DeletePods,
+}
 
 pub(crate) async fn stop(
     session: &mut Session<'_>,
@@ -54,7 +69,7 @@ pub(crate) async fn stop(
     let selection = deployed.select(session, &arguments.services, "failed to stop the services")?;
     let services = deployed.selected(&selection);
     container_data::ensure_none(session, project, &with_active_pods(&services), "stop").await?;
-    stop_services(session, project, services, arguments.timeout).await
+    stop_until_started(session, project, services, arguments.timeout).await
 }
 
 pub(crate) async fn kill(
@@ -64,15 +79,17 @@ pub(crate) async fn kill(
     arguments: &ComposeKill,
 ) -> Result<(), CliError> {
     let what = "failed to kill the services";
-    if !matches!(arguments.signal.to_ascii_uppercase().as_str(), "SIGKILL" | "KILL" | "9") {
-        let because = "nodes send a signal only to stop a pod";
-        return Err(CliError::usage(what, because, "run `kill` in the service with `quorate compose exec`"));
-    }
+    // Docker does not restart a container that these signals end.
+    let timeout = match arguments.signal.to_ascii_uppercase().as_str() {
+        "SIGKILL" | "KILL" | "9" => Some(0),
+        "SIGTERM" | "TERM" | "15" => None,
+        _ => return Box::pin(processes::signal(session, options, project, arguments)).await,
+    };
     let deployed = DeployedProject::load(session, options, project).await?;
     let selection = deployed.select(session, &arguments.services, what)?;
     let services = deployed.selected(&selection);
     container_data::ensure_none(session, project, &with_active_pods(&services), "kill").await?;
-    stop_services(session, project, services, Some(0)).await
+    stop_until_started(session, project, services, timeout).await
 }
 
 pub(crate) async fn start(
@@ -90,11 +107,13 @@ pub(crate) async fn start(
         let error = ApiError::new(Reason::NotFound, what, format!("{subject} has not been created"));
         return Err(error.hint("run `quorate compose up`").into());
     }
-    let services = deployed.selected(&deployed.with_dependencies(requested.clone()));
+    let selection = deployed.with_dependencies(requested.clone());
+    let services = deployed.selected(&selection);
     // Running a Job again deletes its pod.
     let mut repeated = deployed.selected(&requested);
     repeated.retain(|service| is_finished_job(&service.workload));
     container_data::ensure_none(session, project, &repeated, "start").await?;
+    Box::pin(renew::copies(session, options, project, &selection)).await?;
     let goal = if arguments.wait { Condition::Healthy } else { Condition::Started };
     start_services(session, project, &services, &requested, goal, arguments.wait_timeout).await
 }
@@ -114,21 +133,31 @@ pub(crate) async fn restart(
     let mut replaced = services.clone();
     replaced.retain(|service| !is_stopped(&service.workload));
     container_data::ensure_none(session, project, &replaced, "restart").await?;
-    stop_services(session, project, services.clone(), arguments.timeout).await?;
-    start_services(session, project, &services, &selection, Condition::Started, arguments.wait_timeout).await
+    stop_until_started(session, project, services.clone(), arguments.timeout).await?;
+    // A file that cannot be read must not leave the services stopped.
+    let renewed = Box::pin(renew::copies(session, options, project, &selection)).await;
+    start_services(session, project, &services, &selection, Condition::Started, arguments.wait_timeout).await?;
+    renewed
 }
 
-/// Returns the services whose pods a stop deletes.
+/// Returns the services whose containers a stop ends.
 fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedService> {
-    services.iter().copied().filter(|service| stop_patch(&service.workload).is_some()).collect()
+    let is_active = |workload: &Object| !is_stopped(workload) && !is_finished_job(workload);
+    services.iter().copied().filter(|service| is_active(&service.workload)).collect()
 }
 
-/// Lets a stopped workload run pods again. Does nothing if it is not stopped.
+/// Lets a stopped service run again. Does nothing if it is not stopped.
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
-    match resume_patch(workload) {
-        Some(patch) => session.patch(kind_of(workload), workload.name(), &patch, false).await.map(drop),
-        None => Ok(()),
+    let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
+    let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": {(run_state::STOPPED): null}}}));
+    for patch in [of_kept_pods, resume_patch(workload)].into_iter().flatten() {
+        session.patch(kind_of(workload), workload.name(), &patch, false).await?;
     }
+    // An interrupted command may have left only the pods stopped.
+    let (Some(project), Some(service)) = (workload.label(PROJECT_LABEL), service_of(workload)) else { return Ok(()) };
+    let mut pods = replicas::of_workload(session, project, service).await?;
+    pods.retain(run_state::is_stopped);
+    Box::pin(in_place::start(session, &pods)).await
 }
 
 fn kind_of(workload: &Object) -> &'static Kind {
@@ -143,8 +172,13 @@ fn replica_count(workload: &Object) -> u64 {
     workload.as_workload().replicas().and_then(|count| u64::try_from(count).ok()).unwrap_or(1)
 }
 
-/// Returns whether `stop` has stopped a workload, and nobody has scaled it up since.
+/// Returns whether `stop` has stopped a workload, with or without its pods.
 pub(crate) fn is_stopped(workload: &Object) -> bool {
+    workload.annotation(run_state::STOPPED).is_some() || is_scaled_down(workload)
+}
+
+/// Returns whether `stop` has removed a workload's pods, and nobody has scaled it up since.
+fn is_scaled_down(workload: &Object) -> bool {
     let is_scaled_up = workload.kind() == DEPLOYMENTS.kind && replica_count(workload) > 0;
     workload.annotation(STOPPED).is_some() && !is_scaled_up
 }
@@ -156,7 +190,7 @@ pub(crate) fn is_finished_job(workload: &Object) -> bool {
 
 /// Returns the patch that makes a workload's controller remove its pods, if one is needed.
 fn stop_patch(workload: &Object) -> Option<Value> {
-    if is_stopped(workload) || is_finished_job(workload) {
+    if is_scaled_down(workload) || is_finished_job(workload) {
         return None;
     }
     let spec = match workload.kind() {
@@ -172,7 +206,7 @@ fn resume_patch(workload: &Object) -> Option<Value> {
     let replicas = workload.annotation(STOPPED)?.parse::<u32>().unwrap_or(1);
     let has_own_selector = workload.as_workload().pod_spec().node_selector().len() > 1;
     let spec = match workload.kind() {
-        _ if !is_stopped(workload) => json!({}),
+        _ if !is_scaled_down(workload) => json!({}),
         "DaemonSet" if has_own_selector => json!({"template": {"spec": {"nodeSelector": {STOPPED: null}}}}),
         "DaemonSet" => json!({"template": {"spec": {"nodeSelector": null}}}),
         "Job" => json!({"suspend": false}),
@@ -181,12 +215,50 @@ fn resume_patch(workload: &Object) -> Option<Value> {
     Some(json!({"metadata": {"annotations": {STOPPED: null}}, "spec": spec}))
 }
 
-/// Stops services, each after those that depend on it. `timeout` shortens their grace periods.
+/// Returns the patch that makes the new pods of a workload stay stopped, if it can have any.
+fn stop_in_place_patch(workload: &Object) -> Option<Value> {
+    let annotations = json!({(run_state::STOPPED): grace_period(workload).to_string()});
+    (!is_stopped(workload) && !is_finished_job(workload)).then(|| json!({"metadata": {"annotations": annotations}}))
+}
+
+/// Returns the grace period of a workload's pods in seconds.
+fn grace_period(workload: &Object) -> u32 {
+    let grace = workload.as_workload().pod_spec().termination_grace_period_seconds();
+    grace.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or_default()
+}
+
+/// Stops services that are about to be deleted, and removes their pods. `timeout` shortens their grace periods.
 pub(crate) async fn stop_services(
+    session: &mut Session<'_>,
+    project: &str,
+    services: Vec<&DeployedService>,
+    timeout: Option<u32>,
+) -> Result<(), CliError> {
+    Box::pin(stop_in_order(session, project, services, timeout, StopMode::DeletePods)).await
+}
+
+/// Stops services, and keeps their containers if the nodes can.
+async fn stop_until_started(
+    session: &mut Session<'_>,
+    project: &str,
+    services: Vec<&DeployedService>,
+    timeout: Option<u32>,
+) -> Result<(), CliError> {
+    let mode = if in_place::is_supported(session).await? { StopMode::KeepPods } else { StopMode::DeletePods };
+    if mode == StopMode::DeletePods && !with_active_pods(&services).is_empty() {
+        let loss = "the containers are replaced, and their files outside volumes are lost";
+        writeln!(session.console.err, "warning: {loss}, because a node runs a release before 0.4")?;
+    }
+    Box::pin(stop_in_order(session, project, services, timeout, mode)).await
+}
+
+/// Stops each service after those that depend on it.
+async fn stop_in_order(
     session: &mut Session<'_>,
     project: &str,
     mut pending: Vec<&DeployedService>,
     timeout: Option<u32>,
+    mode: StopMode,
 ) -> Result<(), CliError> {
     let progress = Progress::items("Stopping services", pending.len());
     while !pending.is_empty() {
@@ -196,12 +268,20 @@ pub(crate) async fn stop_services(
         let (later, now): (Vec<&DeployedService>, Vec<&DeployedService>) =
             pending.into_iter().partition(|service| needed.contains(&service.name));
         for DeployedService { workload, .. } in &now {
-            if let Some(patch) = stop_patch(workload) {
+            let patch = match mode {
+                StopMode::KeepPods => stop_in_place_patch(workload),
+                StopMode::DeletePods => stop_patch(workload),
+            };
+            if let Some(patch) = patch {
                 session.patch(kind_of(workload), workload.name(), &patch, false).await?;
             }
         }
+        // All of them get their signal before the first is awaited.
         for service in &now {
-            wait_until_stopped(session, project, service, timeout).await?;
+            pods_to_stop(session, project, service, timeout, mode).await?;
+        }
+        for service in &now {
+            wait_until_stopped(session, project, service, timeout, mode).await?;
             writeln!(session.console.out, "{}: stopped", service.display_name)?;
         }
         pending = later;
@@ -210,15 +290,35 @@ pub(crate) async fn stop_services(
     Ok(())
 }
 
+/// Returns the pods of a service that may still run. With [`StopMode::KeepPods`], asks each to stop.
+async fn pods_to_stop(
+    session: &Session<'_>,
+    project: &str,
+    service: &DeployedService,
+    timeout: Option<u32>,
+    mode: StopMode,
+) -> Result<Vec<Object>, ApiError> {
+    let mut pods = replicas::of_workload(session, project, &service.name).await?;
+    pods.retain(|pod| !pod.as_pod().is_finished());
+    if mode == StopMode::KeepPods {
+        pods.retain(|pod| !in_place::has_stopped(pod));
+        let grace = grace_period(&service.workload);
+        for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+            in_place::request_stop(session, pod, timeout.map_or(grace, |seconds| seconds.min(grace))).await?;
+        }
+    }
+    Ok(pods)
+}
+
 async fn wait_until_stopped(
     session: &mut Session<'_>,
     project: &str,
     service: &DeployedService,
     timeout: Option<u32>,
+    mode: StopMode,
 ) -> Result<(), CliError> {
-    let DeployedService { name, display_name, workload, .. } = service;
-    let grace = workload.as_workload().pod_spec().termination_grace_period_seconds();
-    let grace = grace.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or_default();
+    let DeployedService { display_name, workload, .. } = service;
+    let grace = grace_period(workload);
     if timeout.is_some_and(|seconds| seconds > grace) {
         let remedy = "raise its `stop_grace_period` to give it longer";
         writeln!(session.console.err, "warning: {display_name} is killed after at most {grace} s ({remedy})")?;
@@ -227,8 +327,7 @@ async fn wait_until_stopped(
     let shorter_grace = timeout.filter(|seconds| *seconds < grace).map(|seconds| seconds.max(1));
     let deadline = Instant::now() + Duration::from_secs(grace.into()) + STOP_MARGIN;
     loop {
-        let mut pods = replicas::of_workload(session, project, name).await?;
-        pods.retain(|pod| !pod.as_pod().is_finished());
+        let pods = pods_to_stop(session, project, service, timeout, mode).await?;
         let Some(remaining) = pods.iter().find(|pod| !pod.as_pod().is_lost()) else {
             for pod in &pods {
                 let node = pod.as_pod().node_name().unwrap_or_default();
@@ -283,7 +382,8 @@ async fn start_services(
         for dependency in &service.dependencies {
             let Some(other) = services.iter().find(|other| other.name == dependency.service) else { continue };
             if !failed.contains(&other.name)
-                && let Err(error) = wait_for(session, project, other, dependency.condition, deadline).await
+                && let Err(error) =
+                    wait_for(session, project, other, dependency.condition, HealthWaiter::Dependent, deadline).await
             {
                 errors.push(error);
                 failed.insert(other.name.clone());
@@ -300,7 +400,7 @@ async fn start_services(
         resume(session, project, service, requested.contains(&service.name), deadline).await?;
     }
     for service in services.iter().filter(|service| !failed.contains(&service.name)) {
-        match wait_for(session, project, service, goal, deadline).await {
+        match wait_for(session, project, service, goal, HealthWaiter::Command, deadline).await {
             Ok(phase) => writeln!(session.console.out, "{}: {}", service.display_name, phase.name())?,
             Err(error) => errors.push(error),
         }
@@ -334,8 +434,7 @@ async fn resume(
     if !is_finished_job(&workload) {
         let pods = replicas::of_workload(session, project, &service.name).await?;
         for pod in pods.iter().filter(|pod| has_completed(pod)) {
-            inventory::delete(session, pod, Propagation::Background).await?;
-            inventory::wait_until_gone(session, pod, deadline).await?;
+            Box::pin(run_again(session, pod, deadline)).await?;
         }
         return Ok(());
     }
@@ -347,7 +446,9 @@ async fn resume(
     inventory::delete(session, &workload, Propagation::Foreground).await?;
     inventory::wait_until_gone(session, &workload, deadline).await?;
     let (request, object) = (session.client.request_id(), Document(manifest.to_owned().into()));
-    session.write(Request::Apply { request, object, dry_run: false }).await.map(drop)
+    let written = session.write(Request::Apply { request, object, dry_run: false }).await?;
+    // `create` writes its manifests as stopped.
+    clear_stop(session, &written.object).await
 }
 
 /// Waits until a service satisfies a condition, and returns its phase.
@@ -356,12 +457,17 @@ async fn wait_for(
     project: &str,
     service: &DeployedService,
     condition: Condition,
+    waiter: HealthWaiter,
     deadline: Instant,
 ) -> Result<Phase, ApiError> {
     loop {
         let workload = current_workload(session, service).await?;
         let objects = inventory::list(session, project, &[&PODS, &SERVICES]).await?;
-        let state = readiness::state(&workload, &objects);
+        let mut state = readiness::state(&workload, &objects);
+        if condition == Condition::Healthy {
+            let pods = readiness::pods(&objects, Some(service.name.as_str()));
+            state = readiness::with_health(state, pods, waiter, session.clock.wall());
+        }
         if state.phase.satisfies(condition) {
             return Ok(state.phase);
         }
@@ -411,6 +517,16 @@ mod tests {
             workload.merge(&patch);
             assert_eq!((workload.at(&["spec"]), workload.annotation(STOPPED)), (Some(&spec), None));
         }
+    }
+
+    #[test]
+    fn service_that_is_stopped_in_place_can_still_lose_its_pods() {
+        let mut workload = workload("Deployment", &json!({"replicas": 2}));
+        let patch = stop_in_place_patch(&workload).unwrap();
+        workload.merge(&patch);
+        assert!(is_stopped(&workload) && replica_count(&workload) == 2);
+        assert_eq!(stop_in_place_patch(&workload), None);
+        assert_eq!(stop_patch(&workload).unwrap()["spec"], json!({"replicas": 0}));
     }
 
     #[test]

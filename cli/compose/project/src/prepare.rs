@@ -1,5 +1,7 @@
 //! The first steps of `up`, `pull` and `build`: finding the project and selecting its services.
 
+use std::io;
+
 use quorate_client::session::Session;
 use quorate_commands::resource::compose::{self, LocalFiles};
 use quorate_compose::{ClaimRole, Options, Project, Service, dns_label};
@@ -31,6 +33,23 @@ pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
         }
     }
     convert_silently(&options)
+}
+
+/// Returns whether one of Docker Compose's boolean variables is true.
+pub(crate) fn is_set(options: &Options, variable: &str) -> bool {
+    options.environment.get(variable).is_some_and(|value| matches!(value.to_lowercase().as_str(), "1" | "true"))
+}
+
+/// Tells the user that the project has services which the given files do not define.
+pub(crate) fn warn_of_orphans(session: &mut Session<'_>, options: &Options, orphans: &[&str]) -> io::Result<()> {
+    if orphans.is_empty() || is_set(options, "COMPOSE_IGNORE_ORPHANS") {
+        return Ok(());
+    }
+    let names = orphans.join(", ");
+    writeln!(
+        session.console.err,
+        "warning: kept {names}, which other files have defined (--remove-orphans deletes them)"
+    )
 }
 
 /// Returns the services that a command works on.

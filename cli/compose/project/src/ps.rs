@@ -1,8 +1,10 @@
 //! `quorate compose ps`: list the containers of a project and the addresses of its services.
 
+pub(crate) mod template;
+
 use std::collections::BTreeSet;
 
-use quorate_args::compose::{ComposePs, ContainerState, ListFormat};
+use quorate_args::compose::{ComposePs, ContainerState};
 use quorate_client::{
     error::CliError,
     output::TableWriter,
@@ -11,15 +13,21 @@ use quorate_client::{
 use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of};
 use quorate_compose::{ONE_OFF_LABEL, Options, PROJECT_LABEL, dns_label};
 use quorate_objects::{
-    accessors::{Container, ContainerPort},
+    accessors::{Container, ContainerPort, ContainerStatus},
+    compose::unhealthy_containers,
     kinds::{INGRESSES, PODS},
+    meta::age,
     object::Object,
-    pod::container_options::has_container_completed,
+    pod::{container_options::has_container_completed, run_state},
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{ApiError, Reason},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use self::template::{Field, Template};
 use crate::{
     deployed, lifecycle,
     port::{self, Publisher},
@@ -29,22 +37,126 @@ use crate::{
 /// The columns of the server's pod table that are shown.
 const POD_COLUMNS: [&str; 6] = ["NAME", "READY", "STATUS", "RESTARTS", "AGE", "NODE"];
 
+/// The fields for `--format`.
+const FIELDS: &[Field] = &[
+    ("ID", "CONTAINER ID"),
+    ("Name", "NAME"),
+    ("Names", "NAMES"),
+    ("Image", "IMAGE"),
+    ("Command", "COMMAND"),
+    ("Project", "PROJECT"),
+    ("Service", "SERVICE"),
+    ("CreatedAt", "CREATED AT"),
+    ("RunningFor", "CREATED"),
+    ("State", "STATE"),
+    ("Status", "STATUS"),
+    ("Health", "HEALTH"),
+    ("ExitCode", "EXIT CODE"),
+    ("Ports", "PORTS"),
+    ("Publishers", "PUBLISHERS"),
+    ("Node", "NODE"),
+    ("Addresses", "ADDRESSES"),
+    ("IsOneOff", "ONE-OFF"),
+];
+
+const UNHEALTHY: &str = "unhealthy";
+
 /// A container, or a service without one. The JSON has the field names of `docker compose ps`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
-    service: String,
+pub(crate) struct Entry {
+    /// The name in the files if they are readable, and otherwise that of the container.
+    pub(crate) service: String,
+    #[serde(skip)]
+    pub(crate) container: String,
+    #[serde(skip)]
+    pub(crate) pod: Option<Object>,
     /// The name of the pod. Empty if there is none.
     name: String,
-    image: String,
-    state: ContainerState,
+    pub(crate) image: String,
+    /// Empty if the container runs its image's command.
+    command: String,
+    pub(crate) state: ContainerState,
     /// `starting`, `healthy` or `unhealthy`. Empty without a running health check.
     health: &'static str,
     exit_code: i64,
-    node: String,
+    pub(crate) node: String,
     publishers: Vec<Publisher>,
     addresses: Vec<String>,
-    is_one_off: bool,
+    pub(crate) is_one_off: bool,
+}
+
+impl Entry {
+    pub(crate) fn status(&self) -> Option<ContainerStatus<'_>> {
+        replicas::container_status(self.pod.as_ref()?, &self.container)
+    }
+
+    /// Returns a name that also tells the containers of a shared pod apart.
+    pub(crate) fn container_name(&self) -> String {
+        match &self.pod {
+            None => self.service.clone(),
+            Some(pod) if pod.as_pod().spec().containers().count() > 1 => format!("{}/{}", self.name, self.container),
+            Some(_) => self.name.clone(),
+        }
+    }
+
+    /// Describes the state as `docker ps` does.
+    fn describe_state(&self, now: Timestamp) -> String {
+        let started_at = self.status().and_then(|status| status.state().running()?["startedAt"].as_str());
+        let uptime = age::since(started_at, now);
+        match (self.state, self.health) {
+            (ContainerState::Running, "") => format!("Up {uptime}"),
+            (ContainerState::Running, "starting") => format!("Up {uptime} (health: starting)"),
+            (ContainerState::Running, health) => format!("Up {uptime} ({health})"),
+            (ContainerState::Paused, _) => format!("Up {uptime} (Paused)"),
+            (ContainerState::Exited | ContainerState::Restarting, _) => {
+                format!("{:?} ({})", self.state, self.exit_code)
+            }
+            (state, _) => format!("{state:?}"),
+        }
+    }
+
+    /// Returns the values of [`FIELDS`].
+    fn to_row(&self, project: &str, now: Timestamp) -> Value {
+        let created_at = self.pod.as_ref().and_then(Object::creation_timestamp);
+        let mut row = json!(self);
+        row["ID"] = json!(self.name);
+        row["Names"] = json!(self.name);
+        row["Project"] = json!(project);
+        row["CreatedAt"] = json!(created_at.unwrap_or_default());
+        row["RunningFor"] = json!(created_at.map_or_else(String::new, |time| age::since(time, now) + " ago"));
+        row["Status"] = json!(self.describe_state(now));
+        row["Ports"] = json!(self.addresses.join(", "));
+        row
+    }
+}
+
+/// Returns the containers of the services in `names`, or of all services if there are none.
+pub(crate) async fn list(
+    session: &Session<'_>,
+    options: &Options,
+    project: &str,
+    names: &[String],
+) -> Result<Vec<Entry>, ApiError> {
+    let objects = inventory::list(session, project, &[ROUTING_KINDS, WORKLOAD_KINDS, &[&PODS]].concat()).await?;
+    let mut entries = entries(&objects, session.clock.wall());
+    // The cluster has only DNS labels. Without readable files, as with -p alone, these are shown.
+    let defined = deployed::full_outline(options).map(|outline| outline.services).unwrap_or_default();
+    for name in names {
+        let is_deployed = entries.iter().any(|entry| entry.container == dns_label(name));
+        if !is_deployed && defined.iter().all(|service| service.name != *name) {
+            let because = format!("project {project} has no service `{name}`");
+            let error = ApiError::new(Reason::NotFound, "failed to list the service", because);
+            return Err(error.hint(replicas::STATE_HINT));
+        }
+    }
+    entries.retain(|entry| names.is_empty() || names.iter().any(|name| dns_label(name) == entry.container));
+    for entry in &mut entries {
+        if let Some(service) = defined.iter().find(|service| dns_label(&service.name) == entry.container) {
+            entry.service.clone_from(&service.name);
+        }
+    }
+    Ok(entries)
 }
 
 pub(crate) async fn run(
@@ -53,38 +165,20 @@ pub(crate) async fn run(
     project: &str,
     arguments: &ComposePs,
 ) -> Result<(), CliError> {
-    let objects = inventory::list(session, project, &[ROUTING_KINDS, WORKLOAD_KINDS, &[&PODS]].concat()).await?;
-    let mut entries = entries(&objects);
-    // The cluster has only DNS labels. Without readable files, as with -p alone, these are shown.
-    let defined = deployed::full_outline(options).map(|outline| outline.services).unwrap_or_default();
-    for name in &arguments.names {
-        let is_deployed = entries.iter().any(|entry| entry.service == dns_label(name));
-        if !is_deployed && defined.iter().all(|service| service.name != *name) {
-            let because = format!("project {project} has no service `{name}`");
-            let error = ApiError::new(Reason::NotFound, "failed to list the service", because);
-            return Err(error.hint(replicas::STATE_HINT).into());
-        }
-    }
+    let has_template = !template::is_default(&arguments.format);
+    let template = has_template.then(|| Template::parse(&arguments.format, FIELDS)).transpose()?;
+    let mut entries = list(session, options, project, &arguments.names).await?;
     let has_exited_service = entries.iter().any(|entry| !entry.is_one_off && entry.state == ContainerState::Exited);
     entries.retain(|entry| is_listed(entry, arguments));
-    for entry in &mut entries {
-        if let Some(service) = defined.iter().find(|service| dns_label(&service.name) == entry.service) {
-            entry.service.clone_from(&service.name);
-        }
-    }
 
     if arguments.services || arguments.quiet {
         let names = entries.iter().map(|entry| if arguments.services { &entry.service } else { &entry.name });
         for name in names.filter(|name| !name.is_empty()).collect::<BTreeSet<_>>() {
             writeln!(session.console.out, "{name}")?;
         }
-    } else if arguments.format == ListFormat::Json {
-        for entry in &entries {
-            let mut line = json!(entry);
-            line["ID"] = json!(entry.name);
-            line["Project"] = json!(project);
-            writeln!(session.console.out, "{line}")?;
-        }
+    } else if let Some(template) = template {
+        let rows: Vec<Value> = entries.iter().map(|entry| entry.to_row(project, session.clock.wall())).collect();
+        template.print(&rows, session.console.out)?;
     } else {
         print_table(session, project, &entries).await?;
         let is_filtered = !(arguments.names.is_empty() && arguments.status.is_empty() && arguments.filter.is_empty());
@@ -96,8 +190,7 @@ pub(crate) async fn run(
 }
 
 fn is_listed(entry: &Entry, arguments: &ComposePs) -> bool {
-    let is_named = arguments.names.iter().any(|name| dns_label(name) == entry.service);
-    if !(is_named || arguments.names.is_empty()) || (entry.is_one_off && !arguments.all) {
+    if entry.is_one_off && !arguments.all {
         return false;
     }
     if arguments.status.is_empty() && arguments.filter.is_empty() {
@@ -123,7 +216,14 @@ async fn print_table(session: &mut Session<'_>, project: &str, entries: &[Entry]
         } else {
             // The pod may have been deleted since it was listed.
             let Some(pod) = table.rows.iter().find(|pod| pod.name == entry.name) else { continue };
-            row.extend(columns.map(|column| column.and_then(|at| pod.cells.get(at)).cloned().unwrap_or_default()));
+            let [name, ready, mut status, restarts, age, node] =
+                columns.map(|column| column.and_then(|at| pod.cells.get(at)).cloned().unwrap_or_default());
+            if entry.health == UNHEALTHY {
+                status = format!("{status} ({UNHEALTHY})");
+            } else if entry.state == ContainerState::Paused {
+                status = "Paused".to_owned();
+            }
+            row.extend([name, ready, status, restarts, age, node]);
         }
         row.push(if entry.addresses.is_empty() { "<none>".to_owned() } else { entry.addresses.join(", ") });
         rows.push(row);
@@ -137,11 +237,12 @@ pub(crate) fn is_workload(object: &Object) -> bool {
 }
 
 /// Returns the entries for the objects of a project, ordered by service.
-fn entries(objects: &[Object]) -> Vec<Entry> {
+fn entries(objects: &[Object], now: Timestamp) -> Vec<Entry> {
     let mut entries = Vec::new();
     for pod in objects.iter().filter(|object| replicas::is_replica(object) || object.label(ONE_OFF_LABEL).is_some()) {
         if pod.kind() == PODS.kind {
-            entries.extend(pod.as_pod().spec().containers().map(|container| container_entry(pod, container, objects)));
+            let containers = pod.as_pod().spec().containers();
+            entries.extend(containers.map(|container| container_entry(pod, container, objects, now)));
         }
     }
     for workload in objects.iter().filter(|object| is_workload(object)) {
@@ -150,11 +251,15 @@ fn entries(objects: &[Object]) -> Vec<Entry> {
         }
         let is_scaled_down = workload.as_workload().replicas() == Some(0);
         let has_exited = is_scaled_down || lifecycle::is_stopped(workload) || lifecycle::is_finished_job(workload);
-        for container in workload.as_workload().pod_spec().containers().as_json() {
+        for container in workload.as_workload().pod_spec().containers() {
+            let name = container.name().unwrap_or_default();
             entries.push(Entry {
-                service: container["name"].as_str().unwrap_or_default().to_owned(),
+                service: name.to_owned(),
+                container: name.to_owned(),
+                pod: None,
                 name: String::new(),
-                image: container["image"].as_str().unwrap_or_default().to_owned(),
+                image: container.image().unwrap_or_default().to_owned(),
+                command: command_line(container),
                 state: if has_exited { ContainerState::Exited } else { ContainerState::Created },
                 health: "",
                 exit_code: 0,
@@ -169,7 +274,12 @@ fn entries(objects: &[Object]) -> Vec<Entry> {
     entries
 }
 
-fn container_entry(pod: &Object, container: Container<'_>, objects: &[Object]) -> Entry {
+fn command_line(container: Container<'_>) -> String {
+    let words = container.command().iter().chain(container.args()).filter_map(Value::as_str);
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn container_entry(pod: &Object, container: Container<'_>, objects: &[Object], now: Timestamp) -> Entry {
     let name = container.name().unwrap_or_default();
     let state = container_state(pod, name);
     let status = replicas::container_status(pod, name);
@@ -177,15 +287,18 @@ fn container_entry(pod: &Object, container: Container<'_>, objects: &[Object]) -
     let health = match status.filter(|_| is_checked) {
         None => "",
         Some(status) if status.ready() => "healthy",
-        Some(status) if status.started() => "unhealthy",
+        Some(_) if unhealthy_containers(pod, now).contains(&name) => UNHEALTHY,
         Some(_) => "starting",
     };
     let ended = status.and_then(|status| status.state().terminated().or_else(|| status.last_state().terminated()));
-    let ended = ended.filter(|_| state != ContainerState::Running);
+    let ended = ended.filter(|_| !matches!(state, ContainerState::Running | ContainerState::Paused));
     Entry {
         service: name.to_owned(),
+        container: name.to_owned(),
+        pod: Some(pod.clone()),
         name: pod.name().to_owned(),
         image: container.image().unwrap_or_default().to_owned(),
+        command: command_line(container),
         state,
         health,
         exit_code: ended.and_then(|ended| ended.exit_code()).unwrap_or_default(),
@@ -206,7 +319,9 @@ pub(crate) fn container_state(pod: &Object, container: &str) -> ContainerState {
     }
     let Some(status) = replicas::container_status(pod, container) else { return ContainerState::Created };
     if status.state().running().is_some() {
-        ContainerState::Running
+        if run_state::is_paused(pod) { ContainerState::Paused } else { ContainerState::Running }
+    } else if run_state::is_container_stopped(status) {
+        ContainerState::Exited
     } else if status.state().terminated().is_some() || status.last_state().terminated().is_some() {
         ContainerState::Restarting
     } else {
@@ -289,15 +404,24 @@ mod tests {
                 (ContainerState::Running, "healthy", 0),
             ),
             ("Running", json!({"state": {"waiting": {}}, "lastState": crashed}), (ContainerState::Restarting, "", 3)),
+            (
+                "Running",
+                json!({"state": {"waiting": {"reason": run_state::STOPPED_REASON}}, "lastState": crashed}),
+                (ContainerState::Exited, "", 3),
+            ),
             ("Failed", json!({"state": crashed}), (ContainerState::Exited, "", 3)),
         ] {
             status["name"] = json!("web");
             let pod = json!({
-                "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "labels": {ONE_OFF_LABEL: "web"}},
+                "apiVersion": "v1", "kind": "Pod",
+                "metadata": {"name": "a", "labels": {ONE_OFF_LABEL: "web", PROJECT_LABEL: "shop"}},
                 "spec": {"containers": [{"name": "web", "readinessProbe": {}}]},
                 "status": {"phase": phase, "containerStatuses": [status]},
             });
-            let entry = entries(&[Object::from_value(pod).unwrap()]).remove(0);
+            let entry = entries(&[Object::from_value(pod).unwrap()], Timestamp::UNIX_EPOCH).remove(0);
+            let row = entry.to_row("shop", Timestamp::UNIX_EPOCH);
+            let keys: BTreeSet<&str> = row.as_object().unwrap().keys().map(String::as_str).collect();
+            assert_eq!(keys, FIELDS.iter().map(|(name, _)| *name).collect::<BTreeSet<_>>());
             assert_eq!((entry.state, entry.health, entry.exit_code), expected, "{status}");
         }
     }

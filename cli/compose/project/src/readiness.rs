@@ -4,11 +4,16 @@ use quorate_commands::compose_state::inventory::service_of;
 use quorate_compose::{Condition, ONE_OFF_LABEL};
 use quorate_objects::{
     accessors::{self, ContainerStatus},
+    compose::{UNHEALTHY_AFTER, unhealthy_containers},
     kinds::{DAEMONSETS, JOBS, PODS},
     object::Object,
-    pod::container_options::{has_completed, has_container_completed},
+    pod::{
+        container_options::{ANNOTATION, PodOptions, StartCondition, has_completed, has_container_completed},
+        run_state::is_container_stopped,
+    },
 };
 use quorate_problems::pod::describe_exit;
+use quorate_proto::clock::Timestamp;
 
 /// The progress of a service towards its desired state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +31,7 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// Returns whether a `depends_on` condition holds.
+    /// Returns whether a condition holds. For `service_healthy`, [`with_health`] must have seen the state first.
     pub(crate) const fn satisfies(self, condition: Condition) -> bool {
         match condition {
             Condition::Started => matches!(self, Self::Started | Self::Ready | Self::Completed),
@@ -105,6 +110,66 @@ pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
     }
 }
 
+/// Who waits for a service to become healthy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HealthWaiter {
+    Nobody,
+    /// The command, which accepts a service that completes or is restarted.
+    Command,
+    /// Another service, with `service_healthy`.
+    Dependent,
+}
+
+/// Fails a service at the point where Docker Compose stops waiting for its health. `pods` are those of this attempt.
+pub(crate) fn with_health<'a>(
+    state: State,
+    mut pods: impl Iterator<Item = &'a Object>,
+    waiter: HealthWaiter,
+    now: Timestamp,
+) -> State {
+    let problem = match state.phase {
+        Phase::Failed => None,
+        Phase::Completed if waiter == HealthWaiter::Dependent => {
+            Some("it exited with code 0, but another service needs it to be healthy".to_owned())
+        }
+        _ => pods.find_map(|pod| health_failure(pod, waiter, now)),
+    };
+    problem.map_or(state, |problem| State { phase: Phase::Failed, problem: Some(problem) })
+}
+
+fn health_failure(pod: &Object, waiter: HealthWaiter, now: Timestamp) -> Option<String> {
+    // Without the annotation, a container seems unhealthy between its startup probe and its first readiness probe.
+    let unhealthy = pod.annotation(UNHEALTHY_AFTER).map_or_else(Vec::new, |_| unhealthy_containers(pod, now));
+    let awaited = awaited_within(pod);
+    for container in pod.as_pod().spec().containers().filter(|container| container.readiness_probe().is_some()) {
+        let name = container.name().unwrap_or_default();
+        let has_dependent = waiter == HealthWaiter::Dependent || awaited.iter().any(|other| other == name);
+        if unhealthy.contains(&name) && (has_dependent || waiter == HealthWaiter::Command) {
+            return Some(format!("container {name} is unhealthy"));
+        }
+        let Some(status) = pod.as_pod().status().container_statuses().find(|it| it.name() == Some(name)) else {
+            continue;
+        };
+        // The first restart is immediate, so only a second exit is certain to be seen.
+        let is_backing_off = status.state().waiting().is_some_and(|it| it.reason() == Some("CrashLoopBackOff"));
+        let has_exited = is_backing_off || has_container_completed(pod, name);
+        let exit = status.state().terminated().or_else(|| status.last_state().terminated());
+        if let Some(exit) = exit.filter(|_| has_dependent && has_exited) {
+            return Some(format!("container {name} is not healthy: it {}", describe_exit(exit)));
+        }
+    }
+    None
+}
+
+/// Returns the containers for whose health another container of the same pod is waiting.
+fn awaited_within(pod: &Object) -> Vec<String> {
+    // The pod's status reports invalid options.
+    let Ok(options) = PodOptions::parse(pod.annotation(ANNOTATION)) else { return Vec::new() };
+    let waiting = pod.as_pod().status().container_statuses().filter(|status| status.state().waiting().is_some());
+    let dependencies = waiting.flat_map(|status| options.starts_after(status.name().unwrap_or_default()));
+    dependencies.filter(|(_, until)| *until == StartCondition::Healthy).map(|(name, _)| name.to_owned()).collect()
+}
+
 /// Returns the statuses of a pod's containers, without those that stay completed.
 fn unfinished_containers(pod: &Object) -> impl Iterator<Item = ContainerStatus<'_>> {
     let statuses = pod.as_pod().status().container_statuses();
@@ -171,6 +236,9 @@ pub(crate) fn pod_problem(pod: &Object) -> Option<String> {
 
 fn container_problem(status: ContainerStatus<'_>, can_restart: bool) -> Option<String> {
     let name = status.name().unwrap_or_default();
+    if is_container_stopped(status) {
+        return None;
+    }
     let waiting = status.state().waiting().filter(|waiting| {
         !matches!(waiting.reason(), Some("ContainerCreating" | "PodInitializing" | "CrashLoopBackOff"))
     });
@@ -189,8 +257,7 @@ fn container_problem(status: ContainerStatus<'_>, can_restart: bool) -> Option<S
 
 #[cfg(test)]
 mod tests {
-    use quorate_compose::SERVICE_LABEL;
-    use quorate_objects::pod::container_options::ANNOTATION;
+    use quorate_compose::{PROJECT_LABEL, SERVICE_LABEL};
     use serde_json::{Value, json};
 
     use super::*;
@@ -246,6 +313,37 @@ mod tests {
             let waiting = pod(&status);
             assert_eq!(obstacle(&waiting), expected, "{reason}");
         }
+    }
+
+    #[test]
+    fn service_fails_only_for_those_who_wait_for_its_health() {
+        use HealthWaiter::{Command, Dependent, Nobody};
+
+        let checked = |status: Value| {
+            let statuses = json!([status, {"name": "app", "state": {"waiting": {}}}]);
+            let spec = json!({"containers": [{"name": "web", "readinessProbe": {}}, {"name": "app"}]});
+            let mut pod = object("Pod", &spec, &json!({"containerStatuses": statuses}));
+            pod.set(&["metadata", "labels", PROJECT_LABEL], "shop");
+            pod.set(&["metadata", "annotations", UNHEALTHY_AFTER], "web=10");
+            pod
+        };
+        let fails = |phase: Phase, pod: &Object, second: i64| {
+            let now = Timestamp::from_second(second).unwrap();
+            [Nobody, Command, Dependent].map(|waiter| {
+                with_health(State { phase, problem: None }, std::iter::once(pod), waiter, now).phase == Phase::Failed
+            })
+        };
+        let mut failing = checked(json!({"name": "web", "state": {"running": {"startedAt": "1970-01-01T00:00:00Z"}}}));
+        assert_eq!(fails(Phase::Started, &failing, 9), [false; 3]);
+        assert_eq!(fails(Phase::Started, &failing, 10), [false, true, true]);
+        assert_eq!(fails(Phase::Completed, &failing, 0), [false, false, true]);
+        let options = r#"{"containers": {"app": {"startsAfter": {"web": "healthy"}}}}"#;
+        failing.set(&["metadata", "annotations", ANNOTATION], options);
+        assert_eq!(fails(Phase::Starting, &failing, 10), [true; 3]);
+
+        let waiting = json!({"waiting": {"reason": "CrashLoopBackOff"}});
+        let crashed = checked(json!({"name": "web", "state": waiting, "lastState": {"terminated": {"exitCode": 1}}}));
+        assert_eq!(fails(Phase::Starting, &crashed, 0), [false, false, true]);
     }
 
     #[test]

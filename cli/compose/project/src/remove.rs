@@ -1,29 +1,22 @@
-//! `quorate compose rm`, and the options of `down` that select services, a timeout and images.
+//! `quorate compose rm`.
 //!
 //! Removing a single service deletes its workload. Its names keep their addresses for the next `up`.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
-use quorate_args::{
-    Image, Verb,
-    compose::{ComposeDown, ComposeRemove, RemovedImages},
-};
+use quorate_args::compose::ComposeRemove;
 use quorate_client::{error::CliError, output::object_name, session::Session};
-use quorate_commands::{
-    compose_state::inventory::{self, service_of},
-    resource::compose,
-};
+use quorate_commands::compose_state::inventory::{self, service_of};
 use quorate_compose::{ClaimRole, ONE_OFF_LABEL, Options, ROLE_ANNOTATION, dns_label};
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
     pod::container_options::has_completed,
 };
-use quorate_proto::error::Reason;
 
 use crate::{
-    deployed::{self, DeployedProject, DeployedService},
-    down, lifecycle, replicas,
+    deployed::{DeployedProject, DeployedService},
+    lifecycle, replicas,
 };
 
 const FAILED: &str = "failed to remove the services";
@@ -111,61 +104,6 @@ fn confirm(session: &mut Session<'_>, objects: &[Object], stdin: &mut dyn Read) 
         writeln!(session.console.err, "Nothing was deleted; -f skips this question")?;
     }
     Ok(is_confirmed)
-}
-
-/// Runs `down` with all of its options.
-pub(crate) async fn down(
-    session: &mut Session<'_>,
-    options: &Options,
-    project: &str,
-    arguments: &ComposeDown,
-) -> Result<(), CliError> {
-    let is_whole_project = arguments.services.is_empty();
-    if arguments.volumes && !is_whole_project {
-        let because = "other services may need the named volumes of these";
-        return Err(CliError::usage(FAILED, because, "omit -v; `quorate compose rm -s -v` deletes anonymous volumes"));
-    }
-    // This comes first, so that an unreadable file changes nothing.
-    let images = built_images(options, arguments)?;
-    let declared = if arguments.volumes { down::declared_volumes(session, options, project).await? } else { None };
-    if !is_whole_project || arguments.timeout.is_some() {
-        let deployed = DeployedProject::load(session, options, project).await?;
-        let selection = deployed.select(session, &arguments.services, FAILED)?;
-        let services = deployed.selected(&selection);
-        lifecycle::stop_services(session, project, services.clone(), arguments.timeout).await?;
-        if !is_whole_project {
-            let workloads: Vec<Object> = services.iter().map(|service| service.workload.clone()).collect();
-            inventory::delete_all(session, &workloads).await?;
-        }
-    }
-    if is_whole_project {
-        down::run(session, project, declared.as_ref(), arguments).await?;
-    }
-    if arguments.rmi == Some(RemovedImages::All) {
-        writeln!(session.console.err, "note: each node removes pulled images when it needs their space")?;
-    }
-    match quorate_commands::run(session, Verb::Image(Image::Remove { names: images }), &mut io::empty()).await {
-        Err(CliError::Api(mut errors)) => {
-            // A service that was never built has no image.
-            errors.retain(|error| error.reason != Reason::NotFound);
-            CliError::if_any(errors)
-        }
-        removed => removed,
-    }
-}
-
-/// Returns the images that `--rmi` removes. Others may be shared, and may exist in no registry.
-fn built_images(options: &Options, arguments: &ComposeDown) -> Result<Vec<String>, CliError> {
-    let Some(scope) = arguments.rmi else { return Ok(Vec::new()) };
-    let mut images = Vec::new();
-    for service in deployed::full_outline(options).map_err(compose::load_error)?.services {
-        let is_selected = arguments.services.is_empty() || arguments.services.contains(&service.name);
-        let is_in_scope = scope == RemovedImages::All || !service.has_image_key;
-        if is_selected && service.is_built && is_in_scope {
-            images.push(service.image);
-        }
-    }
-    Ok(images)
 }
 
 #[cfg(test)]

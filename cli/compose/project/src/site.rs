@@ -22,12 +22,14 @@ use quorate_objects::{
 use quorate_policy::pod_security;
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::query::ReadConsistency,
+    kv::{query::ReadConsistency, txn::Document},
     rpc::{
         Request, Response,
         nodes::{NodeMarker, NodeSummary},
     },
 };
+use quorate_storage::{in_place::HOST_PATH, persistent_volume};
+use serde_json::json;
 
 /// Returns the site of a project, without its images. The session is in the project's namespace.
 pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Site, ApiError> {
@@ -38,6 +40,8 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
         // Only a node of an earlier release lacks the request.
         has_legacy_nodes: true,
         node_count: if nodes.is_empty() { status.members.len() } else { nodes.len() },
+        supports_projects: false,
+        has_docker_node: None,
     });
 
     let mut cluster = storage(session, &id.name).await?;
@@ -45,6 +49,10 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     for node in &nodes {
         let labels = node.labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));
         cluster.nodes.insert(node.name().to_owned(), labels.collect());
+        let repels = node.as_node().taints().any(|taint| taint.effect() != Some("PreferNoSchedule"));
+        if repels || node.as_node().spec().unschedulable() {
+            cluster.closed_nodes.insert(node.name().to_owned());
+        }
     }
 
     let is_in_cluster = |marker: &NodeMarker| {
@@ -54,11 +62,45 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     if local_node.is_some() && forbids_host_paths(session).await? {
         local_node = None; // The project then gets claims, as it does from another machine.
     }
-    Ok(Site { local_node, has_legacy_nodes: summary.has_legacy_nodes, cluster: Some(cluster), ..Site::default() })
+    let mut site = Site {
+        local_node,
+        has_legacy_nodes: summary.has_legacy_nodes,
+        lacks_project_support: !summary.supports_projects,
+        has_docker_node: summary.has_docker_node,
+        cluster: Some(cluster),
+        ..Site::default()
+    };
+    check_volumes_in_place(session, &mut site).await?;
+    Ok(site)
+}
+
+/// Finds out whether the user may create a volume in place. That depends on settings that only the server can read,
+/// and is known only once the namespace exists.
+pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Site) -> Result<(), ApiError> {
+    let mut claims = site.cluster.iter().flat_map(|cluster| cluster.claims.values());
+    if site.lacks_project_support || claims.any(|claim| claim.is_own && claim.in_place.is_some()) {
+        return Ok(());
+    }
+    let metadata =
+        json!({"name": "compose-trial", "namespace": session.namespace(), "annotations": {HOST_PATH: "/srv"}});
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"],
+        "resources": {"requests": {"storage": "1Mi"}},
+        "storageClassName": persistent_volume::CLASS,
+    });
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec});
+    let (request, object) = (session.client.request_id(), Document(claim.to_string().into()));
+    site.forbids_host_paths = match session.write(Request::Apply { request, object, dry_run: true }).await {
+        Ok(_) => false,
+        Err(error) if error.reason == Reason::NotFound => false,
+        Err(error) if matches!(error.reason, Reason::Forbidden | Reason::Invalid) => true,
+        Err(error) => return Err(error),
+    };
+    Ok(())
 }
 
 /// Returns `None` if the responding node cannot decode the request.
-async fn node_summary(session: &Session<'_>) -> Result<Option<NodeSummary>, ApiError> {
+pub(crate) async fn node_summary(session: &Session<'_>) -> Result<Option<NodeSummary>, ApiError> {
     let request = Request::NodeSummary;
     match session.client.request(request.clone()).await {
         Ok(Response::Overview(document)) => serde_json::from_slice(&document.0)

@@ -1,22 +1,32 @@
 //! The storage steps of `quorate compose up`: checking the nodes of pinned services, recording the
 //! place of each mount, and telling the user where the data is.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::{
+    inventory,
     observed_storage::{self, MOUNTS_KEY},
     record,
 };
 use quorate_compose::{
-    ClaimOrigin, ClaimRole, Cluster, PIN_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service, dns_label,
+    ClaimOrigin, ClaimRole, Cluster, HOME_CLAIM, PIN_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service, dns_label,
 };
 use quorate_objects::kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
+    rpc::Propagation,
 };
+use quorate_storage::persistent_volume::SELECTED_NODE;
 use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+/// The controller binds a claim within milliseconds, and the first `up` of a project waits for it.
+const BIND_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Checks that the node of each selected service exists, so that `up` does not wait for it in vain.
 pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<(), CliError> {
@@ -27,12 +37,16 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<()
         match session.get(&NODES, node, ReadConsistency::Linearizable).await {
             Err(error) if error.reason == Reason::NotFound => {
                 let because = format!("its data is in {path} on node {node}, which is not in the cluster");
-                let hint = format!(
-                    "join that machine; or, to use another node, run `quorate compose down` and `quorate delete \
-                     configmap {} -n {}`",
-                    record::name(&project.id.name),
-                    session.namespace()
-                );
+                let hint = if project.storage.placements.is_empty() && lists_home(service) {
+                    "run `quorate compose restore`, which brings the project back on another node".to_owned()
+                } else {
+                    format!(
+                        "join that machine; or, to use another node, run `quorate compose down` and `quorate delete \
+                         configmap {} -n {}`",
+                        record::name(&project.id.name),
+                        session.namespace()
+                    )
+                };
                 let what = format!("failed to start service {}", service.name);
                 errors.push(ApiError::new(Reason::Conflict, what, because).hint(hint));
             }
@@ -41,6 +55,51 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<()
         }
     }
     CliError::if_any(errors)
+}
+
+fn lists_home(service: &Service) -> bool {
+    listed_claims(service).any(|claim| claim == HOME_CLAIM)
+}
+
+/// Returns the claims in a service's template, also those that no container mounts.
+fn listed_claims(service: &Service) -> impl Iterator<Item = &str> {
+    let volumes = service.workload.object["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
+    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Gives the claims that belong on a certain node their volumes, before a pod can draw them elsewhere.
+pub(crate) async fn place_claims(session: &Session<'_>, project: &Project, deadline: Instant) -> Result<(), ApiError> {
+    for (name, node) in &project.storage.placements {
+        let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
+        session.patch(&PERSISTENTVOLUMECLAIMS, name, &patch, false).await?;
+    }
+    for (name, node) in &project.storage.placements {
+        loop {
+            let claim = session.get(&PERSISTENTVOLUMECLAIMS, name, ReadConsistency::Linearizable).await?;
+            if claim.as_claim().bound_volume().is_some() {
+                break;
+            }
+            if Instant::now() >= deadline {
+                let what = format!("timed out creating volume {name}");
+                let error = ApiError::new(Reason::Timeout, what, format!("it is not bound on node {node}"));
+                return Err(error.hint(inventory::explain(session, &claim)));
+            }
+            sleep(BIND_POLL_INTERVAL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the claims in place whose directories the file now excludes. They go when their last pod does.
+pub(crate) async fn release_claims(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
+    let cluster = observed_storage::storage(session, &project.id.name).await?;
+    for name in &project.storage.released {
+        if cluster.services.values().all(|service| !service.claims.contains(name)) {
+            session.delete_if_exists(&PERSISTENTVOLUMECLAIMS, name, None, Propagation::Background).await?;
+            writeln!(session.console.out, "persistentvolumeclaim/{name} deleted; its directory stays")?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the path of a claim that Docker would create anew for each replica of a service.
@@ -53,7 +112,11 @@ pub(crate) fn own_anonymous_volume(service: &Service) -> Option<&str> {
 }
 
 /// Records the place of each mount. It precedes the first pod, so no data exists without its entry.
-pub(crate) async fn commit(session: &Session<'_>, project: &Project) -> Result<(), CliError> {
+pub(crate) async fn commit(
+    session: &Session<'_>,
+    project: &Project,
+    orphans: &BTreeSet<String>,
+) -> Result<(), CliError> {
     let cluster = observed_storage::storage(session, &project.id.name).await?;
     if cluster.record.as_ref() != Some(&project.storage.record) {
         record::write(session, &project.id.name, MOUNTS_KEY, &project.storage.record).await?;
@@ -66,7 +129,8 @@ pub(crate) async fn commit(session: &Session<'_>, project: &Project) -> Result<(
             None | Some(ClaimRole::Anonymous { .. }) => project.storage.external_volumes.contains(name),
             Some(_) => false,
         };
-        if is_given_up {
+        let mut others = orphans.iter().filter_map(|orphan| cluster.services.get(orphan));
+        if is_given_up && !others.any(|service| service.claims.contains(name)) {
             session.patch(&PERSISTENTVOLUMECLAIMS, name, &patch, false).await?;
         }
     }
@@ -97,9 +161,9 @@ pub(crate) async fn print_summary(
 
 /// Returns the project's claims that an edit of the file has left behind.
 fn unmounted_claims<'a>(project: &Project, cluster: &'a Cluster) -> Vec<&'a str> {
-    let in_file = project.services.iter().flat_map(|service| &service.claims).map(|mount| mount.claim.as_str());
+    let in_file = project.volumes.iter().filter_map(|volume| volume.object["metadata"]["name"].as_str());
     let in_cluster = cluster.services.values().flat_map(|service| &service.claims).map(String::as_str);
-    let mounted: BTreeSet<&str> = in_file.chain(in_cluster).chain([PIN_CLAIM]).collect();
+    let mounted: BTreeSet<&str> = in_file.chain(in_cluster).chain([PIN_CLAIM, HOME_CLAIM]).collect();
     let own = cluster.claims.iter().filter(|(_, claim)| claim.is_own).map(|(name, _)| name.as_str());
     own.filter(|name| !mounted.contains(name)).collect()
 }

@@ -8,24 +8,21 @@ mod workload;
 
 use std::{
     cell::RefCell,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     io::{self, Write},
     sync::Arc,
     time::Duration,
 };
 
-use quorate_args::compose::{ComposeUp, PullFlag};
+use quorate_args::compose::{ComposeCommand, ComposeCreate, ComposeScale, ComposeUp, PullFlag, Scale};
 use quorate_client::{
     error::CliError,
     output::{Console, Escaping, object_name},
     session::Session,
 };
 use quorate_commands::{
-    compose_state::{
-        inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of},
-        record,
-    },
+    compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of},
     resource::compose::{self, LocalFiles},
 };
 use quorate_compose::{Condition, ONE_OFF_LABEL, Options, Project, Service};
@@ -37,21 +34,23 @@ use quorate_proto::error::ApiError;
 use serde_json::json;
 use tokio::time::Instant;
 
+pub(crate) use self::workload::remove_additions;
 use self::{
     start::{Action, Step},
     workload::Update,
 };
 use crate::{
+    definitions::{self, Definitions},
     images::{self, BuildMode, Resolver},
     namesakes, prepare, ps,
     readiness::{self, Phase},
-    storage,
+    site, storage, takeover,
     volume_fill::{self, FillSettings},
     write,
 };
 
-/// The key of the record that lists the project's files.
-pub(crate) const FILES_KEY: &str = "files";
+/// The time that the commands without `--wait-timeout` wait.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// The settings of a deployment by `up` or `run`.
 #[derive(Debug, Default)]
@@ -72,6 +71,7 @@ pub(crate) struct UpSettings {
     pub(crate) recreates_dependencies: bool,
     pub(crate) keeps_running: bool,
     pub(crate) no_start: bool,
+    pub(crate) removes_orphans: bool,
     pub(crate) quiet_pull: bool,
     pub(crate) quiet_build: bool,
     /// The longest time that a replaced pod gets to stop.
@@ -80,29 +80,87 @@ pub(crate) struct UpSettings {
     pub(crate) replicas: BTreeMap<String, u16>,
 }
 
-pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments: &ComposeUp) -> Result<(), CliError> {
-    let options = Options { services: arguments.services.clone(), ..options.clone() };
-    let settings = UpSettings {
-        pull: arguments.pull,
-        no_build: arguments.no_build,
-        no_deps: arguments.no_deps,
-        force_recreate: arguments.force_recreate,
-        renew_anon_volumes: arguments.renew_anon_volumes,
-        import_volumes: arguments.import_volumes,
-        waits_for_health: arguments.wait || !arguments.detach,
-        wait_timeout: arguments.wait_timeout,
-        one_off: None,
-        forces_build: arguments.build,
-        recreates_dependencies: arguments.always_recreate_deps,
-        keeps_running: arguments.no_recreate,
-        no_start: arguments.no_start,
-        quiet_pull: arguments.quiet_pull,
-        quiet_build: arguments.quiet_build,
-        stop_seconds: arguments.timeout,
-        replicas: arguments.scale.iter().map(|scale| (scale.service.clone(), scale.replicas)).collect(),
-    };
-    let options = prepare::open(session, &options).await?;
-    Box::pin(deploy(session, options, &settings)).await.map(drop)
+impl UpSettings {
+    const fn build_mode(&self) -> BuildMode {
+        if self.no_build {
+            BuildMode::Never
+        } else if self.forces_build {
+            BuildMode::Always
+        } else {
+            BuildMode::ByPolicy
+        }
+    }
+
+    fn of_up(arguments: &ComposeUp) -> Self {
+        Self {
+            pull: arguments.pull,
+            no_build: arguments.no_build,
+            no_deps: arguments.no_deps,
+            force_recreate: arguments.force_recreate,
+            renew_anon_volumes: arguments.renew_anon_volumes,
+            import_volumes: arguments.import_volumes,
+            waits_for_health: arguments.wait || !arguments.detach,
+            wait_timeout: arguments.wait_timeout,
+            one_off: None,
+            forces_build: arguments.build,
+            recreates_dependencies: arguments.always_recreate_deps,
+            keeps_running: arguments.no_recreate,
+            no_start: arguments.no_start,
+            removes_orphans: arguments.remove_orphans,
+            quiet_pull: arguments.quiet_pull,
+            quiet_build: arguments.quiet_build,
+            stop_seconds: arguments.timeout,
+            replicas: replicas(&arguments.scale),
+        }
+    }
+
+    fn of_create(arguments: &ComposeCreate) -> Self {
+        Self {
+            pull: arguments.pull,
+            no_build: arguments.no_build,
+            forces_build: arguments.build,
+            wait_timeout: DEFAULT_TIMEOUT,
+            keeps_running: true,
+            no_start: true,
+            quiet_pull: arguments.quiet_pull,
+            replicas: replicas(&arguments.scale),
+            ..Self::default()
+        }
+    }
+
+    fn of_scale(arguments: &ComposeScale) -> Self {
+        Self {
+            pull: Some(PullFlag::Missing),
+            no_build: true,
+            no_deps: arguments.no_deps,
+            wait_timeout: DEFAULT_TIMEOUT,
+            replicas: replicas(&arguments.scale),
+            ..Self::default()
+        }
+    }
+}
+
+fn replicas(scales: &[Scale]) -> BTreeMap<String, u16> {
+    scales.iter().map(|scale| (scale.service.clone(), scale.replicas)).collect()
+}
+
+/// Returns the services and the settings of a command that deploys, or `None` for any other command.
+pub(crate) fn request_of(command: &ComposeCommand) -> Option<(Vec<String>, UpSettings)> {
+    match command {
+        ComposeCommand::Up(arguments) => Some((arguments.services.clone(), UpSettings::of_up(arguments))),
+        ComposeCommand::Create(arguments) => Some((arguments.services.clone(), UpSettings::of_create(arguments))),
+        ComposeCommand::Scale(arguments) => {
+            let services = arguments.scale.iter().map(|scale| scale.service.clone());
+            Some((services.collect(), UpSettings::of_scale(arguments)))
+        }
+        _ => None,
+    }
+}
+
+/// Deploys the services that `options.services` selects.
+pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
+    let options = prepare::open(session, options).await?;
+    Box::pin(deploy(session, options, settings)).await.map(drop)
 }
 
 /// Deploys the services that `options.services` selects, and switches the session to their namespace.
@@ -131,9 +189,14 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     let one_off_overlay = settings.one_off.as_ref().and_then(|name| Some((name, options.overlay.take()?)));
     // The objects depend on the images, and only a conversion tells which images there are.
     let draft = adjust(prepare::draft(&options)?, &options, settings)?;
+    let definitions = Definitions::read(session, &draft.id.name).await?;
+    definitions.check_volume_names(&draft, &options)?;
+    let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
+    Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
     write::create_namespace(session, &draft).await?;
+    Box::pin(site::check_volumes_in_place(session, &mut options.site)).await?;
     Box::pin(storage::check(session, &draft)).await?;
-    Box::pin(volume_fill::ensure_directories_are_idle(&draft, options.site.local_node.as_deref())).await?;
+    Box::pin(takeover::prepare(session, &draft, options.site.local_node.as_deref())).await?;
     let resolver = Box::pin(obtain_images(session, &draft, settings)).await?;
     options.site.images = resolver.resolved();
     let mut project = compose::load(&options, session.console.err)?;
@@ -150,14 +213,15 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         kept = running_workloads(session, &project).await?;
         kept.retain(|service, _| Some(service) != settings.one_off.as_ref());
     }
-    let kept_names: Vec<&str> = kept.keys().map(String::as_str).collect();
+    let orphans = Box::pin(orphans(session, &options, &project, &definitions, settings)).await?;
+    let kept_names: Vec<&str> = kept.keys().chain(&orphans).map(String::as_str).collect();
     let selected = prepare::selected(&project);
     let updated: Vec<&Service> = selected.iter().copied().filter(|it| !kept.contains_key(&it.name)).collect();
     Box::pin(namesakes::warn(session, &project, &updated)).await?;
     write::preflight(session, &project, &updated).await?;
 
-    Box::pin(storage::commit(session, &project)).await?;
-    record_files(session, name, &options).await?;
+    Box::pin(storage::commit(session, &project, &orphans)).await?;
+    Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
     // Pods that are not replaced still need the objects that the files no longer define.
     let prunes = settings.one_off.is_none() && !settings.no_start;
     if prunes {
@@ -180,7 +244,20 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     // Every name resolves and every policy applies before the first pod starts. This follows the fill,
     // because a changed ConfigMap can replace the pods that `quorate apply` has deployed.
     let mut versions = Box::pin(write_resources(session, &updated, deadline)).await?;
+    let mut inputs_of = |service: &Service| {
+        let mut inputs = versions.remove(&service.name).unwrap_or_default();
+        inputs.extend(service.images.iter().flat_map(|image| resolver.loaded_ids(image)));
+        inputs
+    };
     if settings.no_start {
+        // Earlier releases would start the containers.
+        let deployed = options.site.cluster.as_ref().filter(|_| !options.site.lacks_project_support);
+        for service in
+            updated.iter().filter(|it| deployed.is_some_and(|cluster| !cluster.services.contains_key(&it.name)))
+        {
+            let update = Update { inputs: inputs_of(service), recreates: false, stays_stopped: true };
+            Box::pin(workload::apply(session, service, &update, &[], deadline)).await?;
+        }
         return Ok(project);
     }
 
@@ -191,13 +268,11 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         } else if let Some(workload) = kept.get(&service.name) {
             Action::Keep(workload.clone())
         } else {
-            let mut inputs = versions.remove(&service.name).unwrap_or_default();
-            inputs.extend(service.images.iter().flat_map(|image| resolver.loaded_ids(image)));
             let recreates = match prepare::is_named(service, &options.services) {
                 true => settings.force_recreate || settings.renew_anon_volumes,
                 false => settings.recreates_dependencies,
             };
-            Action::Write(Update { inputs, recreates })
+            Action::Write(Update { inputs: inputs_of(service), recreates, stays_stopped: false })
         };
         steps.push(Step { service, action });
     }
@@ -206,6 +281,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
 
     if prunes {
         write::prune(session, &project, SUPPORT_KINDS, &kept_names).await?;
+        Box::pin(storage::release_claims(session, &project)).await?;
         Box::pin(storage::print_summary(session, &project, &selected, &options.site.images)).await?;
         print_addresses(session, name, &selected).await?;
     }
@@ -213,7 +289,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
 }
 
 /// Applies `--no-deps` and `--scale` to a converted project.
-fn adjust(mut project: Project, options: &Options, settings: &UpSettings) -> Result<Project, CliError> {
+pub(crate) fn adjust(mut project: Project, options: &Options, settings: &UpSettings) -> Result<Project, CliError> {
     if settings.no_deps {
         prepare::deselect_dependencies(&mut project, &options.services);
     }
@@ -241,13 +317,7 @@ async fn obtain_images(
     project: &Project,
     settings: &UpSettings,
 ) -> Result<Resolver, CliError> {
-    let mode = if settings.no_build {
-        BuildMode::Never
-    } else if settings.forces_build {
-        BuildMode::Always
-    } else {
-        BuildMode::ByPolicy
-    };
+    let mode = settings.build_mode();
     let mut resolver = Resolver::open(session, &project.id.name, settings.quiet_pull).await?;
     for image in images::wanted(&prepare::selected(project), settings.pull) {
         Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?;
@@ -273,11 +343,28 @@ async fn running_workloads(session: &Session<'_>, project: &Project) -> Result<B
     Ok(running)
 }
 
-/// Records the project's files for `quorate compose ls`.
-async fn record_files(session: &Session<'_>, project: &str, options: &Options) -> Result<(), ApiError> {
-    let paths = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
-    let files: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-    record::write(session, project, FILES_KEY, &files).await
+/// Returns the services that other files have defined, which stay unless the user asks otherwise, and warns of them.
+pub(crate) async fn orphans(
+    session: &mut Session<'_>,
+    options: &Options,
+    project: &Project,
+    definitions: &Definitions,
+    settings: &UpSettings,
+) -> Result<BTreeSet<String>, CliError> {
+    if settings.removes_orphans || prepare::is_set(options, "COMPOSE_REMOVE_ORPHANS") {
+        return Ok(BTreeSet::new());
+    }
+    let files = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
+    let defined: BTreeSet<&str> = project.services.iter().flat_map(prepare::container_names).collect();
+    let mut orphans = definitions::services_with_objects(session, &project.id.name).await?;
+    orphans.retain(|name| {
+        let is_defined = defined.contains(name.as_str()) || project.disabled.contains(name);
+        !is_defined && !definitions.was_defined_by(name, &files)
+    });
+    let deployed = options.site.cluster.iter().flat_map(|cluster| cluster.services.keys());
+    let running: Vec<&str> = deployed.filter(|name| orphans.contains(*name)).map(String::as_str).collect();
+    prepare::warn_of_orphans(session, options, &running)?;
+    Ok(orphans)
 }
 
 /// Writes the objects that pods need. Returns the versions of each service's ConfigMaps and Secrets.
@@ -310,6 +397,7 @@ async fn fill_volumes(
     for volume in &project.volumes {
         write::object(session, &compose::to_manifest(volume, "apply")?, deadline).await?;
     }
+    Box::pin(storage::place_claims(session, project, deadline)).await?;
     let is_renewed = |service: &&Service| settings.renew_anon_volumes && prepare::is_named(service, names);
     let (renewed, others): (Vec<&Service>, Vec<&Service>) = services.iter().copied().partition(is_renewed);
     for (services, renew_anon_volumes) in [(others, false), (renewed, true)] {

@@ -31,7 +31,7 @@ use quorate_proto::{
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::source::ensure_directories_are_idle;
+pub(crate) use self::engine::docker;
 use quorate_client::{
     error::CliError,
     output::object_name,
@@ -89,6 +89,7 @@ pub(crate) async fn run(
         return Ok(());
     }
     let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    targets.retain(|target| !plan::is_in_place(target.claim(), &claims));
     let pods = session.list(&PODS, &Filter::default()).await?;
     let engine = if settings.import_volumes || plan::has_interrupted_import(&targets, &claims) {
         Some(EngineVolumes::observe(&project.engine_name).await?)
@@ -290,6 +291,7 @@ impl Filler<'_> {
     ) -> Result<(), CliError> {
         let mut additions: Vec<Addition<'_>> =
             service.claims.iter().filter_map(|mount| Addition::new(mount, claims)).collect();
+        additions.retain(|addition| !plan::is_in_place(&addition.mount.claim, claims));
         // If the path is inaccessible, the copy reports why.
         additions.retain(|addition| addition.local_path().try_exists().unwrap_or(true));
         if additions.is_empty() {

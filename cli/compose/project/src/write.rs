@@ -149,6 +149,17 @@ pub(crate) async fn prune(
     kinds: &[&Kind],
     kept: &[&str],
 ) -> Result<(), CliError> {
+    let objects = obsolete(session, project, kinds, kept).await?;
+    inventory::delete_all(session, &objects).await
+}
+
+/// Returns the objects that [`prune`] deletes.
+pub(crate) async fn obsolete(
+    session: &Session<'_>,
+    project: &Project,
+    kinds: &[&Kind],
+    kept: &[&str],
+) -> Result<Vec<Object>, ApiError> {
     let mut objects = inventory::list(session, &project.id.name, kinds).await?;
     objects.retain(|stored| {
         let is_same =
@@ -157,7 +168,7 @@ pub(crate) async fn prune(
         let is_one_off = stored.label(ONE_OFF_LABEL).is_some();
         service_of(stored).is_some_and(is_updated) && !is_one_off && !project.resources().any(is_same)
     });
-    inventory::delete_all(session, &objects).await
+    Ok(objects)
 }
 
 /// Deletes the workloads that those of `services` replace, such as a Job that becomes a Deployment.
@@ -193,6 +204,11 @@ pub(crate) fn holds_data(object: &Object) -> bool {
     object.kind() == CONFIGMAPS.kind || object.kind() == SECRETS.kind
 }
 
+/// Returns whether two ConfigMaps or Secrets have the same contents.
+pub(crate) fn has_same_data(stored: &Object, desired: &Object) -> bool {
+    ["data", "binaryData"].iter().all(|key| stored.at(&[key]) == desired.at(&[key]))
+}
+
 /// Returns whether a Service becomes or ceases to be headless, which an update cannot do.
 fn changes_cluster_ip(stored: &Object, desired: &Object) -> bool {
     stored.as_service().is_headless() != desired.as_service().is_headless()
@@ -208,9 +224,8 @@ pub(crate) async fn object(
     let stored = inventory::find(session, desired).await?;
     if holds_data(desired) {
         // An apply would copy the data into an annotation, whose size limit is lower.
-        let is_current = |it: &Object| ["data", "binaryData"].iter().all(|key| it.at(&[key]) == desired.at(&[key]));
         return match stored {
-            Some(stored) if is_current(&stored) => Ok(stored),
+            Some(stored) if has_same_data(&stored, desired) => Ok(stored),
             Some(_) => send(session, WriteMode::Replace, manifest).await,
             None => send(session, WriteMode::Create, manifest).await,
         };

@@ -21,6 +21,8 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
+use super::image_volumes;
+
 /// The memory that one conversion may use, in bytes. A node runs several commands at once, and
 /// aliases can expand a short text to any size.
 const MEMORY_LIMIT: usize = 8 << 20;
@@ -59,6 +61,7 @@ pub(super) async fn read(session: &mut Session<'_>, given: &Manifests, name: &st
     CliError::if_any(errors)?;
     // The workloads show neither the node of a path, nor anything after `down`.
     apply_guard::ensure_data_stays(session, &project).await?;
+    Box::pin(image_volumes::warn(session, &project)).await?;
     if creates_namespace {
         objects.insert(0, namespace);
     }

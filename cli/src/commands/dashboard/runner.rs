@@ -29,7 +29,7 @@ use quorate_manifest::manifest::{self, ManifestObject};
 use quorate_objects::kinds::Registry;
 use quorate_proto::error::{ApiError, Reason};
 
-use super::pasted_compose;
+use super::{pasted_compose, project};
 use crate::commands::explain;
 
 /// Time for which each request is retried.
@@ -114,6 +114,14 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
         }
         Command::Diff(manifests) => write_manifests(session, &manifests, true).await,
         Command::Apply(manifests) => write_manifests(session, &manifests, false).await,
+        Command::Project { namespace, name, action } => {
+            session.named_namespace = Some(namespace);
+            project::run_compose(session, &name, action).await
+        }
+        Command::Volume { namespace, action } => {
+            session.named_namespace = Some(namespace);
+            project::run_volume(session, action).await
+        }
     }
 }
 

@@ -43,6 +43,7 @@ mod readiness_gates;
 mod real_runtime;
 mod registry;
 mod replicated;
+mod run_state;
 mod security;
 mod selinux;
 mod service_account;

@@ -223,6 +223,8 @@ impl Agent {
         containers.retain(|container| {
             container.is_running_workload() && users.iter().any(|user| user.pod.uid == container.pod.uid)
         });
+        // A paused container writes nothing, and the thaw must not end its pause.
+        containers.retain(|container| !self.shared.paused.contains(&container.id));
         Ok(containers)
     }
 }

@@ -5,7 +5,7 @@
 
 use quorate_objects::{
     accessors::PodStatus,
-    pod::{NODE_CONDITIONS, READY_TO_START_CONTAINERS, RESIZE_IN_PROGRESS, RESIZE_PENDING},
+    pod::{NODE_CONDITIONS, READY_TO_START_CONTAINERS, RESIZE_IN_PROGRESS, RESIZE_PENDING, run_state},
 };
 use quorate_policy::workload::disruption_budget::DISRUPTION_TARGET;
 use quorate_proto::clock::{Timestamp, rfc3339};
@@ -55,6 +55,17 @@ pub(super) fn build(
     if let Some(message) = &bound.deferred {
         own.push(Condition { reason: "Deferred", message: message.clone(), ..Condition::met(RESIZE_PENDING) });
     }
+    if is_paused(inputs) {
+        own.push(Condition::met(run_state::PAUSED_CONDITION));
+    }
+    if let Some(sent) = inputs.signal.filter(|sent| bound.annotation(run_state::SIGNAL) == Some(sent.request.as_str()))
+    {
+        let message = match &sent.failure {
+            Some(failure) => format!("{}: {failure}", sent.request),
+            None => sent.request.clone(),
+        };
+        own.push(Condition { holds: sent.failure.is_none(), message, ..Condition::met(run_state::SIGNAL_CONDITION) });
+    }
     // An earlier cause, such as an eviction or a preemption, keeps its condition.
     if let Some(termination) = inputs.termination
         && termination.is_disruption
@@ -85,6 +96,12 @@ fn ready_to_start_containers(inputs: StatusInputs<'_>, phase: Phase, before: Opt
     let is_finished = matches!(phase, Phase::Succeeded | Phase::Failed);
     let holds = !is_finished && (stays_true || current_sandbox(inputs.observed).is_some());
     Condition { holds, ..Condition::met(READY_TO_START_CONTAINERS) }
+}
+
+/// Returns whether the pod has running containers, and all are frozen on request.
+fn is_paused(inputs: StatusInputs<'_>) -> bool {
+    let running = inputs.observed.iter().filter(|container| container.is_running_workload()).count();
+    running > 0 && inputs.readiness.iter().filter(|readiness| readiness.paused).count() == running
 }
 
 /// Returns whether a running container does not have the limits in the pod's spec yet.

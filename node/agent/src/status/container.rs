@@ -64,7 +64,7 @@ pub(super) fn report(
     };
     // A container counts as running only after its `postStart` hook.
     let is_running = current.is_some_and(Container::is_running) && !readiness.starting;
-    let progress = ContainerProgress { is_running, exit_code, has_started: readiness.started, is_ready };
+    let progress = ContainerProgress { is_running, is_waiting, exit_code, has_started: readiness.started, is_ready };
 
     let status = match removed {
         Some(removed) => removed.status.clone(),
@@ -85,7 +85,7 @@ fn build(
     let waiting = inputs.waiting.get(name);
     let has_exited = current.is_some_and(|current| matches!(current.state, RunState::Exited { .. }));
     // While an exited container waits for its restart, `state` shows the wait and `lastState` the exit.
-    let awaits_restart = has_exited && waiting.is_some();
+    let awaits_restart = has_exited && waiting.is_some_and(|waiting| waiting.reason != WaitingReason::Resuming);
     let last = if awaits_restart { current } else { observed::previous(inputs.observed, name) };
     let last_state = last.and_then(|last| terminated(inputs, last));
 

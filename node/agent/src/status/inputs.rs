@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_objects::pod::run_state::STOPPED_REASON;
 use quorate_runtime::PodRef;
 
 use crate::status::event::Event;
@@ -30,13 +31,17 @@ pub(crate) enum WaitingReason {
     CreateContainerError,
     RunContainerError,
     ResizeError,
+    /// The pod's annotation keeps the container from running.
+    Stopped,
+    /// The container was stopped on request, so its exit is no fault. The status shows this as `ContainerCreating`.
+    Resuming,
 }
 
 impl WaitingReason {
     /// Returns the Kubernetes reason, as shown in the container's status.
     pub(crate) const fn as_str(&self) -> &'static str {
         match self {
-            Self::ContainerCreating | Self::ClaimPending => "ContainerCreating",
+            Self::ContainerCreating | Self::ClaimPending | Self::Resuming => "ContainerCreating",
             Self::PodInitializing => "PodInitializing",
             Self::CrashLoopBackOff => "CrashLoopBackOff",
             Self::InvalidImageName => "InvalidImageName",
@@ -48,6 +53,7 @@ impl WaitingReason {
             Self::CreateContainerError => "CreateContainerError",
             Self::RunContainerError => "RunContainerError",
             Self::ResizeError => "ResizeError",
+            Self::Stopped => STOPPED_REASON,
         }
     }
 }
@@ -122,6 +128,17 @@ pub(crate) struct ContainerReadiness {
     pub(crate) started: bool,
     /// The container is running and may receive traffic.
     pub(crate) ready: bool,
+    /// The container is running, but frozen on request.
+    pub(crate) paused: bool,
+}
+
+/// The result of a request for a signal.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct SentSignal {
+    /// The value of the pod's annotation.
+    pub(crate) request: String,
+    /// Why a container may not have received it.
+    pub(crate) failure: Option<String>,
 }
 
 #[cfg(test)]

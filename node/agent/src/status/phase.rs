@@ -28,6 +28,8 @@ impl Phase {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ContainerProgress {
     pub(super) is_running: bool,
+    /// Whether the agent will start it, whatever its exit code and the restart policy say.
+    pub(super) is_waiting: bool,
     /// `None` unless the newest instance has exited.
     pub(super) exit_code: Option<i32>,
     /// Whether the container has passed its startup probe.
@@ -85,7 +87,7 @@ impl ContainerTally {
                 self.running_sidecars += usize::from(progress.is_running);
             }
             // A completed container does not make the pod's other containers unreachable.
-            Stage::Main if progress.exit_code == Some(0) && bound.stays_completed(name) => {
+            Stage::Main if progress.exit_code == Some(0) && !progress.is_waiting && bound.stays_completed(name) => {
                 self.apps.stay_completed += 1;
             }
             Stage::Main => {
@@ -93,7 +95,7 @@ impl ContainerTally {
                     self.unready.push(name.to_owned());
                 }
                 match progress.exit_code {
-                    Some(_) if will_restart => self.apps.restarting += 1,
+                    Some(_) if will_restart || progress.is_waiting => self.apps.restarting += 1,
                     Some(0) => self.apps.succeeded += 1,
                     Some(_) => self.apps.failed += 1,
                     None if progress.is_running => self.apps.running += 1,

@@ -73,6 +73,7 @@ fn compute_at(
         readiness: &readiness,
         waiting: &waiting,
         termination: None,
+        signal: None,
         host: [192, 0, 2, 1].into(),
         machine: MachineCapacity::default(),
         scheme: "docker",

@@ -16,8 +16,8 @@ use quorate_objects::meta::quantity::Quantity;
 use quorate_offload::{FairSlots, Slot};
 use quorate_proto::kv::txn::Revision;
 use quorate_runtime::{
-    ContainerSpec, FailureCause, Limits, PodRef, ProbeResult, ReplicatedMounts, Runtime, RuntimeError, RuntimeInfo,
-    SandboxSpec, StorageUsage,
+    ContainerSpec, FailureCause, FreezerState, Limits, PodRef, ProbeResult, ReplicatedMounts, Runtime, RuntimeError,
+    RuntimeInfo, SandboxSpec, StorageUsage,
 };
 use tokio::{
     sync::{Notify, mpsc, watch},
@@ -32,7 +32,7 @@ use crate::{
     pod::{BoundPod, MIN_GRACE, run_as},
     status::{
         event::Event,
-        inputs::{Waiting, WaitingReason},
+        inputs::{SentSignal, Waiting, WaitingReason},
     },
     sync::{
         attach_gate::AttachGate,
@@ -41,6 +41,7 @@ use crate::{
         endpoint_drain::EndpointDrain,
         lifecycle_hook::{Hook, HookCall, HookFailure},
         network_gate::NetworkGate,
+        paused::PausedContainers,
         plan::Action,
         pod_state::MountedVolumes,
         runtime_spec::ContainerImages,
@@ -79,6 +80,10 @@ pub(crate) enum Outcome {
     PostStartFinished { name: String, id: String, failed: Option<String> },
     /// A container's resource limits have been updated.
     Resized { name: String, id: String, limits: Limits },
+    /// A container has been paused or let continue. `paused` is its ID in the first case.
+    FreezerChanged { name: String, paused: Option<String> },
+    /// A request for a signal has been handled. A failure is not retried.
+    Signalled(SentSignal),
     /// The pod's volumes have been removed, and its ResourceClaims released.
     Unmounted,
     /// The action finished or was cancelled. The next container listing shows the result.
@@ -168,6 +173,7 @@ pub(crate) struct ActionExecutor {
     pub(crate) device_manager: Arc<DeviceManager>,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) claim_gate: ClaimGate,
+    pub(crate) paused: Arc<PausedContainers>,
     /// The locks of the claims of the pod that [`Self::for_pod`] has selected.
     pub(crate) claims: ClaimLocks,
 }
@@ -266,6 +272,9 @@ impl ActionExecutor {
                 Ok(Outcome::SandboxStarted)
             }
             Action::Start { container, images, field, address, replicated } => {
+                if let Some(gate) = &self.network_gate {
+                    gate.check_host_paths(pod).await.map_err(ActionError::without_event)?;
+                }
                 if let Some((gate, address)) = self.network_gate.as_ref().zip(address) {
                     gate.wait_for_policies(pod, address).await.map_err(ActionError::sandbox)?;
                 }
@@ -312,6 +321,8 @@ impl ActionExecutor {
                 self.record_event(pod, Event::normal("Killing", why).with_field_path(&field)).await;
                 let stopped = async {
                     let _thawed = self.claims.share().await;
+                    // A frozen process handles no signal.
+                    self.paused.thaw(&*self.runtime, &id).await.map_err(ActionError::without_event)?;
                     let left = self.run_pre_stop(pod, &id, call, grace, &field).await?;
                     self.runtime.stop(&id, left).await.map_err(ActionError::without_event)
                 };
@@ -321,13 +332,40 @@ impl ActionExecutor {
                 }
                 Ok(Outcome::Done)
             }
+            Action::SetFreezer { name, id, state, .. } => {
+                let changed = cancel.run_until_cancelled(Box::pin(self.set_freezer(name, id, state))).await;
+                changed.unwrap_or(Ok(Outcome::Done))
+            }
+            Action::Signal { request, signal, ids } => {
+                let mut failure = ids.is_empty().then(|| "the container is not running".to_owned());
+                for id in &ids {
+                    let error = self.runtime.signal(id, &signal).await.err();
+                    failure = failure.or(error.map(|error| error.to_string()));
+                }
+                Ok(Outcome::Signalled(SentSignal { request, failure }))
+            }
             Action::Remove { id } => {
+                self.paused.forget(&id);
                 self.runtime.remove(&id).await.map_err(ActionError::without_event)?;
                 self.hooks().remove(&id);
                 Ok(Outcome::Done)
             }
             Action::Unmount => self.unmount(pod).await,
         }
+    }
+
+    async fn set_freezer(&self, name: String, id: String, state: FreezerState) -> Result<Outcome, ActionError> {
+        // A backup must find each container either paused or running.
+        let _thawed = self.claims.share().await;
+        let changed = match state {
+            FreezerState::Frozen => self.paused.freeze(&*self.runtime, &id).await,
+            FreezerState::Thawed => self.paused.thaw(&*self.runtime, &id).await,
+        };
+        changed.map_err(|error| {
+            let event = Event::warning("FailedPause", format!("Failed to pause or unpause container {name}: {error}"));
+            ActionError::new(WaitingReason::RunContainerError, error, event)
+        })?;
+        Ok(Outcome::FreezerChanged { name, paused: (state == FreezerState::Frozen).then_some(id) })
     }
 
     /// Updates a container's limits. Fails if it uses more memory than the new limit, because the
@@ -474,6 +512,8 @@ impl ActionExecutor {
             Some(FailureCause::SubPathUnusable) => ActionError::config(error.with_hint()),
             _ => failed(WaitingReason::CreateContainerError, error),
         })?;
+        // A container that is started again runs its `preStop` hook again.
+        self.hooks().remove(&id);
         self.record_event(pod, Event::normal("Created", format!("Created container: {name}")).with_field_path(field))
             .await;
         let (client, _permit) = if self.attach_gate.holds(pod, name) {

@@ -1,4 +1,5 @@
-//! Network gate: holds a pod's containers back until the node applies its network policies and DNS settings.
+//! Network gate: holds a pod's containers back until the node applies its network policies and DNS settings,
+//! and while another instance of their service writes to their host paths.
 
 use std::net::Ipv4Addr;
 
@@ -13,4 +14,10 @@ pub trait NetworkGate: Send + Sync + 'static {
     /// # Errors
     /// Fails if the node cannot enforce them.
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError>;
+
+    /// Checks that a pod can have its host paths.
+    ///
+    /// # Errors
+    /// Fails if the same service runs on them outside the cluster.
+    async fn check_host_paths(&self, pod: &PodRef) -> Result<(), RuntimeError>;
 }

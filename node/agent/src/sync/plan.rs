@@ -16,7 +16,7 @@ use std::{
 use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, kinds::NODES, snapshot::Snapshot};
 use quorate_proto::clock::{Instant, rfc3339};
 use quorate_runtime::{
-    Container, ContainerSpec, Limits, PodRef, ReplicatedMounts, Role, RunState, SandboxSpec, Volume,
+    Container, ContainerSpec, FreezerState, Limits, PodRef, ReplicatedMounts, Role, RunState, SandboxSpec, Volume,
 };
 use serde_json::Value;
 
@@ -53,6 +53,8 @@ pub(crate) const POD_SLOT: &str = "";
 pub(crate) const MOUNT_SLOT: &str = "/mount";
 pub(crate) const UNMOUNT_SLOT: &str = "/unmount";
 
+const SIGNAL_SLOT: &str = "/signal";
+
 /// Exit code assumed for a container that is killed as unhealthy, regardless of its actual code.
 const UNHEALTHY_EXIT_CODE: i32 = 1;
 
@@ -81,6 +83,10 @@ pub(crate) enum Action {
     /// Runs the `preStop` hook, then stops the container.
     /// With `interrupts`, exit code 0 does not count as completion.
     Stop { name: String, id: String, grace: Duration, why: String, call: Option<HookCall>, interrupts: bool },
+    /// Pauses a running container, or lets it continue.
+    SetFreezer { slot: String, name: String, id: String, state: FreezerState },
+    /// Sends a signal to running containers. `request` is the value of the pod's annotation.
+    Signal { request: String, signal: String, ids: Vec<String> },
     /// Removes a stopped container or a sandbox.
     Remove { id: String },
     /// Removes the pod's volumes.
@@ -97,6 +103,8 @@ impl Action {
             Self::PostStart { .. } => "post_start",
             Self::UpdateLimits { .. } => "update_limits",
             Self::Stop { .. } => "stop",
+            Self::SetFreezer { .. } => "set_freezer",
+            Self::Signal { .. } => "signal",
             Self::Remove { .. } => "remove",
             Self::Unmount => "unmount",
         }
@@ -110,7 +118,8 @@ impl Action {
             Self::Unmount => UNMOUNT_SLOT,
             Self::Start { container, .. } => &container.name,
             // These use their own slots, so that they do not block stopping the container.
-            Self::PostStart { slot, .. } | Self::UpdateLimits { slot, .. } => slot,
+            Self::PostStart { slot, .. } | Self::UpdateLimits { slot, .. } | Self::SetFreezer { slot, .. } => slot,
+            Self::Signal { .. } => SIGNAL_SLOT,
             Self::Stop { name, .. } => name,
             Self::Remove { id } => id,
         }
@@ -209,9 +218,16 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
     if bound.is_finished() || memory.termination.is_some() {
         return terminate::plan_termination(bound, observed, memory, context);
     }
-    if let Some(since) = memory.node_shutdown {
-        return terminate::plan_node_shutdown(bound, observed, memory, since, context);
-    }
+    let mut plan = match memory.node_shutdown {
+        Some(since) => terminate::plan_node_shutdown(bound, observed, memory, since, context),
+        None => plan_active(bound, observed, memory, context),
+    };
+    run_state::mark_stopped(bound, observed, memory, context, &mut plan);
+    plan
+}
+
+/// Plans a pod that is not terminating.
+fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, context: Context<'_>) -> PodPlan {
     let mut plan = PodPlan { wake_at: memory.deadline, ..PodPlan::default() };
     if let Admission::Blocked { reject_at, message } = &memory.admission {
         let waiting = Waiting::new(WaitingReason::ContainerCreating, message.clone());
@@ -220,6 +236,8 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
         return plan;
     }
     remove_obsolete(bound, observed, context, &mut plan);
+    run_state::plan_freezer(bound, observed, memory, context, &mut plan);
+    run_state::plan_signal(bound, observed, memory, context, &mut plan);
     let sandbox = current_sandbox(observed);
     let decisions: Vec<(&core::Container, Stage, ContainerAction)> = bound
         .containers()
@@ -258,6 +276,9 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
         mark_waiting(&decisions, why.as_ref(), &mut plan);
         return plan;
     }
+    if run_state::awaits_new_files(memory, context, &plan) {
+        return plan;
+    }
     let Some(sandbox) = sandbox else {
         // Any container that still runs belongs to a lost sandbox and was planned to stop above.
         let running = observed.iter().any(|container| container.is_running());
@@ -267,6 +288,7 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
         mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
         return plan;
     };
+    let decisions = start_order::defer_starts(bound, observed, memory, decisions, &mut plan);
     plan_starts(bound, observed, memory, sandbox, decisions, context, &mut plan);
     plan
 }
@@ -313,6 +335,9 @@ fn decide_container(
     context: Context<'_>,
 ) -> ContainerAction {
     let name = &container.name;
+    if let Some(decision) = run_state::decide(bound, name, stage, observed, memory, context) {
+        return decision;
+    }
     let remembered = memory.containers.get(name);
     let start_now = |attempt| ContainerAction::Start { attempt, not_before: context.now };
     let Some(current) = current(observed, name) else {
@@ -630,6 +655,8 @@ fn plan_start(
 }
 
 mod mount;
+mod run_state;
+mod start_order;
 mod terminate;
 
 pub(crate) use terminate::plan_orphan;

@@ -11,17 +11,18 @@ use std::{collections::BTreeMap, time::Duration};
 use quorate_objects::{
     accessors::{ContainerStatus, PodStatus},
     k8s::api::core::v1 as core,
+    pod::run_state,
 };
 use quorate_proto::clock::{Instant, Timestamp};
 use quorate_runtime::{Container, Limits, Role, RunState};
 use serde_json::Value;
 
 use crate::{
-    pod::{BoundPod, observed::current},
+    pod::{BoundPod, Stage, observed::current},
     probe::ContainerHealth,
     status::{
         self, ReportedStatus,
-        inputs::{ContainerReadiness, Termination, Waiting},
+        inputs::{ContainerReadiness, SentSignal, Termination, Waiting},
         local_endpoints::is_ready,
     },
     sync::{backoff::FailureBackoff, lifecycle_hook},
@@ -58,6 +59,10 @@ pub(crate) struct ContainerTracker {
     pub(crate) pending_kill: Option<PendingKill>,
     /// ID of the instance that is being stopped in order to be replaced.
     pub(crate) replaced: Option<String>,
+    /// Whether it has been stopped on request since its last start. The next start is then no restart.
+    pub(crate) was_stopped: bool,
+    /// ID of the instance that is frozen on request.
+    pub(crate) paused: Option<String>,
 }
 
 /// A pod's volumes as last mounted.
@@ -118,6 +123,8 @@ pub(crate) struct PodState {
     pub(crate) stopping: Option<Instant>,
     /// When the grace period was last shortened.
     pub(crate) grace_shortened_at: Option<Instant>,
+    /// The result of the last request for a signal.
+    pub(crate) signal: Option<SentSignal>,
 }
 
 impl PodState {
@@ -128,6 +135,7 @@ impl PodState {
             self.ready_at_deletion |= self.last_status().is_some_and(is_ready);
         }
         self.enforce_active_deadline(bound, now, wall);
+        self.observe_requests(bound, observed);
         for (container, _) in bound.containers() {
             let memory = self.containers.entry(container.name.clone()).or_default();
             let Some(current) = current(observed, &container.name) else { continue };
@@ -158,10 +166,41 @@ impl PodState {
                         memory.restarts.reset_if_stable(now);
                         memory.health = None;
                         memory.pending_kill = None;
+                        memory.paused = None;
                     }
                 }
             }
         }
+    }
+
+    /// Notes the requests to stop and to signal, including those that an earlier agent has seen.
+    fn observe_requests(&mut self, bound: &BoundPod, observed: &[&Container]) {
+        let is_first_pass = self.status.is_none();
+        if is_first_pass && let Some(request) = bound.annotation(run_state::SIGNAL) {
+            let failure = Some("the node's agent has restarted".to_owned());
+            self.signal = Some(SentSignal { request: request.to_owned(), failure });
+        }
+        for (container, _) in bound.containers().filter(|(_, stage)| matches!(stage, Stage::Main | Stage::Sidecar)) {
+            let name = container.name.as_str();
+            let was_left_stopped = || {
+                let mut statuses = PodStatus::new(&bound.status).all_container_statuses();
+                !current(observed, name).is_some_and(Container::is_running)
+                    && statuses.any(|status| status.name() == Some(name) && run_state::is_container_stopped(status))
+            };
+            if bound.is_stopped() || is_first_pass && was_left_stopped() {
+                self.containers.entry(name.to_owned()).or_default().was_stopped = true;
+            }
+        }
+    }
+
+    /// Returns whether a container has been stopped on request since its last start.
+    pub(crate) fn was_stopped(&self, name: &str) -> bool {
+        self.containers.get(name).is_some_and(|memory| memory.was_stopped)
+    }
+
+    /// Returns whether this instance is frozen on request.
+    pub(crate) fn is_paused(&self, container: &Container) -> bool {
+        self.containers.values().any(|memory| memory.paused.as_ref() == Some(&container.id))
     }
 
     /// Marks the pod as stopping for a node shutdown. Idempotent.
@@ -231,6 +270,7 @@ impl PodState {
                 starting: self.is_post_start_pending(container, current),
                 started: health.is_some_and(ContainerHealth::started),
                 ready: self.node_shutdown.is_none() && health.is_some_and(ContainerHealth::ready),
+                paused: current.is_running() && self.is_paused(current),
             })
         });
         readiness.map(Option::unwrap_or_default).collect()

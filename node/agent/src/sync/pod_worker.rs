@@ -31,7 +31,7 @@ use crate::{
         backoff::FailureBackoff,
         execute::Outcome,
         plan::{Action, MOUNT_SLOT, POD_SLOT, UNMOUNT_SLOT},
-        pod_state::{PendingKill, PodState},
+        pod_state::{ContainerTracker, PendingKill, PodState},
         runtime_spec,
     },
     volume::replicated::PodMounts,
@@ -205,10 +205,15 @@ impl PodWorker {
                 let container = memory.containers.entry(name).or_default();
                 container.start_error = None;
                 container.failures = FailureBackoff::default();
-                if attempt > 0 {
+                if container.was_stopped {
+                    // The Docker Engine starts the same container again, so its ID says nothing of this run.
+                    *container = ContainerTracker::default();
+                } else if attempt > 0 {
                     container.restarts.record_failure(now);
                 }
             }
+            Outcome::FreezerChanged { name, paused } => memory.containers.entry(name).or_default().paused = paused,
+            Outcome::Signalled(sent) => memory.signal = Some(sent),
             Outcome::PostStartFinished { name, id, failed } => {
                 let container = memory.containers.entry(name).or_default();
                 if failed.is_some() {
@@ -329,10 +334,16 @@ impl PodWorker {
         result: Result<ProbeResult, RuntimeError>,
         now: Instant,
     ) -> Option<Event> {
+        let is_paused = self.bound.as_ref().is_some_and(|bound| bound.is_paused());
         let memory = self.state.containers.get_mut(name)?;
         let (_, health) = memory.health.as_mut().filter(|(of, _)| of == id)?;
         let probe = health.probe(kind)?;
         let result = match result {
+            // The pause may have begun during the probe.
+            Ok(_) if is_paused => {
+                probe.record_inconclusive(now);
+                return None;
+            }
             Ok(result) => result,
             Err(error) => {
                 tracing::debug!(container = name, %error, "failed to run probe");

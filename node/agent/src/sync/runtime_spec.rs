@@ -246,6 +246,7 @@ pub(crate) fn container_spec(
         options,
         huge_pages: huge_pages::limits(container),
         runs_to_completion: bound.runs_to_completion(&container.name),
+        keeps_files: bound.keeps_files(),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         read_only_root: own.read_only_root_filesystem == Some(true),
         runtime_handler: runtime_handler(bound, snapshot)?,
@@ -305,7 +306,7 @@ pub(crate) fn inputs_fingerprint(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let mut hasher = DefaultHasher::new();
     let namespace = Some(bound.reference.namespace.as_str());
     let version = |kind, name: &str| snapshot.find(kind, namespace, name).map(|stored| stored.modified);
-    volumes_version(bound, snapshot).hash(&mut hasher);
+    (volumes_version(bound, snapshot), bound.is_stopped(), bound.is_paused()).hash(&mut hasher);
     persistent::hash_csi_prerequisites(snapshot, bound, &mut hasher);
     for secret in bound.spec.image_pull_secrets.iter().flatten() {
         version(&SECRETS, &secret.name).hash(&mut hasher);
@@ -374,7 +375,8 @@ pub(crate) fn volumes_version(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
 fn volumes_to_set_up<'a>(bound: &'a BoundPod, snapshot: &Snapshot) -> Vec<&'a core::Volume> {
     let node = bound.spec.node_name.as_deref().unwrap_or_default();
     let is_local_claim = |volume: &core::Volume| {
-        matches!(external_source(bound, snapshot, node, volume), Ok(VolumeSource::Persistent { .. }))
+        persistent::stands_for_host_paths(snapshot, bound, volume)
+            || matches!(external_source(bound, snapshot, node, volume), Ok(VolumeSource::Persistent { .. }))
     };
     // The runtime mounts an image volume with each container.
     let declared = bound.spec.volumes.iter().flatten().filter(|volume| volume.image.is_none());

@@ -1,6 +1,7 @@
 //! The reasons why the contents or the location of a pod's volume cannot be determined.
 
 use quorate_objects::meta::quantity::QuantityError;
+use quorate_policy::admission::PlaceError;
 use thiserror::Error;
 
 use crate::{pod::source_error::SourceError, volume::csi::resolve::ResolveError};
@@ -66,6 +67,12 @@ pub(crate) enum VolumeError {
     UnsupportedPersistentVolume { volume: String },
     #[error("the data of persistentvolumeclaim {claim:?} is on node {node}")]
     DataOnOtherNode { claim: String, node: String },
+    #[error("persistentvolumeclaim {claim:?} cannot be mounted: {source}")]
+    Place { claim: String, source: PlaceError },
+    #[error(
+        "persistentvolumeclaim {claim:?} holds single files of {directory}, so it cannot be mounted; use that path"
+    )]
+    ClaimOfFiles { claim: String, directory: String },
     #[error("persistentvolumeclaim {claim:?} is on hold: {reason}")]
     ClaimHeld { claim: String, reason: String },
     #[error("persistentvolumeclaim {claim:?} waits for its replicated volume: {reason}")]

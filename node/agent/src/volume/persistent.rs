@@ -12,15 +12,17 @@ use std::{
 };
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, is_import_unfinished},
+    compose::{FILL_SOURCE, HOME_CLAIM, is_home_claim, is_import_unfinished},
     k8s::api::core::v1 as core,
     kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
+use quorate_policy::{admission::PlaceError, security_settings::allows_host_paths};
 use quorate_runtime::{PodRef, VolumeSource};
 use quorate_storage::{
     csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
+    in_place::{HOST_PATH, InPlace},
     persistent_volume,
     replicated_volume::SLOT,
     volume_operation::create::held_reason,
@@ -59,6 +61,13 @@ pub(crate) fn find_volume<'a>(snapshot: &'a Snapshot, bound: &BoundPod, volume: 
 /// not in a local directory either.
 pub(crate) fn is_replicated(volume: &Object) -> bool {
     volume.annotation(SLOT).is_some()
+}
+
+/// Returns whether a pod's volume is a claim that stands for its host paths. The pod then waits for the claim even if no
+/// container mounts it.
+pub(crate) fn stands_for_host_paths(snapshot: &Snapshot, bound: &BoundPod, volume: &core::Volume) -> bool {
+    find_claim(snapshot, bound, volume)
+        .is_some_and(|claim| is_home_claim(claim) || claim.annotation(HOST_PATH).is_some())
 }
 
 /// Returns the source of the volume that is bound to the claim `name` of `pod_volume`.
@@ -105,6 +114,11 @@ pub(crate) fn resolve_claim(
         if volume.as_storage().is_block() {
             return Err(VolumeError::BlockUnsupported { volume: volume_name.to_owned() });
         }
+        if bound.uses_volume(&pod_volume.name)
+            && let Some(source) = in_place_source(snapshot, claim)?
+        {
+            return Ok(source);
+        }
         return Ok(VolumeSource::Persistent { volume: volume_name.to_owned() });
     }
     if !own.is_some_and(|own| persistent_volume::is_accessible_from(volume, &own.object)) {
@@ -121,6 +135,22 @@ pub(crate) fn resolve_claim(
         return Ok(VolumeSource::Csi(Box::new(resolved)));
     }
     static_source(volume)
+}
+
+/// Returns the directory of a claim that is a volume in place.
+fn in_place_source(snapshot: &Snapshot, claim: &Object) -> Result<Option<VolumeSource>, VolumeError> {
+    let name = || claim.name().to_owned();
+    let place = InPlace::of(claim).map_err(|error| VolumeError::Place { claim: name(), source: error.into() })?;
+    let Some(InPlace { directory, files }) = place else { return Ok(None) };
+    // The pod may have been admitted by a release that ignored the annotation.
+    if !allows_host_paths(snapshot, claim) {
+        return Err(VolumeError::Place { claim: name(), source: PlaceError::Forbidden(name()) });
+    }
+    if files.is_some() {
+        return Err(VolumeError::ClaimOfFiles { claim: name(), directory });
+    }
+    // A directory that was created here would be mistaken for the one with the data.
+    Ok(Some(VolumeSource::HostPersistent { path: directory, kind: "Directory".to_owned() }))
 }
 
 fn static_source(volume: &Object) -> Result<VolumeSource, VolumeError> {
@@ -191,9 +221,16 @@ impl TerminatingPod {
     }
 }
 
+/// Returns the claims through which a pod can share data. The unmounted home claim of a project only keeps it on its node.
 fn claims(bound: &BoundPod) -> BTreeSet<String> {
-    let claims = bound.spec.volumes.iter().flatten().filter_map(|volume| volume.persistent_volume_claim.as_ref());
-    claims.map(|claim| claim.claim_name.clone()).collect()
+    let mut names = BTreeSet::new();
+    for volume in bound.spec.volumes.iter().flatten() {
+        let Some(claim) = &volume.persistent_volume_claim else { continue };
+        if claim.claim_name != HOME_CLAIM || bound.uses_volume(&volume.name) {
+            names.insert(claim.claim_name.clone());
+        }
+    }
+    names
 }
 
 /// Returns the volumes whose local data this node must remove. That of a replicated one is what its

@@ -7,6 +7,8 @@ import { detailPage } from "./pages/detail.js";
 import { applyPage, guardKeptText } from "./pages/editor.js";
 import { listPage, workloadsPage } from "./pages/list.js";
 import { overviewPage } from "./pages/overview.js";
+import { projectPage } from "./pages/project.js";
+import { projectsPage } from "./pages/projects.js";
 import { applyTheme, shell } from "./pages/shell.js";
 import { signInPage } from "./pages/sign-in.js";
 import { startNavigation } from "./ui/navigation.js";
@@ -49,6 +51,7 @@ async function enter() {
 function page() {
   const route = currentRoute();
   if (route.page === "") return overviewPage();
+  if (route.page === "projects") return route.name ? projectPage(route) : projectsPage();
   if (route.page === "workloads") return workloadsPage();
   if (route.page === "apply") return applyPage();
   const { value: kind, error } = useKind(route.page);

@@ -3,7 +3,8 @@
 //! A command runs on a blocking thread, so that it cannot delay Raft. Its response has one JSON
 //! object per line: `out` and `err` for printed text, then `errors`, which is empty on success.
 //!
-//! Invariant: a command is cancelled when its client disconnects.
+//! Invariant: a command is cancelled when its client disconnects, unless that could leave a project
+//! or its volumes half changed.
 
 use std::{
     io::{self, Write},
@@ -77,6 +78,91 @@ pub enum Command {
     Diff(Manifests),
     /// `quorate apply` or `quorate replace`.
     Apply(Manifests),
+    /// `quorate compose`, without the project's files.
+    Project {
+        /// The project's namespace.
+        namespace: String,
+        /// The value of the project's label.
+        name: String,
+        /// The subcommand.
+        action: ProjectAction,
+    },
+    /// `quorate volume`.
+    Volume {
+        /// The namespace of the claims.
+        namespace: String,
+        /// The subcommand.
+        action: VolumeAction,
+    },
+}
+
+impl Command {
+    /// Returns whether the command runs to its end without its client. A restart that ended halfway
+    /// would leave services stopped.
+    const fn outlives_client(&self) -> bool {
+        match self {
+            Self::Project { action, .. } => !matches!(action, ProjectAction::Status),
+            Self::Volume { action, .. } => !matches!(action, VolumeAction::Operations | VolumeAction::Snapshots),
+            _ => false,
+        }
+    }
+}
+
+/// A subcommand of `quorate compose`. Those on data return once their operations are recorded.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum ProjectAction {
+    /// `ps --all --format json`.
+    Status,
+    /// `restart`.
+    Restart,
+    /// `stop`.
+    Stop,
+    /// `start`.
+    Start,
+    /// `backup`.
+    Backup,
+    /// `restore --yes`.
+    Restore {
+        /// The ID of the backup. `None` selects the latest.
+        snapshot: Option<String>,
+        /// The node that gets the data, if the user has chosen one.
+        node: Option<String>,
+    },
+    /// `move`.
+    Move {
+        /// The new node.
+        node: String,
+    },
+}
+
+/// A subcommand of `quorate volume`. None waits for the operation that it starts.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub enum VolumeAction {
+    /// `operations --output json`.
+    Operations,
+    /// `snapshots --output json`.
+    Snapshots,
+    /// `backup`.
+    Backup {
+        /// The claims.
+        claims: Vec<String>,
+    },
+    /// `restore --yes`.
+    Restore {
+        /// The claim.
+        claim: String,
+        /// The ID of the backup. `None` selects the latest.
+        snapshot: Option<String>,
+    },
+    /// `move`.
+    Move {
+        /// The claim.
+        claim: String,
+        /// The new node.
+        node: String,
+    },
 }
 
 /// An object of a built-in kind.
@@ -146,6 +232,9 @@ impl Executor {
 
     fn start(&self, command: Command, handler: UserHandler, permit: Permit<Party>) -> Reply {
         let (lines, mut receiver) = mpsc::unbounded_channel();
+        if command.outlives_client() {
+            receiver = detach(receiver);
+        }
         let (runner, runtime) = (Arc::clone(&self.runner), Handle::current());
         tokio::task::spawn_blocking(move || {
             let [mut out, mut err] = ["out", "err"].map(|name| OutputStream { name, lines: &lines, written: 0 });
@@ -166,6 +255,21 @@ impl Executor {
         });
         http::reply(StatusCode::OK, "application/x-ndjson", StreamBody::new(frames).boxed_unsync())
     }
+}
+
+/// Forwards a command's lines, and keeps accepting them after the client has gone. The command is
+/// still cancelled when the runtime shuts down, which drops the task.
+#[expect(clippy::disallowed_methods, reason = "the task outlives its request on purpose, and ends with the command")]
+fn detach(mut lines: mpsc::UnboundedReceiver<Bytes>) -> mpsc::UnboundedReceiver<Bytes> {
+    let (client, receiver) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        while let Some(line) = lines.recv().await {
+            if client.send(line).is_err() {
+                tracing::debug!("discarded output of a dashboard command whose client has disconnected");
+            }
+        }
+    });
+    receiver
 }
 
 fn send(lines: &mpsc::UnboundedSender<Bytes>, line: &Value) -> io::Result<()> {
@@ -228,6 +332,32 @@ mod tests {
         let reply = start(&Executor::new(Arc::new(FakeRunner)), r#"{"joinToken": {}}"#, Some(20)).unwrap();
         let lines = reply.into_body().collect().await.unwrap().to_bytes();
         assert_eq!(lines, "{\"out\":\"started\\n\"}\n{\"errors\":[\"failed to run: not allowed\"]}\n");
+    }
+
+    /// Prints a line once it is notified, and reports whether that has worked.
+    struct GatedRunner {
+        gate: tokio::sync::Notify,
+        printed: mpsc::UnboundedSender<bool>,
+    }
+
+    #[async_trait(?Send)]
+    impl CommandRunner for GatedRunner {
+        async fn run(&self, _: Command, _: UserHandler, out: &mut dyn Write, _: &mut dyn Write) -> Vec<ApiError> {
+            self.gate.notified().await;
+            self.printed.send(out.write_all(b"started\n").is_ok()).unwrap();
+            Vec::new()
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn restart_of_a_project_continues_after_a_disconnect() {
+        let (printed, mut outcome) = mpsc::unbounded_channel();
+        let runner = Arc::new(GatedRunner { gate: tokio::sync::Notify::new(), printed });
+        let executor = Executor::new(Arc::<GatedRunner>::clone(&runner));
+        let restart = r#"{"project": {"namespace": "shop", "name": "shop", "action": "restart"}}"#;
+        drop(start(&executor, restart, Some(80)).unwrap());
+        runner.gate.notify_one();
+        assert_eq!(tokio::time::timeout(std::time::Duration::from_secs(60), outcome.recv()).await, Ok(Some(true)));
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -16,7 +16,7 @@ mod session;
 mod single_sign_on;
 
 pub use self::{
-    command::{Command, CommandRunner, Manifests, Target},
+    command::{Command, CommandRunner, Manifests, ProjectAction, Target, VolumeAction},
     frontend::Dashboard,
     gateway::{
         Gateway,

@@ -12,7 +12,7 @@ pub(crate) mod mass_outage;
 
 use std::time::Duration;
 
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{kinds::NODES, node_role::RUNTIME_LABEL, object::Object};
 use quorate_proto::{
     clock::{Instant, Timestamp, time_between},
     kv::txn::Txn,
@@ -46,6 +46,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         taint::set_time_added(&mut node, context.wall);
         mark_pressures(&mut node, context.wall);
         label_platform(&mut node);
+        label_runtime(&mut node);
         if outage.has_timed_out(name) {
             let description = outage.timeout_message(name);
             let suspended = outage.mass_outage.as_ref().filter(|_| !taint::has_failure_eviction_taint(&node));
@@ -125,6 +126,15 @@ fn label_platform(node: &mut Object) {
         if node.label(label) != Some(value) {
             node.merge(&json!({"metadata": {"labels": {label: value}}}));
         }
+    }
+}
+
+/// Labels a node with its container runtime, so that a pod can select the nodes that have a Docker Engine.
+fn label_runtime(node: &mut Object) {
+    if let Some(runtime) = node.as_node().runtime()
+        && node.label(RUNTIME_LABEL) != Some(runtime)
+    {
+        node.set(&["metadata", "labels", RUNTIME_LABEL], runtime);
     }
 }
 

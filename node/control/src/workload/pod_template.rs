@@ -8,6 +8,7 @@
 use quorate_objects::{
     kinds::{Kind, PODS},
     object::Object,
+    pod::run_state::STOPPED,
     snapshot::Snapshot,
 };
 use quorate_policy::{admission::Admission, inventory};
@@ -40,6 +41,10 @@ pub(crate) fn pod(owner: &Object, part: &str, context: &ReconcileContext<'_>) ->
     let template = owner.as_workload().template().unwrap_or(&Value::Null);
     let mut pod = named_pod(owner, template, &format!("{stem}{}", context.random.suffix(5)), context)?;
     pod.set(&["metadata", "generateName"], stem);
+    // This is not in the template, because a change of that would replace the pods.
+    if let Some(grace) = owner.annotation(STOPPED) {
+        pod.set(&["metadata", "annotations", STOPPED], grace);
+    }
     Some(pod)
 }
 

@@ -35,7 +35,7 @@ use super::{BRIDGE, Daemon, Engine, NOT_STARTED};
 pub use crate::data_dir::RuntimeKind;
 use crate::{
     data_dir::{self, DataDirError, NodeRecord, RuntimeRecord},
-    local::{network::NetworkSetup, probe_tls::ProbeTls},
+    local::{docker_writers::DockerWriters, network::NetworkSetup, probe_tls::ProbeTls},
 };
 
 mod cgroup_parent;
@@ -337,6 +337,13 @@ impl Daemon {
             // A witness has no runtime. It gets the one that has no effect on the machine.
             Some(RuntimeKind::Docker) | None => Arc::new(factory.docker()),
         }
+    }
+
+    /// Creates the check of Docker's own containers, which a node of either runtime may have.
+    pub(super) fn docker_writers(&self, record: &NodeRecord) -> Option<DockerWriters> {
+        let factory = self.runtime_factory()?.for_node(record);
+        let is_runtime = self.runtime_kind? == RuntimeKind::Docker;
+        Some(DockerWriters { engine: Arc::new(factory.docker()), socket: factory.settings.docker_socket, is_runtime })
     }
 
     fn simulated_runtime(&self, record: &NodeRecord) -> Arc<dyn Runtime> {

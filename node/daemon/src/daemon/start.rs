@@ -356,6 +356,7 @@ async fn prepare(
         settings: record.cluster.clone(),
         links: Arc::new(MeshTransport::new(Arc::clone(&deferred.mesh))),
         runtime: daemon.runtime(record, pod_network.as_ref()),
+        docker_writers: daemon.docker_writers(record),
         simulated,
         parallel_starts: if simulated {
             SIMULATED_PARALLEL_STARTS

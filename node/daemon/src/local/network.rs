@@ -35,7 +35,7 @@ use thiserror::Error;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{LocalNode, faults::NodeFaults};
+use super::{LocalNode, docker_writers::DockerWriters, faults::NodeFaults};
 use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel, task::Spawner};
 
 /// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
@@ -226,6 +226,7 @@ pub(crate) struct PolicyGate {
     pub(crate) snapshots: Snapshots,
     pub(crate) enforced: watch::Receiver<Enforced>,
     pub(crate) status: NetworkStatus,
+    pub(crate) docker_writers: Option<DockerWriters>,
 }
 
 impl PolicyGate {
@@ -248,6 +249,13 @@ impl PolicyGate {
 
 #[async_trait]
 impl NetworkGate for PolicyGate {
+    async fn check_host_paths(&self, pod: &PodRef) -> Result<(), RuntimeError> {
+        let Some(writers) = &self.docker_writers else { return Ok(()) };
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };
+        writers.check_start(&stored.object).await
+    }
+
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };
@@ -294,8 +302,8 @@ mod tests {
             failure: watch::channel(None).1,
             address_uses: watch::channel(AddressUses::new()).1,
         };
-        let gate =
-            PolicyGate { snapshots: watch::channel(Arc::new(snapshot)).1, enforced: enforced.subscribe(), status };
+        let snapshots = watch::channel(Arc::new(snapshot)).1;
+        let gate = PolicyGate { snapshots, enforced: enforced.subscribe(), status, docker_writers: None };
         let pod = |name: &str| PodRef { namespace: "shop".to_owned(), name: name.to_owned(), uid: name.to_owned() };
         let address = Ipv4Addr::new(10, 214, 1, 5);
 

@@ -10,14 +10,15 @@ use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use nix::sys::statvfs::statvfs;
-use quorate_fs::submounts::is_mount_point;
-use quorate_objects::{kinds::PERSISTENTVOLUMES, snapshot::Snapshot};
+use quorate_fs::{if_exists, submounts::is_mount_point};
+use quorate_objects::{kinds::PERSISTENTVOLUMES, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
     ids::NodeId,
 };
 use quorate_storage::{
+    in_place::InPlace,
     persistent_volume,
     replicated_volume::{DIRECTORY, MOUNTS, Slot},
 };
@@ -130,7 +131,8 @@ impl VolumeMeter {
             for volume in self.start_due(volumes, MAX_RUNNING - running.len(), clock.now()) {
                 let stored = snapshot.find(&PERSISTENTVOLUMES, None, &volume);
                 let slot = stored.and_then(|stored| Slot::of(&stored.object));
-                running.push(self.measure(data_dir, volume, slot, clock));
+                let place = stored.and_then(|stored| place_of(&snapshot, &stored.object));
+                running.push(self.measure(data_dir, volume, slot, place, clock));
             }
             drop(snapshot);
             tokio::select! {
@@ -169,11 +171,19 @@ impl VolumeMeter {
         started
     }
 
-    async fn measure(&self, data_dir: &Path, volume: String, slot: Option<Slot>, clock: &dyn Clock) {
+    async fn measure(
+        &self,
+        data_dir: &Path,
+        volume: String,
+        slot: Option<Slot>,
+        place: Option<InPlace>,
+        clock: &dyn Clock,
+    ) {
         let started = clock.now();
-        let result = match slot {
-            Some(slot) => file_system_usage(&data_dir.join(DIRECTORY).join(MOUNTS).join(slot.to_string())).await,
-            None => directory_usage(&Layout::new(data_dir), &volume).await,
+        let result = match (slot, place) {
+            (Some(slot), _) => file_system_usage(&data_dir.join(DIRECTORY).join(MOUNTS).join(slot.to_string())).await,
+            (None, Some(place)) => usage_in_place(place).await,
+            (None, None) => directory_usage(&Layout::new(data_dir), &volume).await,
         };
         let ended = clock.now();
         self.entries.send_modify(|entries| {
@@ -193,6 +203,31 @@ async fn directory_usage(layout: &Layout, volume: &str) -> Result<Option<u64>, V
         return Ok(None);
     }
     Box::pin(files::usage(&path)).await.map(Some)
+}
+
+/// Returns the place of a volume whose claim has a valid one. Operations report an invalid one.
+pub(crate) fn place_of(snapshot: &Snapshot, volume: &Object) -> Option<InPlace> {
+    InPlace::of(&persistent_volume::bound_claim(snapshot, volume)?.object).ok()?
+}
+
+async fn usage_in_place(place: InPlace) -> Result<Option<u64>, VolumeError> {
+    // With the dot, `du` follows a directory that is a symbolic link.
+    let directory = Path::new(&place.directory).join(".");
+    if place.files.is_some() {
+        // A `du` for each file would cost more than the figure is worth.
+        let sum_lengths = move |_: &Path| -> io::Result<Option<u64>> {
+            let mut total = 0;
+            for path in place.paths() {
+                total += if_exists(std::fs::symlink_metadata(path))?.map_or(0, |metadata| metadata.len());
+            }
+            Ok(Some(total))
+        };
+        return files::blocking("measure", &directory, sum_lengths).await;
+    }
+    if !files::blocking("inspect", &directory, Path::try_exists).await? {
+        return Ok(None);
+    }
+    Box::pin(files::usage(&directory)).await.map(Some)
 }
 
 async fn file_system_usage(mount_point: &Path) -> Result<Option<u64>, VolumeError> {
@@ -264,7 +299,7 @@ mod tests {
         assert_eq!(started, names);
         assert!(meter.start_due(volumes.clone(), MAX_RUNNING, clock.now()).is_empty());
         for volume in started {
-            meter.measure(directory.path(), volume, None, &clock).await;
+            meter.measure(directory.path(), volume, None, None, &clock).await;
         }
         let usage = meter.request(&names, clock.now()).await;
         assert!((1 << 20..2 << 20).contains(&usage["data"]), "{usage:?}");
@@ -279,13 +314,13 @@ mod tests {
         let mount_point = directory.path().join("pods/replicas/mounts/7");
         std::fs::create_dir_all(&mount_point).unwrap();
         let (meter, clock) = (VolumeMeter::default(), FakeClock::default());
-        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
+        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), None, &clock).await;
         assert_eq!((meter.used_bytes("data"), meter.entries.borrow()["data"].failures), (None, 0));
 
         let flags = nix::mount::MsFlags::empty();
         nix::mount::mount(Some("tmpfs"), &mount_point, Some("tmpfs"), flags, Some("size=8m")).unwrap();
         std::fs::write(mount_point.join("rows"), vec![1; 1 << 20]).unwrap();
-        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), &clock).await;
+        meter.measure(directory.path(), "data".to_owned(), Slot::parse("7"), None, &clock).await;
         nix::mount::umount(&mount_point).unwrap();
         assert_eq!(meter.used_bytes("data"), Some(1 << 20));
     }
@@ -306,7 +341,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for _ in 0..PERSISTENT_FAILURES {
             assert!(meter.failures().is_empty());
-            meter.measure(file.path(), "data".to_owned(), None, &clock).await;
+            meter.measure(file.path(), "data".to_owned(), None, None, &clock).await;
         }
         assert!(meter.failures().keys().eq(["data"]));
     }

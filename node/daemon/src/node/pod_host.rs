@@ -118,8 +118,16 @@ impl<'a> PodHost<'a> {
         };
         let (enforced, enforced_rx) = watch::channel(Default::default());
         let firewall = network.is_some().then(|| enforced_rx.clone());
-        let gate = |status| Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status }) as _;
+        let gate = |status| {
+            let docker_writers = deps.docker_writers.clone();
+            Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status, docker_writers }) as _
+        };
         let network_gate = network.clone().map(gate);
+        if let Some(writers) = deps.docker_writers.clone() {
+            spawner.spawn_until("docker_writers", shutdown, |task| {
+                writers.run(local.name.clone(), snapshots.clone(), deps.faults.clone(), task, shutdown.clone())
+            });
+        }
         let (route, revision) = watch::channel(Revision(0));
         let routed = RouteProgress { revision, proxy, workers };
 

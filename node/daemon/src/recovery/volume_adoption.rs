@@ -33,6 +33,7 @@ use quorate_proto::{
     task_health::TaskHandle,
 };
 use quorate_storage::{
+    in_place::HOST_PATH,
     persistent_volume,
     replicated_volume::Slot,
     volume_operation::{HOLD, LOCK, Operation, Origin, create::Hold, markers},
@@ -92,6 +93,12 @@ async fn adopt_all(
             continue;
         }
         let claim = persistent_volume::bound_claim(&snapshot, &volume.object);
+        // The directory of a volume in place is empty, and may have been copied here without the data.
+        let host_path = claim.and_then(|claim| claim.object.annotation(HOST_PATH));
+        if let Some(path) = host_path.filter(|path| !Path::new(path).is_dir()) {
+            tracing::warn!(volume = name, path, "cannot adopt volume: its host path is missing");
+            continue;
+        }
         if claim.is_some_and(|claim| must_wait(&claim.object, owner_origin(&snapshot, &claim.object))) {
             tracing::debug!(volume = name, "cannot adopt volume while an operation has its claim");
             is_complete = false;

@@ -21,6 +21,7 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::BackupTarget,
+    in_place::HOST_PATH,
     persistent_volume,
     replicated_volume::ReplicatedVolume,
     volume_backup::{self, coverage},
@@ -116,6 +117,7 @@ fn summarize(snapshot: &Snapshot, claim: &Object, target: Option<&BackupTarget>)
         class: claim.as_storage().class_name().unwrap_or_default().to_owned(),
         volume: volume.map(|volume| volume.name().to_owned()),
         node: node.map(|node| node.name().to_owned()),
+        host_path: claim.annotation(HOST_PATH).map(str::to_owned),
         requested_bytes: volume_space::requested_bytes(claim),
         used_bytes: None,
         copies,

@@ -41,7 +41,9 @@ use quorate_routing::{
     network_settings::{self, NetworkSettings},
 };
 use quorate_storage::{
-    backup_target, csi, persistent_volume,
+    backup_target, csi,
+    in_place::HOST_PATH,
+    persistent_volume,
     replicated_volume::ReplicatedVolume,
     volume_operation::{NodeRef, Operation},
 };
@@ -300,7 +302,12 @@ impl ViewBuilder {
             // The view is everything that can be reached from the node, its volumes and its pods.
             let mut pending: Vec<&Stored> = vec![node];
             pending.extend(tracked.find(&CSINODES, None, node.key.name()).map(AsRef::as_ref));
-            pending.extend(persistent_volume::on_node(tracked, &node.object));
+            for volume in persistent_volume::on_node(tracked, &node.object) {
+                pending.push(volume);
+                // The node measures a volume in place at its claim's path, also while that has no pod.
+                let claim = persistent_volume::bound_claim(tracked, &volume.object);
+                pending.extend(claim.filter(|claim| claim.object.annotation(HOST_PATH).is_some()));
+            }
             pending.extend(tracked.pods_on_node(node.key.name()).map(AsRef::as_ref));
             // Not tracked, or each report of progress would outdate the views of all workers.
             let operations =

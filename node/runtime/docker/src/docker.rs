@@ -528,7 +528,7 @@ impl Runtime for Docker {
             // Boxed, because few containers need this large future.
             Box::pin(self.set_primary_group(&name, &mut body)).await?;
         }
-        let created = self.create_or_replace(&name, body).await;
+        let created = self.resume_or_create(&name, body, &container).await;
         if matches!(created, Err(RuntimeError::Rejected(_))) {
             // No container is left that a listing could show as failed.
             self.verification.suspects.lock().record_failure(&container.image_id, Instant::now());
@@ -576,6 +576,10 @@ impl Runtime for Docker {
 
     async fn set_freezer(&self, id: &str, state: FreezerState) -> Result<(), RuntimeError> {
         self.change_freezer(id, state).await
+    }
+
+    async fn signal(&self, id: &str, signal: &str) -> Result<(), RuntimeError> {
+        self.send_signal(id, signal).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {

@@ -1,6 +1,8 @@
 //! Volume mounts of a container, with their propagation, read-only and relabelling options, and its
 //! device files.
 
+use quorate_objects::pod::container_options::FileOwner;
+
 /// A volume mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Mount {
@@ -10,6 +12,8 @@ pub struct Mount {
     pub sub_path: String,
     /// Whether a missing subpath is created as an empty directory.
     pub create_sub_path: bool,
+    /// The owner that the subpath is given. Only for files that the node has written for this pod.
+    pub owner: Option<FileOwner>,
     /// A path in the container.
     pub target: String,
     /// Whether the mount is read-only.

@@ -143,7 +143,8 @@ pub trait Runtime: Send + Sync + 'static {
     /// attempt.
     async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError>;
 
-    /// Creates a container and returns its ID. Replaces a non-running container of the same name.
+    /// Creates a container and returns its ID. Replaces a non-running container of the same name,
+    /// or with [`ContainerSpec::keeps_files`] may return its ID.
     async fn create(&self, container: &ContainerSpec) -> Result<String, RuntimeError>;
 
     /// Starts a created container.
@@ -185,6 +186,12 @@ pub trait Runtime: Send + Sync + 'static {
     /// Freezes or thaws a running container. Fails if it is in that state already. The default suits
     /// a runtime whose containers have no processes.
     async fn set_freezer(&self, _id: &str, _state: FreezerState) -> Result<(), RuntimeError> {
+        Ok(())
+    }
+
+    /// Sends a signal, given by name or number, to a running container's main process. The default suits
+    /// a runtime whose containers have no processes.
+    async fn signal(&self, _id: &str, _signal: &str) -> Result<(), RuntimeError> {
         Ok(())
     }
 

@@ -156,6 +156,9 @@ pub struct ContainerSpec {
     pub huge_pages: BTreeMap<u64, u64>,
     /// Whether it is expected to exit: an init container, or a regular container of a Job.
     pub runs_to_completion: bool,
+    /// Whether it takes over the files that its predecessor in the pod has written. The Docker Engine can
+    /// do so only for the same attempt in the same sandbox.
+    pub keeps_files: bool,
     /// Whether all of `/proc` is visible and writable (`procMount: Unmasked`).
     pub unmasked_proc: bool,
     /// Whether the root file system is read-only.

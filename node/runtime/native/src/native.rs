@@ -54,6 +54,7 @@ mod exec;
 mod features;
 mod id_range;
 mod image;
+mod kept_files;
 mod lifecycle;
 mod logs;
 mod machine;
@@ -383,6 +384,11 @@ impl Runtime for Native {
 
     async fn set_freezer(&self, id: &str, state: FreezerState) -> Result<(), RuntimeError> {
         self.with_container(id, move |containers, id| containers.set_freezer(id, state)).await
+    }
+
+    async fn signal(&self, id: &str, signal: &str) -> Result<(), RuntimeError> {
+        let signal = bundle::parse_signal(signal)?;
+        self.with_container(id, move |containers, id| containers.signal(id, signal)).await
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {

@@ -128,10 +128,18 @@ async fn finish_move(step: &Step) -> Result<(), StepError> {
         }
     }
     step.confirm().await?;
-    for name in &names {
-        step.layout.install(&step.work, name, &marker, Fate::Keep).await?;
+    for volume in in_install_order(step).filter(|volume| volume.slot.is_none()) {
+        step.place(volume).await?.install(volume, &marker, Fate::Keep).await?;
     }
     Ok(())
+}
+
+/// Returns the operation's volumes, those in place from the outermost inwards. A project's directory then gets its owner
+/// and its mode before it is needed as a parent.
+fn in_install_order(step: &Step) -> std::vec::IntoIter<&OperationVolume> {
+    let mut volumes: Vec<&OperationVolume> = step.operation.volumes.iter().collect();
+    volumes.sort_by_key(|volume| volume.in_place.as_ref().map(|place| place.directory.len()));
+    volumes.into_iter()
 }
 
 /// Checks that the disk for local volumes is there, if the operation has any. Its own volumes may be missing.
@@ -161,7 +169,7 @@ impl Migration {
                 return Err(StepError::Failed(format!("claim {claim} is not a local claim that can be migrated")));
             }
             let path = step.layout.existing(name).await?;
-            let original = Original { name: name.to_owned(), path, is_replicated: false };
+            let original = Original::local(name, path);
             migrations.push(Self { original, place: step.place(volume).await? });
         }
         Ok(migrations)
@@ -309,7 +317,7 @@ async fn finish_restore(step: &Step) -> Result<(), StepError> {
     let marker = restored_marker(&step.operation.id);
     let snapshot = step.host.snapshot();
     let mut places = Vec::new();
-    for volume in &step.operation.volumes {
+    for volume in in_install_order(step) {
         let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), &volume.claim);
         let had_data = claim.is_some_and(|claim| !Hold::awaits_data(&claim.object));
         let mut place = step.place(volume).await?;
@@ -317,7 +325,7 @@ async fn finish_restore(step: &Step) -> Result<(), StepError> {
             place.work = place.work.with_recalled(undone)?;
         }
         let fate = fate_of_replaced_data(volume, had_data);
-        place.layout.install(&place.work, volume_name(volume)?, &marker, fate).await?;
+        place.install(volume, &marker, fate).await?;
         places.push(place);
     }
     for Place { layout, work } in places {

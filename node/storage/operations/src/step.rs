@@ -13,13 +13,14 @@ use quorate_peer::PeerTransport;
 use quorate_proto::{clock::Clock, ids::NodeId, rpc::volume::Progress};
 use quorate_runtime::ReplicatedMounts;
 use quorate_storage::{
+    in_place::InPlace,
     volume_backup,
     volume_operation::{Operation, OperationVolume},
 };
 use quorate_volume::{
     capture::{Capture, Original},
     error::VolumeError,
-    layout::{Layout, WorkDir},
+    layout::{Fate, Layout, WorkDir},
 };
 use thiserror::Error;
 use tokio::sync::watch;
@@ -143,6 +144,31 @@ pub(crate) fn volume_name(volume: &OperationVolume) -> Result<&str, StepError> {
     volume.volume.as_deref().ok_or_else(|| StepError::Failed(format!("claim {} has no volume", volume.claim)))
 }
 
+/// Returns a volume on the node's own disks, for reading.
+pub(crate) async fn local_original(
+    layout: &Layout,
+    work: &WorkDir,
+    name: &str,
+    in_place: Option<&InPlace>,
+) -> Result<Original, VolumeError> {
+    let path = match in_place {
+        Some(place) => Box::pin(layout.readable(work, name, place)).await?,
+        None => layout.existing(name).await?,
+    };
+    Ok(Original { in_place: in_place.cloned(), ..Original::local(name, path) })
+}
+
+impl Place {
+    /// Makes the staged copy of a volume its data.
+    pub(crate) async fn install(&self, volume: &OperationVolume, marker: &str, fate: Fate) -> Result<(), StepError> {
+        let (name, Self { layout, work }) = (volume_name(volume)?, self);
+        match &volume.in_place {
+            Some(place) => Ok(Box::pin(layout.install_in_place(work, name, place, marker, fate)).await?),
+            None => Ok(layout.install(work, name, marker, fate).await?),
+        }
+    }
+}
+
 impl Step {
     /// Returns the namespace of the claims.
     pub(crate) fn namespace(&self) -> &str {
@@ -179,13 +205,11 @@ impl Step {
     /// Returns the directory that a volume's pods see, for reading.
     pub(crate) async fn original(&self, volume: &OperationVolume) -> Result<Original, StepError> {
         let name = volume_name(volume)?;
-        let is_replicated = volume.slot.is_some();
-        let path = if is_replicated {
-            mounts::find(&self.host.replicated_mounts, name)?.data
-        } else {
-            self.layout.existing(name).await?
-        };
-        Ok(Original { name: name.to_owned(), path, is_replicated })
+        if volume.slot.is_some() {
+            let path = mounts::find(&self.host.replicated_mounts, name)?.data;
+            return Ok(Original { is_replicated: true, ..Original::local(name, path) });
+        }
+        Ok(local_original(&self.layout, &self.work, name, volume.in_place.as_ref()).await?)
     }
 
     /// Shows the step's progress, and ends a wait. It can be called at any rate.

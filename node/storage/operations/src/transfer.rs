@@ -5,10 +5,7 @@
 //! Invariant: a node serves only the volumes of a move that it is the source of, only to that move's
 //! target, and only while the target has a step. It checks that with a linearizable read for each stream.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::Path, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
@@ -17,10 +14,11 @@ use quorate_peer::{self as peer, ConnectionClass, LinkError, Reader, StreamHeade
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, rpc::volume::Phase};
 use quorate_storage::{persistent_volume, volume_operation::Operation};
 use quorate_volume::{
+    capture::Original,
     error::VolumeError,
     files,
     layout::WorkDir,
-    manifest::{self, Activity},
+    manifest::Activity,
     mirror::Source,
     rsync::{self, Connection, Route},
 };
@@ -32,7 +30,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::step::VolumeHost;
+use super::step::{VolumeHost, local_original};
 
 /// Time that a peer has to send its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -138,7 +136,7 @@ impl Source for RemoteVolume<'_> {
 /// A volume that a peer may read.
 struct Grant {
     work: WorkDir,
-    volume: PathBuf,
+    volume: Original,
     activity: Activity,
 }
 
@@ -163,7 +161,7 @@ pub fn serve(
             return Box::pin(send_manifest(&grant, writer)).await;
         }
         peer::send(&mut writer, &Response::Ok(0), cap::CONTROL).await?;
-        let served = rsync::serve(&grant.work, &grant.volume, grant.activity, Connection { reader, writer });
+        let served = rsync::serve(&grant.work, &grant.volume.path, grant.activity, Connection { reader, writer });
         if let Err(error) = served.await {
             // The target's rsync fails too, and its step decides what follows.
             tracing::info!(volume = request.volume, %error, "failed to send a volume");
@@ -184,7 +182,10 @@ async fn authorize(host: &VolumeHost, from: NodeId, request: &Request) -> Result
 
     rsync::check_installed()?;
     let layout = host.layout();
-    let volume = layout.existing(&request.volume).await?;
+    let work = layout.open_work(&request.operation).await?;
+    let requested = operation.volumes.iter().find(|volume| volume.volume.as_ref() == Some(&request.volume));
+    let in_place = requested.and_then(|volume| volume.in_place.as_ref());
+    let volume = local_original(&layout, &work, &request.volume, in_place).await?;
     let marker = persistent_volume::source_marker(&request.operation);
     if activity == Activity::Quiet && layout.marker(&request.volume).await? != Some(marker) {
         return Err(Refusal::Failed("the volume's disk has changed since its pods were stopped".to_owned()));
@@ -197,7 +198,7 @@ async fn authorize(host: &VolumeHost, from: NodeId, request: &Request) -> Result
             return Err(Refusal::Unavailable(format!("pod {pod} has not stopped yet")));
         }
     }
-    Ok(Grant { work: layout.open_work(&request.operation).await?, volume, activity })
+    Ok(Grant { work, volume, activity })
 }
 
 /// Returns the state of the requested volume if the peer may read it.
@@ -220,7 +221,7 @@ async fn send_manifest(grant: &Grant, mut writer: Writer) -> Result<(), LinkErro
     let scanned = async {
         let create = |directory: &Path| NamedTempFile::new_in(directory);
         let file = files::blocking("write a file in", grant.work.path(), create).await?;
-        manifest::scan(&grant.work, &grant.volume, grant.activity, file.path()).await?;
+        grant.volume.scan(&grant.work, grant.activity, file.path()).await?;
         File::open(file.path()).await.map_err(VolumeError::io("open", file.path()))
     };
     let file = match scanned.await {

@@ -12,13 +12,13 @@ use std::{
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
-use quorate_process::Program;
+use quorate_storage::in_place::InPlace;
 use tokio::time::timeout;
 
 use crate::{
     error::VolumeError,
     files,
-    layout::WorkDir,
+    layout::{WorkDir, in_place},
     manifest::{self, Activity},
     mirror::{self, Mirror, OnProgress, Source},
     rsync::{self, Route},
@@ -37,11 +37,33 @@ pub struct Original {
     pub path: PathBuf,
     /// Whether it is a replicated volume, which has a file system of its own.
     pub is_replicated: bool,
+    /// The place of its data, if it is a volume in place.
+    pub in_place: Option<InPlace>,
+}
+
+impl Original {
+    /// Describes a volume in the node's own directory for volumes.
+    #[must_use]
+    pub fn local(name: &str, path: PathBuf) -> Self {
+        Self { name: name.to_owned(), path, is_replicated: false, in_place: None }
+    }
+
+    /// Brings the directory up to date, if it is the copy of a list of files. Each scan does that too.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read, or the copy does not fit.
+    pub async fn refresh(&self, work: &WorkDir) -> Result<(), VolumeError> {
+        match &self.in_place {
+            Some(place) => Box::pin(in_place::gather(work, place, &self.path)).await,
+            None => Ok(()),
+        }
+    }
 }
 
 #[async_trait]
 impl Source for Original {
     async fn scan(&self, work: &WorkDir, activity: Activity, file: &Path) -> Result<(), VolumeError> {
+        self.refresh(work).await?;
         manifest::scan(work, &self.path, activity, file).await
     }
 
@@ -73,7 +95,13 @@ impl<'a> Capture<'a> {
             let mut capture = Self { work, originals, uses_reflinks: false, is_repeated: false };
             capture.reset().await?;
             space::check(work, 0).await?;
-            let shares_file_system = !work.is_replicated() && originals.iter().all(|original| !original.is_replicated);
+            let mut shares_file_system = !work.is_replicated();
+            for original in originals {
+                original.refresh(work).await?;
+                shares_file_system = shares_file_system
+                    && !original.is_replicated
+                    && in_place::device(&original.path).await? == in_place::device(work.path()).await?;
+            }
             capture.uses_reflinks = shares_file_system && has_reflinks(work).await? && capture.has_few_files().await?;
             if capture.uses_reflinks {
                 // Cloning a file first writes its dirty pages, which should not happen in the freeze.
@@ -100,8 +128,7 @@ impl<'a> Capture<'a> {
                 return Err(VolumeError::FreezeTooShort(limit));
             }
             // The programs of the expired freeze have been killed, but may still be in a write.
-            let wait = Program::new("flock").arg("--exclusive").arg(self.work.lock()).arg("true");
-            wait.timeout(files::WALK_LIMIT).run().await?;
+            self.work.await_programs().await?;
             if mem::take(&mut self.uses_reflinks) {
                 self.reset().await?;
             }
@@ -124,6 +151,7 @@ impl<'a> Capture<'a> {
             // `auto` copies the files that cannot be cloned, such as those with the No_COW attribute of Btrfs.
             let options = ["--archive", "--reflink=auto", "--one-file-system", "--no-target-directory", "--"];
             for original in self.originals {
+                original.refresh(self.work).await?;
                 let copy = self.work.staged(&original.name)?;
                 let clone = self.work.program("cp", &options).arg(original.path.join(".")).arg(copy);
                 space::watch(self.work, async { clone.run().await.map_err(VolumeError::from) }).await?;
@@ -192,7 +220,7 @@ mod tests {
             for name in ["a", "b"] {
                 let path = layout.existing(name).await.unwrap();
                 fs::write(path.join("rows"), "1").unwrap();
-                originals.push(Original { name: name.to_owned(), path, is_replicated: false });
+                originals.push(Original::local(name, path));
             }
             // Where the file system has no reflinks, `cp` copies.
             let capture = if uses_reflinks {
@@ -219,7 +247,7 @@ mod tests {
         let path = layout.existing("a").await.unwrap();
         let rows = path.join("rows");
         fs::write(&rows, "1").unwrap();
-        let originals = [Original { name: "a".to_owned(), path, is_replicated: false }];
+        let originals = [Original::local("a", path)];
         let limit = Duration::from_secs(600);
 
         let mut capture = Capture { work: &work, originals: &originals, uses_reflinks: true, is_repeated: false };

@@ -62,6 +62,29 @@ pub enum VolumeError {
         /// The bytes that must stay free.
         reserve: u64,
     },
+    /// The file system of a volume in place is too small for its new data.
+    #[error(
+        "the file system of {} is too full: {} MiB are free, and the new data needs {} MiB more than the old; free \
+         some space",
+        directory.display(), free >> 20, needed.div_ceil(1 << 20)
+    )]
+    NoRoomInPlace {
+        /// The volume's directory.
+        directory: PathBuf,
+        /// The free bytes.
+        free: u64,
+        /// The bytes by which the new data exceeds the old.
+        needed: u64,
+    },
+    /// A volume in place contains the node's data directory, or is inside it.
+    #[error("{} overlaps the node's data directory, so it cannot be a volume; mount a narrower path", .0.display())]
+    OverlapsDataDirectory(PathBuf),
+    /// Another file system is mounted inside a volume in place, and no copy would include it.
+    #[error(
+        "the mount point {} is inside a volume, whose copies would leave it out; mount it beside that directory",
+        .0.display()
+    )]
+    NestedMount(PathBuf),
     /// A copy would use up the inodes.
     #[error("the node's disk has only {0} free inodes; delete some files")]
     NoInodes(u64),

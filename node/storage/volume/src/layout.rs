@@ -15,6 +15,7 @@
 //! Invariant: a volume's directory appears and disappears by one rename, and each function can be
 //! repeated after a power cut at any point.
 
+pub mod in_place;
 pub mod replaced;
 
 use std::{
@@ -40,6 +41,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// The directories of one node.
 #[derive(Debug, Clone)]
 pub struct Layout {
+    data_dir: PathBuf,
     volumes: PathBuf,
     made: PathBuf,
     migrated: PathBuf,
@@ -75,6 +77,7 @@ impl Layout {
             volumes: data_dir.join("pods/volumes"),
             made: data_dir.join("pods/made"),
             migrated: data_dir.join("pods/migrated"),
+            data_dir,
         }
     }
 
@@ -158,8 +161,7 @@ impl Layout {
             atomic_file::create_directory(&path.join(STAGED), 0o700)
         })
         .await?;
-        let wait = Program::new("flock").arg("--exclusive").arg(work.path.join(LOCK)).arg("true");
-        wait.timeout(LOCK_TIMEOUT).run().await?;
+        work.await_programs().await?;
         Ok(work)
     }
 
@@ -302,11 +304,18 @@ impl Layout {
 
     async fn set_aside(&self, path: &Path, name: &str, id: &str) -> Result<(), VolumeError> {
         if !remove_if_empty(path).await? {
-            let kept = self.volumes.join(".kept").join(format!("{name}-{id}"));
+            let kept = self.kept(name, id).await?;
             rename(path, &kept).await?;
             tracing::warn!(volume = name, path = %kept.display(), "kept old data; delete it if it is not needed");
         }
         Ok(())
+    }
+
+    /// Returns the path at which an operation sets the data of a volume aside, in a directory that only root can enter.
+    async fn kept(&self, name: &str, id: &str) -> Result<PathBuf, VolumeError> {
+        let kept = self.volumes.join(".kept").join(format!("{name}-{id}"));
+        files::blocking("create the directory of", &kept, create_parent).await?;
+        Ok(kept)
     }
 
     fn marker_path(&self, name: &str) -> Result<PathBuf, VolumeError> {
@@ -357,6 +366,12 @@ impl WorkDir {
     /// Prepares a program that reads or writes this directory. The next attempt waits for its end.
     pub fn program(&self, name: &str, arguments: &[&str]) -> Program {
         Program::new(name).args(arguments).shared_lock(Some(self.lock())).timeout(files::WALK_LIMIT)
+    }
+
+    /// Waits until every [`Self::program`] has ended.
+    pub(crate) async fn await_programs(&self) -> Result<(), VolumeError> {
+        Program::new("flock").arg("--exclusive").arg(self.lock()).arg("true").timeout(LOCK_TIMEOUT).run().await?;
+        Ok(())
     }
 
     /// Deletes the data that [`Fate::Delete`] has moved here.

@@ -49,6 +49,12 @@ impl<'a> Node<'a> {
         self.cached()?.architecture.as_deref()
     }
 
+    /// Returns `docker` or `native`, unless the node is simulated or has not reported its runtime yet.
+    #[must_use]
+    pub fn runtime(self) -> Option<&'static str> {
+        self.cached()?.runtime
+    }
+
     /// Returns `spec.taints`, without parsing a node that has none.
     pub fn taints(self) -> Items<'a, Taint<'a>> {
         if self.cached().is_some_and(|node| !node.has_taints) { Field::read(None) } else { self.spec().taints() }
@@ -129,6 +135,7 @@ views! {
         /// It is absent until the node first reports its status.
         node_info: Option<&'a Value> = ["nodeInfo"];
         architecture: Option<&'a str> = ["nodeInfo", "architecture"];
+        container_runtime_version: Option<&'a str> = ["nodeInfo", "containerRuntimeVersion"];
         kubelet_version: Option<&'a str> = ["nodeInfo", "kubeletVersion"];
     }
 

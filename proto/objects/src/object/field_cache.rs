@@ -28,6 +28,12 @@ pub const DISPLACED_UNTIL: &str = "quorate.dev/displaced-until";
 /// The finalizer that keeps a leaving node registered until it no longer votes or runs pods.
 pub const LEAVE_FINALIZER: &str = "quorate.dev/leave";
 
+/// The runtime of a node that runs its pods on a Docker Engine, in its status and its label.
+pub const DOCKER_RUNTIME: &str = "docker";
+
+/// The runtime of a node that runs its pods itself.
+pub const NATIVE_RUNTIME: &str = "native";
+
 /// The conditions with which a node reports that it is short of a resource.
 pub const PRESSURE_CONDITIONS: [&str; 2] = ["DiskPressure", "MemoryPressure"];
 
@@ -100,6 +106,7 @@ pub(crate) struct NodeFields {
     pub(crate) is_retired: bool,
     pub(crate) created: Option<Timestamp>,
     pub(crate) architecture: Option<Box<str>>,
+    pub(crate) runtime: Option<&'static str>,
     pub(crate) has_taints: bool,
     pub(crate) has_pressure: bool,
 }
@@ -166,11 +173,13 @@ fn node_fields(node: &Object) -> NodeFields {
     let spec = node.as_node().spec();
     let id: Option<NodeId> = spec.provider_id().and_then(|provider| provider.rsplit('/').next()?.parse().ok());
     let is_retired = node.deletion_timestamp().is_some() && !node.finalizers().contains(&LEAVE_FINALIZER);
+    let runtime = node.as_node().status().container_runtime_version().and_then(|text| text.split("://").next());
     NodeFields {
         id: id.filter(|_| !is_retired),
         is_retired,
         created: node.creation_time(),
         architecture: non_empty(node.as_node().status().architecture()),
+        runtime: [DOCKER_RUNTIME, NATIVE_RUNTIME].into_iter().find(|known| runtime == Some(*known)),
         has_taints: spec.taints().next().is_some(),
         has_pressure: PRESSURE_CONDITIONS.iter().any(|condition| node.is_true(condition)),
     }

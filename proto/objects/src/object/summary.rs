@@ -93,7 +93,7 @@ const STATUS: Projection = Only(&[
     ("addresses", All),
     ("conditions", Each(&Only(&[("lastTransitionTime", All), ("status", All), ("type", All)]))),
     ("loadBalancer", All),
-    ("nodeInfo", Only(&[("architecture", All)])),
+    ("nodeInfo", Only(&[("architecture", All), ("containerRuntimeVersion", All)])),
     ("phase", All),
     ("podIP", All),
     ("reason", All),

@@ -64,6 +64,10 @@ pub struct PodOptions {
     /// The servers to which cluster DNS forwards the pod's queries for external names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<IpAddr>,
+    /// The owner of the file that a `subPath` mounts from a ConfigMap or a Secret, by the volume's name.
+    /// Release 0.3 rejects it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_owners: BTreeMap<String, FileOwner>,
     /// The options of each container, by its name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub containers: BTreeMap<String, ContainerOptions>,
@@ -96,6 +100,22 @@ pub struct ContainerOptions {
     /// Its pod stays in the phase `Running`, so that no controller replaces it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stays_completed: bool,
+    /// The state that each of these containers must reach before this one starts. They precede it in
+    /// `spec.containers`. It stops before them, within half of the pod's grace period. Needs release 0.4.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub starts_after: BTreeMap<String, StartCondition>,
+}
+
+/// The state of a container for which another container of its pod waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum StartCondition {
+    /// It runs, or has exited for good.
+    Started,
+    /// It runs and passes its probes.
+    Healthy,
+    /// It has exited for good with code 0.
+    Completed,
 }
 
 /// A device of the node, or a directory of devices.
@@ -108,6 +128,16 @@ pub struct Device {
     pub container_path: String,
     /// Any of `r` (read), `w` (write) and `m` (mknod).
     pub permissions: String,
+}
+
+/// The owner of a file, as containers see it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileOwner {
+    /// The user ID.
+    pub uid: u32,
+    /// The group ID.
+    pub gid: u32,
 }
 
 /// A limit of setrlimit(2). Either value can be [`UNLIMITED`].
@@ -152,6 +182,12 @@ impl PodOptions {
     #[must_use]
     pub fn stays_completed(&self, container: &str) -> bool {
         self.containers.get(container).is_some_and(|options| options.stays_completed)
+    }
+
+    /// Returns the entries of a container's option `startsAfter`.
+    pub fn starts_after<'a>(&'a self, container: &str) -> impl Iterator<Item = (&'a str, StartCondition)> + use<'a> {
+        let entries = self.containers.get(container).into_iter().flat_map(|options| &options.starts_after);
+        entries.map(|(name, condition)| (name.as_str(), *condition))
     }
 
     /// Returns the addresses at which the node reaches the DNS servers of the pod at `pod_address`.

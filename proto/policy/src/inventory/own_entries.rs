@@ -106,6 +106,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "With `true`, a worker serves Ingresses and receives their Secrets.",
     },
     Entry {
+        key: "quorate.dev/runtime",
+        kinds: &[&NODES],
+        location: Location::Label,
+        writer: Writer::Cluster,
+        effect: "The node's container runtime. A Compose service with the Docker socket avoids `native`.",
+    },
+    Entry {
         key: "quorate.dev/metered",
         kinds: &[&NODES],
         location: Location::Label,
@@ -389,11 +396,39 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Delays the named container's start by up to 30 s, until `quorate compose run` has attached to it.",
     },
     Entry {
+        key: "quorate.dev/stopped",
+        kinds: &[&PODS, &DEPLOYMENTS, &DAEMONSETS, &JOBS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Keeps the containers of a pod, or of a workload's new pods, stopped. Holds their grace period.",
+    },
+    Entry {
+        key: "quorate.dev/paused",
+        kinds: &[&PODS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Keeps the processes of a pod frozen.",
+    },
+    Entry {
+        key: "quorate.dev/signal",
+        kinds: &[&PODS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Sends a signal to the named containers, once for each value.",
+    },
+    Entry {
         key: "quorate.dev/compose-stopped",
         kinds: &[&DEPLOYMENTS, &DAEMONSETS, &JOBS],
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "Marks a service that `quorate compose stop` has stopped, and holds its number of replicas.",
+    },
+    Entry {
+        key: "quorate.dev/compose-unhealthy-after",
+        kinds: &[&PODS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The age in seconds from which each container that fails its health check is reported as unhealthy.",
     },
     Entry {
         key: "quorate.dev/compose-inputs",

@@ -1,6 +1,9 @@
 //! The inventory's entries for the backups, the operations the space and the replication of volumes.
 
-use quorate_objects::kinds::{NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, STORAGECLASSES};
+use quorate_objects::kinds::{
+    CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS,
+    REPLICASETS, STATEFULSETS, STORAGECLASSES,
+};
 
 use super::{Entry, Location, Writer};
 
@@ -159,6 +162,27 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::ClusterAndEditors,
         effect: "The backup for which `quorate volume restore` created the claim. A Compose project may adopt it.",
+    },
+    Entry {
+        key: "quorate.dev/host-path",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Other("Editors who may also `create` `pods`, where host paths are allowed"),
+        effect: "Makes the claim a volume in place, whose data is this directory of its node.",
+    },
+    Entry {
+        key: "quorate.dev/host-files",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Other("Editors who may also `create` `pods`, where host paths are allowed"),
+        effect: "Limits a volume in place to these paths in its directory, as a JSON list.",
+    },
+    Entry {
+        key: "quorate.dev/backup-exclude-paths",
+        kinds: &[&DEPLOYMENTS, &STATEFULSETS, &DAEMONSETS, &REPLICASETS, &JOBS, &CRONJOBS, &PODS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The host paths that are not reported as lacking a backup, as a JSON list.",
     },
     Entry {
         key: "quorate.dev/replicated",

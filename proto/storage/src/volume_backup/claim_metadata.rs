@@ -12,7 +12,10 @@ use super::{
     restores::RESTORES,
     verification::VERIFICATION,
 };
-use crate::persistent_volume::{HOLD, LOCK};
+use crate::{
+    in_place::{HOST_FILES, HOST_PATH},
+    persistent_volume::{HOLD, LOCK},
+};
 
 /// Maximum size of the recorded keys and values in JSON. restic takes them as an argument, and lists them with
 /// every snapshot.
@@ -56,7 +59,8 @@ pub fn describe(claim: &Object) -> ClaimMetadata {
     let mut entries: Vec<Entry<'_>> = claim.labels().into_iter().map(|label| entry(true, label)).collect();
     let annotations = claim.strings(&["metadata", "annotations"]).into_iter();
     entries.extend(annotations.filter(|(key, _)| is_portable(key)).map(|annotation| entry(false, annotation)));
-    entries.sort_by_key(|entry| entry.bytes);
+    // The place comes first, and its files before its path: without them, the path would stand for its whole directory.
+    entries.sort_by_key(|entry| (entry.key != HOST_FILES, entry.key != HOST_PATH, entry.bytes));
 
     let modes = claim.as_storage().access_modes().iter().filter_map(Value::as_str);
     let mut metadata = ClaimMetadata {

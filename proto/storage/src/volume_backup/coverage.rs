@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     backup_target::{BackupTarget, repository::BackupRepository},
+    in_place::{EXCLUDED_PATHS, HOST_PATH, InPlace},
     persistent_volume,
 };
 
@@ -44,7 +45,8 @@ pub fn unprotected(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Unprotec
     let mut found = never_backed_up(snapshot, namespace);
     for claim in list(snapshot, &PERSISTENTVOLUMECLAIMS, namespace) {
         // The directories for which a pin claim stands are listed as host paths.
-        if local_volume(snapshot, &claim).is_none() || compose::is_pin_claim(&claim) {
+        let is_empty_home = compose::is_home_claim(&claim) && claim.annotation(HOST_PATH).is_none();
+        if local_volume(snapshot, &claim).is_none() || compose::is_pin_claim(&claim) || is_empty_home {
             continue;
         }
         let has_backup = |target: &&BackupTarget| last_backup(&claim).is_some_and(|time| time >= target.created);
@@ -84,9 +86,16 @@ pub fn never_backed_up(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Unpr
             continue;
         }
         let Some(pod) = PodDefinition::find(&workload) else { continue };
-        found.extend(written_storage(pod.spec).map(|reason| entry(&workload, reason)));
+        found.extend(written_storage(snapshot, &workload, pod.spec).into_iter().map(|reason| entry(&workload, reason)));
     }
     found.into_iter().collect()
+}
+
+/// Returns the host paths that a workload declares to need no backup. An invalid annotation excludes none, so that
+/// they are still reported.
+#[must_use]
+pub fn excluded_paths(workload: &Object) -> Vec<String> {
+    workload.annotation(EXCLUDED_PATHS).and_then(|list| serde_json::from_str(list).ok()).unwrap_or_default()
 }
 
 /// Combines the test restores of a claim with the checks of its repository: the later one that has passed, and the
@@ -134,23 +143,40 @@ fn is_retained(snapshot: &Snapshot, volume: &Object) -> bool {
     persistent_volume::is_provisioned(volume) && is_kept && !has_claim
 }
 
-/// Describes the volumes of a pod's spec that are neither claims nor scratch space, and that it can write to.
-fn written_storage(spec: &Value) -> impl Iterator<Item = String> {
-    let is_written = move |volume: &&Value| {
+/// Describes the volumes of a pod's spec that are neither claims nor scratch space, and that it can write to. It leaves
+/// out the host paths that are excluded, or that belong to one of its volumes in place.
+fn written_storage(snapshot: &Snapshot, workload: &Object, spec: &Value) -> Vec<String> {
+    let is_written = |volume: &&Value| {
         let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
         let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
         mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
     };
-    items(&spec["volumes"]).iter().filter(is_written).filter_map(|volume| {
+    let place_of = |volume: &Value| {
+        let name = volume["persistentVolumeClaim"]["claimName"].as_str()?;
+        // An invalid place covers nothing.
+        InPlace::of(&snapshot.find(&PERSISTENTVOLUMECLAIMS, workload.namespace(), name)?.object).ok()?
+    };
+    let places: Vec<InPlace> = items(&spec["volumes"]).iter().filter_map(place_of).collect();
+    let excluded = excluded_paths(workload);
+    let advice = if workload.label(compose::PROJECT_LABEL).is_some() {
+        "; under `x-quorate.paths`, set it to `volume` to include it, or to `host` to exclude it"
+    } else {
+        ""
+    };
+    let describe = |volume: &Value| {
         if let Some(path) = volume["hostPath"]["path"].as_str() {
             let is_special = matches!(volume["hostPath"]["type"].as_str(), Some("Socket" | "CharDevice"));
             let is_transient = TRANSIENT_PATHS.iter().any(|transient| Path::new(path).starts_with(transient));
-            return (!is_special && !is_transient).then(|| format!("it writes to the host path {path:.200}"));
+            let is_excluded = excluded.iter().any(|excluded| Path::new(path).starts_with(excluded));
+            let is_covered = places.iter().any(|place| place.contains(path));
+            let needs_no_warning = is_special || is_transient || is_excluded || is_covered;
+            return (!needs_no_warning).then(|| format!("it writes to the host path {path:.200}{advice}"));
         }
         let kind = EXTERNAL_TYPES.into_iter().find(|kind| volume[kind].is_object())?;
         let name = volume["name"].as_str()?;
         (volume[kind]["readOnly"] != true).then(|| format!("it writes to the {kind} volume {name}"))
-    })
+    };
+    items(&spec["volumes"]).iter().filter(is_written).filter_map(describe).collect()
 }
 
 fn entry(object: &Object, reason: String) -> UnprotectedData {
@@ -211,6 +237,31 @@ mod tests {
         let target = BackupTarget::new("t".to_owned(), Location::parse("/mnt/backups").unwrap(), 1_798_761_600);
         snapshot.commit(&target.write(&snapshot, Txn::new()).unwrap()).unwrap();
         snapshot
+    }
+
+    #[test]
+    fn host_path_is_covered_by_a_listed_claim_in_place_or_excluded() {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": "shop", "name": "bind", "annotations": {HOST_PATH: "/srv/shop/data"}}});
+        let key = PERSISTENTVOLUMECLAIMS.key(Some("shop"), "bind").unwrap();
+        let mut snapshot = Snapshot::default();
+        snapshot.commit(&Txn::new().put(key, Object::from_value(claim).unwrap().to_document())).unwrap();
+        let workload = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"namespace": "shop",
+            "name": "web", "labels": {compose::PROJECT_LABEL: "shop"}, "annotations": {EXCLUDED_PATHS: r#"["/cache"]"#}}});
+        let workload = Object::from_value(workload).unwrap();
+        for (path, claim, is_reported) in [
+            ("/srv/shop/data/uploads", "bind", false),
+            ("/srv/shop/data/uploads", "other", true),
+            ("/srv/shop/database", "bind", true),
+            ("/cache/web", "other", false),
+        ] {
+            let spec = json!({"containers": [{"volumeMounts": [{"name": "path"}]}], "volumes": [
+                {"name": "path", "hostPath": {"path": path}},
+                {"name": "claim", "persistentVolumeClaim": {"claimName": claim}},
+            ]});
+            let reasons = written_storage(&snapshot, &workload, &spec);
+            assert_eq!(reasons.concat().contains("x-quorate.paths"), is_reported, "{path} {claim}: {reasons:?}");
+        }
     }
 
     #[test]

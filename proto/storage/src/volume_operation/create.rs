@@ -21,8 +21,8 @@ use quorate_proto::{
 
 pub use self::{
     claims::{
-        ClaimData, check_imports, check_node, check_not_terminating, check_target, claim_data, common_node, live_node,
-        serving_node, with_shared_claims,
+        ClaimData, backup_group, check_imports, check_in_place, check_node, check_not_terminating, check_target,
+        claim_data, common_node, live_node, remaining_data, serving_node, with_shared_claims,
     },
     error::CreateError,
     hold::{Hold, held_reason},
@@ -100,6 +100,9 @@ impl NewOperation {
             check_target(&source.object, &other.object)?;
             target = Some(&other.object);
         }
+        for node in target.into_iter().chain([&source.object]) {
+            check_in_place(snapshot, &claims, node)?;
+        }
         check_movable_pods(snapshot, &claims, target)?;
         check_replaceable_pods(snapshot, &claims, force)?;
         let action = Action::Move { target: target.map(NodeRef::new), force };
@@ -145,14 +148,14 @@ impl NewOperation {
         let named = find_claims(snapshot, namespace, claims)?;
         let node = common_node(snapshot, &named)?;
         check_node(&node.object)?;
-        let claims = with_shared_claims(snapshot, &named, &node.object)?;
+        let claims = backup_group(snapshot, &named, &node.object)?;
         check_imports(&claims)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         self.finish(snapshot, Some(namespace), Action::Backup { is_scheduled }, volumes)
     }
 
     /// Constructs the restore of claims, which may be new, unbound or lost. `backup` is the full ID of the
-    /// backup.
+    /// backup. With a `node`, the claims are restored there, and their copies on nodes that are not Ready are given up.
     ///
     /// # Errors
     /// Fails if there is no backup target, or if the claims cannot be on one node of the built-in class.
@@ -162,9 +165,11 @@ impl NewOperation {
         namespace: &str,
         claims: &[RestoredClaim<'_>],
         backup: String,
+        node: Option<&str>,
         force: bool,
     ) -> Result<Operation, CreateError> {
         require_backup_target(snapshot)?;
+        let restore_node = node.map(|name| find_restore_node(snapshot, name)).transpose()?;
         let mut volumes: Vec<OperationVolume> = Vec::new();
         let mut with_data = Vec::new();
         for RestoredClaim { claim, from } in claims.iter().copied() {
@@ -172,7 +177,7 @@ impl NewOperation {
                 continue;
             }
             check_not_terminating(&[claim])?;
-            if matches!(claim_data(snapshot, claim)?, ClaimData::Present { .. }) {
+            if matches!(remaining_data(snapshot, claim, restore_node.as_ref())?, ClaimData::Present { .. }) {
                 with_data.push(claim);
             }
             volumes.push(OperationVolume { restore_from: from.map(str::to_owned), ..operation_volume(claim) });
@@ -185,7 +190,7 @@ impl NewOperation {
             check_replaceable_pods(snapshot, &with_data, force)?;
         }
         let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
-        Ok(Operation { snapshot: Some(backup), ..operation })
+        Ok(Operation { snapshot: Some(backup), restore_node, ..operation })
     }
 
     /// Constructs the restore that brings back the data which the restore `undone` has replaced.
@@ -375,6 +380,18 @@ pub fn check_undo(snapshot: &Snapshot, claims: &[&Object], undone: &str) -> Resu
 
 fn require_backup_target(snapshot: &Snapshot) -> Result<(), CreateError> {
     BackupTarget::read(snapshot)?.map(drop).ok_or(CreateError::NoBackupTarget)
+}
+
+/// Refuses an earlier release too, whose leader would ignore [`Operation::restore_node`].
+fn find_restore_node(snapshot: &Snapshot, name: &str) -> Result<NodeRef, CreateError> {
+    let node = snapshot.find(&NODES, None, name).map(|stored| &stored.object);
+    let node = node.ok_or_else(|| CreateError::NodeNotFound { node: name.to_owned() })?;
+    if node.is_terminating() {
+        return Err(CreateError::LeavingNode { node: name.to_owned() });
+    }
+    check_node(node)?;
+    claims::check_project_support(snapshot, node)?;
+    Ok(NodeRef::new(node))
 }
 
 fn find_claim<'a>(snapshot: &'a Snapshot, namespace: &str, name: &str) -> Result<&'a Object, CreateError> {

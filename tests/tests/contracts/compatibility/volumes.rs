@@ -58,6 +58,7 @@ fn volume_request_encoding_is_stable() {
             ("migrate", Intent::Migrate { class: text("replicated"), force: true }),
             ("undo", Intent::Undo { operation: text("a1"), force: true }),
             ("test-restore", Intent::TestRestore { snapshot: Some(text("0f")) }),
+            ("restore-on", Intent::RestoreOn { snapshot: text("0f"), node: text("n2"), force: true }),
         ],
     );
     golden.close();

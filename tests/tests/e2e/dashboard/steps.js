@@ -207,6 +207,15 @@ const steps = {
     await until("the disks of n2", () => /iB of [\d.]+ [MGT]iB used, [\d.]+ [MGT]iB free/.test(text(".disks")));
   },
 
+  async namespaceAsProject() {
+    await go("projects");
+    await click("default");
+    await see("http://web.test/", "td a");
+    await see("1Mi");
+    await until("a restart of the workloads", () => controls().includes("Restart"));
+    assert(!controls().includes("Stop"), "no action that needs a Compose project");
+  },
+
   async podsOnPhone() {
     for (const route of ["workloads", "services", "pods"]) {
       await go(route);
@@ -487,12 +496,15 @@ const steps = {
     await until("the tab of the logs", () => controls().includes("Logs"));
     await see("Current");
     const assertNoActions = () => {
-      const actions = ["Scale", "Restart", "Roll back", "Delete", "Edit", "Terminal", "Apply YAML", "Add a node"];
+      const actions = ["Scale", "Restart", "Back up", "Restore", "Move", "Roll back", "Delete", "Edit", "Terminal", "Apply YAML", "Add a node"];
       assertEqual(controls("body").filter((label) => actions.includes(label)), []);
     };
     assertNoActions();
     await click("YAML");
     await see("replicas:");
+    assertNoActions();
+    await go("projects/-/default");
+    await until("the tab of the logs", () => controls(".tabs").includes("Logs"));
     assertNoActions();
 
     const restart = { kind: "deployment", namespace: "default", name: "web" };

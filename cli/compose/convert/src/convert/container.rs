@@ -71,7 +71,7 @@ pub(super) fn convert<'a>(
         }
     }
     environment(context, pod, &mut container, member)?;
-    health_check::apply(context, &mut container, member)?;
+    health_check::apply(context, pod, &mut container, member)?;
     kernel_limits::apply(context, pod, member)?;
     device_rules::apply(context, pod, &mut container, member)?;
     lifecycle(context, pod, &mut container, service)?;

@@ -19,6 +19,8 @@ use super::{
     host_path::{self, PathClass},
     mount_source::{Claim, Content, Source},
     mount_syntax::{self, Entry, EntryKind},
+    path_choices::{self, Choice, PathChoices},
+    placement::Constraints,
 };
 use crate::{
     cluster::{ClaimRole, Directory, Place, RECORD_LABEL},
@@ -72,6 +74,9 @@ struct Usage<'a> {
     insists_on_writing: bool,
     /// Whether a workload in the cluster has a ConfigMap or a Secret in place of one of the mounts.
     is_mounted_as_copy: bool,
+    /// Whether the constraints of a service that mounts it exclude this machine's node.
+    excludes_local_node: bool,
+    choice: Option<Choice>,
 }
 
 /// A path that this conversion or an earlier `up` has placed.
@@ -92,8 +97,8 @@ pub(super) struct Directories {
 
 impl Directories {
     /// Places every relative path that the services of `groups` mount.
-    pub(super) fn new<'a>(context: &mut Context<'a>, groups: &[&'a Group<'a>]) -> Result<Self> {
-        let usages = usages(context, groups)?;
+    pub(super) fn new<'a>(context: &mut Context<'a>, groups: &[&'a Group<'a>], choices: &PathChoices) -> Result<Self> {
+        let usages = usages(context, groups, choices)?;
         let mounted = usages.keys().cloned().collect();
         let mut directories = Self { known: recorded(context), mounted, copies: BTreeMap::new() };
         // In this order, a directory precedes its children.
@@ -129,7 +134,10 @@ impl Directories {
         let known = self.known.get(&path).filter(|_| !is_global && self.mounted.contains(&path));
         let Some(known) = known else { return on_every_node(context, &path, entry) };
         Ok(match &known.directory.place {
-            Place::Copy => Source::Files(Rc::clone(&self.copies[&path])),
+            Place::Copy => {
+                entry.options.copied_from = entry.options.is_read_only.then(|| path.clone());
+                Source::Files(Rc::clone(&self.copies[&path]))
+            }
             Place::Host { node, path } => Source::Host { path: path.clone(), node: Some(node.clone()) },
             Place::Claim { name, sub_path } => {
                 let depth = sub_path.as_ref().map_or(0, |sub_path| Path::new(sub_path).components().count());
@@ -151,6 +159,7 @@ impl Directories {
             self.adopt_children(context, usage, previous.as_ref().map(|previous| &previous.place), &place)?;
         }
         warn_about_place(context, usage, local, &place);
+        offer_choice(context, usage, local, &place, previous.is_none());
 
         let was_written = is_unchanged && previous.is_some_and(|previous| previous.is_written);
         let directory = Directory { place, is_written: usage.is_written || was_written };
@@ -166,6 +175,11 @@ impl Directories {
         }
         // Without a record, the objects tell the place, but not whether it has been written to.
         let cluster = context.site.cluster.as_ref()?;
+        let in_place = context.site.claim(&claim_name(context, &usage.path)).filter(|claim| claim.is_own);
+        let in_place = in_place.and_then(|claim| claim.node.clone().zip(claim.in_place.clone()));
+        if let Some((node, place)) = in_place.filter(|_| cluster.record.is_none()) {
+            return Some(Directory { place: Place::Host { node, path: place.directory }, is_written: true });
+        }
         if usage.is_mounted_as_copy && cluster.record.is_none() {
             return Some(Directory { place: Place::Copy, is_written: usage.is_written });
         }
@@ -181,9 +195,16 @@ impl Directories {
         local: Local,
         previous: Option<&Directory>,
     ) -> Result<Place> {
+        if usage.choice == Some(Choice::Copy) {
+            if usage.is_written || !self.try_copy(context, usage)? {
+                let error = format!("`{}` cannot be the copy that `x-quorate.paths` asks for", usage.given);
+                return Err(usage.node.report(error).hint("a copy needs files, at most 900 KiB, and `:ro` everywhere"));
+            }
+            return Ok(Place::Copy);
+        }
         match previous {
             Some(Directory { place: Place::Host { node, path }, is_written }) => {
-                return Ok(follow_host_directory(context, usage, local, node, path, *is_written));
+                return follow_host_directory(context, usage, local, node, path, *is_written);
             }
             // A claim is a directory, so it stands for a file only if that was missing by mistake.
             Some(Directory { place: Place::Claim { sub_path: None, .. }, .. }) if local == Local::File => {}
@@ -198,7 +219,8 @@ impl Directories {
             }
             Some(Directory { place: Place::Copy, is_written }) => {
                 let becomes_writable = usage.insists_on_writing || usage.is_written && !is_written;
-                if !becomes_writable && self.try_copy(context, usage)? {
+                let becomes_real = usage.choice.is_some() && context.site.local_node.is_some();
+                if !becomes_writable && !becomes_real && self.try_copy(context, usage)? {
                     return Ok(Place::Copy);
                 }
             }
@@ -214,7 +236,8 @@ impl Directories {
         if let Some(place) = self.inside_parent(usage).filter(|_| !is_offline) {
             return Ok(place);
         }
-        if (!usage.is_written || is_offline) && self.try_copy(context, usage)? {
+        let may_be_copy = !usage.is_written && !prefers_real_path(context, usage, local);
+        if (may_be_copy || is_offline) && self.try_copy(context, usage)? {
             return Ok(Place::Copy);
         }
         if let Some(name) = existing_claim(context, &usage.path, local) {
@@ -288,13 +311,54 @@ impl Directories {
     }
 }
 
+/// Returns whether a new read-only path is mounted as it is on this node. The copy of a directory would miss what
+/// others write to it.
+fn prefers_real_path(context: &Context<'_>, usage: &Usage<'_>, local: Local) -> bool {
+    let site = context.site;
+    let Some(local_node) = &site.local_node else { return false };
+    if usage.choice.is_some() {
+        return true;
+    }
+    let mut own_claims = site.cluster.iter().flat_map(|cluster| cluster.claims.values()).filter(|claim| claim.is_own);
+    let has_data_elsewhere = own_claims.any(|claim| claim.node.as_ref().is_some_and(|node| node != local_node));
+    local == Local::Directory && site.allows_paths_in_place() && !usage.excludes_local_node && !has_data_elsewhere
+}
+
+/// Tells the user on a node how to choose between a read-only directory and its copy.
+fn offer_choice(context: &mut Context<'_>, usage: &Usage<'_>, local: Local, place: &Place, is_new: bool) {
+    if usage.choice.is_some() || usage.is_written || !prefers_real_path(context, usage, local) {
+        return;
+    }
+    let given = usage.given;
+    let (message, hint) = match place {
+        Place::Copy => (
+            format!("`{given}` stays a copy for services that can fail over, so they see changes only after a restart"),
+            format!("{} mounts the directory itself, and `copy` keeps this", path_choices::example(given, "volume")),
+        ),
+        Place::Host { node, .. } if is_new && context.site.cluster.as_ref().is_some_and(|it| it.node_count > 1) => (
+            format!("`{given}` keeps the services that mount it on node {node}"),
+            format!("{} lets them fail over with a copy", path_choices::example(given, "copy")),
+        ),
+        Place::Host { .. } | Place::Claim { .. } => return,
+    };
+    context.warn(usage.node.report(message).hint(hint));
+}
+
 /// Returns the mounts of each relative path, by its absolute path on this machine.
-fn usages<'a>(context: &mut Context<'a>, groups: &[&'a Group<'a>]) -> Result<BTreeMap<PathBuf, Usage<'a>>> {
+fn usages<'a>(
+    context: &mut Context<'a>,
+    groups: &[&'a Group<'a>],
+    choices: &PathChoices,
+) -> Result<BTreeMap<PathBuf, Usage<'a>>> {
     let written = written_paths(context)?;
     let cluster = context.site.cluster.as_ref();
     let mut usages = BTreeMap::new();
     for group in groups {
         let deployed = cluster.and_then(|cluster| cluster.services.get(group.name()));
+        let constraints = Constraints::read(group)?;
+        let labels = |node: &str| cluster.and_then(|cluster| cluster.nodes.get(node));
+        let local_node = context.site.local_node.as_deref();
+        let excludes_local_node = local_node.is_some_and(|node| !constraints.allows(node, labels(node)));
         for member in &group.members {
             let copies = deployed.and_then(|service| service.copies.get(&member.label));
             for (target, entry) in mount_syntax::entries(context, member.node)? {
@@ -304,6 +368,8 @@ fn usages<'a>(context: &mut Context<'a>, groups: &[&'a Group<'a>]) -> Result<BTr
                 let path = file_mount::local_path(context, entry.source, entry.node)?;
                 let usage = usages.entry(path.clone()).or_insert_with(|| Usage {
                     is_written: overlaps_any(&path, &written),
+                    choice: choices.of(&path),
+                    excludes_local_node: false,
                     path,
                     node: entry.node,
                     given: entry.source,
@@ -311,6 +377,7 @@ fn usages<'a>(context: &mut Context<'a>, groups: &[&'a Group<'a>]) -> Result<BTr
                     insists_on_writing: false,
                     is_mounted_as_copy: false,
                 });
+                usage.excludes_local_node |= excludes_local_node;
                 usage.is_writable |= !entry.options.is_read_only;
                 usage.insists_on_writing |= entry.options.insists_on_writing;
                 usage.is_mounted_as_copy |= copies.is_some_and(|targets| targets.contains(&target));
@@ -383,7 +450,7 @@ fn record_key(context: &Context<'_>, usage: &Usage<'_>) -> String {
 }
 
 /// Returns the name of a path's claim. It must never change, because release 0.2 recorded no names.
-fn claim_name(context: &Context<'_>, path: &Path) -> String {
+pub(super) fn claim_name(context: &Context<'_>, path: &Path) -> String {
     let relative = path.strip_prefix(context.directory).unwrap_or(path);
     dns_label(&format!("bind-{}", relative.display()))
 }
@@ -392,7 +459,7 @@ fn claim_name(context: &Context<'_>, path: &Path) -> String {
 fn existing_claim(context: &Context<'_>, path: &Path, local: Local) -> Option<String> {
     let name = claim_name(context, path);
     let claim = context.site.claim(&name)?;
-    let is_directory = matches!(claim.role, None | Some(ClaimRole::Directory));
+    let is_directory = matches!(claim.role, None | Some(ClaimRole::Directory)) && claim.in_place.is_none();
     (claim.is_own && is_directory && local != Local::File).then_some(name)
 }
 
@@ -416,34 +483,46 @@ fn follow_host_directory(
     node: &str,
     path: &str,
     is_written: bool,
-) -> Place {
+) -> Result<Place> {
     let site = context.site;
     let deployed = Place::Host { node: node.to_owned(), path: path.to_owned() };
     let is_same_node = site.local_node.as_deref() == Some(node);
+    let in_place = site.cluster.as_ref().and_then(|cluster| cluster.claim_in_place(path));
     if let Some(local_node) = &site.local_node {
         let here = Place::Host { node: local_node.clone(), path: usage.path.display().to_string() };
-        let is_released = site.record().is_some_and(|record| record.is_released);
+        // A claim in place that `down -v` has left for another profile keeps its node.
+        let is_released = site.record().is_some_and(|record| record.is_released) && in_place.is_none();
         let has_moved = is_same_node && !Local::inspect(context.files, Path::new(path)).has_files();
         let is_replaced = local.has_files() && (is_released || is_same_node && !is_written);
         // After `down -v`, a new copy of the project must not write to the directories of the old one.
         let starts_anew = is_released && is_same_node;
         if here == deployed || has_moved || is_replaced || starts_anew {
-            return here;
+            return Ok(here);
         }
     }
+    if is_same_node {
+        let error = format!("`{}` is deployed as {path}, which is in another copy of the project", usage.given);
+        let hint = format!("to run both copies, name this one with -p; to continue with this one, rename {path}");
+        return Err(usage.node.report(error).hint(hint));
+    }
     if site.local_node.is_some() || local.has_files() {
-        let hint = match is_same_node {
-            true => "to use the path of this project, move the data there".to_owned(),
-            false => move_hint(context),
+        let hint = match in_place {
+            Some(_) => format!("edit the files on node {node}, or change the node with `quorate compose move`"),
+            None => move_hint(context),
         };
         let warning = format!("`{}` remains {deployed}, so the files here are not used", usage.given);
         context.warn(usage.node.report(warning).hint(hint));
     }
-    deployed
+    Ok(deployed)
 }
 
 /// Returns the steps that move a bind mount to another node.
 pub(super) fn move_hint(context: &Context<'_>) -> String {
+    if context.site.allows_paths_in_place() {
+        return "to change the node, set the path to `volume` under `x-quorate.paths`, run `up` on its node, and then \
+                `quorate compose move`"
+            .to_owned();
+    }
     let (namespace, project) = (&context.id.namespace, &context.id.name);
     format!(
         "to change the node, run `quorate compose down`, copy the data, run `quorate delete configmap -n {namespace} \

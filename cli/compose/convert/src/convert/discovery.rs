@@ -27,6 +27,7 @@ pub(super) struct Endpoints<'a> {
     /// The TCP ports that Ingresses use.
     pub(super) routed_ports: Vec<u16>,
     pub(super) is_headless: bool,
+    /// Whether its names and published ports also lead to a container that is starting or unhealthy.
     pub(super) includes_unready: bool,
 }
 
@@ -211,6 +212,9 @@ fn published_services(
             return Err(node.problem(format!("publishes port {} twice", port["port"])));
         }
         spec["selector"] = selector.clone();
+        if endpoints.includes_unready {
+            spec["publishNotReadyAddresses"] = json!(true);
+        }
         spec["ports"] = ports.iter().map(|(port, _)| port.clone()).collect();
         let name = dns_label(&format!("{}-{suffix}", group.name()));
         resources.push(context.object("Service", &name, service, &first.location, json!({"spec": spec}))?);

@@ -9,6 +9,7 @@ use std::{
 };
 
 use data_encoding::BASE64;
+use quorate_objects::pod::container_options::FileOwner;
 use serde_json::{Value, json};
 
 use super::{
@@ -49,20 +50,30 @@ pub(super) enum CopyResult {
 /// Reads the source of a bind mount. Fails only if the project exceeds its size limit.
 pub(super) fn copy(context: &mut Context<'_>, path: &Path, node: &Node) -> Result<CopyResult> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut content = Content { name, is_directory: false, is_secret: false, files: BTreeMap::new() };
+    let mut content = Content { name, is_directory: false, is_secret: false, owner: None, files: BTreeMap::new() };
     let collected = match context.files.find(path) {
         Ok(None) => return Ok(CopyResult::NoFiles),
-        Ok(Some(metadata)) => collect(context.files, &mut content, path, metadata),
+        Ok(Some(metadata)) => collect(context.files, &mut content, path, metadata).map(|()| metadata),
         Err(error) => Err(error),
     };
-    if let Err(error) = collected {
-        return Ok(CopyResult::Impossible(error.at(&node.location)));
+    let metadata = match collected {
+        Ok(metadata) => metadata,
+        Err(error) => return Ok(CopyResult::Impossible(error.at(&node.location))),
+    };
+    if !content.is_directory && can_set_owners(context) {
+        content.owner = Some(FileOwner { uid: metadata.uid, gid: metadata.gid });
+        content.files.values_mut().for_each(|(_, mode)| *mode = metadata.mode);
     }
     if content.is_directory && content.files.keys().all(|file| PLACEHOLDERS.contains(&file.as_str())) {
         return Ok(CopyResult::NoFiles);
     }
     context.budget.charge(content.size()).map_err(|error| error.at(&node.location))?;
     Ok(CopyResult::Files(Rc::new(content)))
+}
+
+/// Returns whether all nodes can give the copy of a single file an owner other than root.
+fn can_set_owners(context: &Context<'_>) -> bool {
+    !context.site.lacks_project_support && !context.site.has_legacy_nodes
 }
 
 /// Returns whether a file only keeps its directory in version control.
@@ -114,7 +125,7 @@ fn collect(files: Files<'_>, content: &mut Content, root: &Path, metadata: Metad
                     return Err(too_large());
                 }
                 content.is_secret |= is_sensitive(&path, metadata, &data);
-                // The copy belongs to root. Any user must be able to read what another owner could.
+                // A copy without an owner belongs to root. Any user must be able to read what the owner could.
                 let owner = metadata.mode >> 6 & 0o5;
                 let mode = if metadata.uid == 0 { metadata.mode } else { metadata.mode | owner << 3 | owner };
                 let relative = path.strip_prefix(root).ok().filter(|_| content.is_directory);
@@ -147,24 +158,36 @@ pub(super) fn definition<'a>(
     let definition = context.root.definition(section, name).ok_or_else(missing)?;
     let is_secret = section == "secrets";
     let mut mode = node.get("mode").map_or(Ok(DEFAULT_MODE), units::mode)?;
-    for owner in ["uid", "gid"].iter().filter_map(|key| node.get(key)) {
-        if owner.text()? != "0" {
-            context.ignore(owner, "the file belongs to root, and every user in the container can read it");
-            mode |= DEFAULT_MODE;
+    let external = external_name(name, definition)?;
+    let is_owner_possible = external.is_none() && can_set_owners(context);
+    let mut owner = FileOwner::default();
+    for (key, id) in [("uid", &mut owner.uid), ("gid", &mut owner.gid)] {
+        let Some(given) = node.get(key) else { continue };
+        match given.text()?.parse::<u32>() {
+            Ok(number) if number == 0 || is_owner_possible => *id = number,
+            _ => {
+                context.ignore(given, "the file belongs to root, and every user in the container can read it");
+                mode |= DEFAULT_MODE;
+            }
         }
     }
-    if let Some(key) = external_name(name, definition)? {
+    if let Some(key) = external {
         return Ok(Source::ExternalFile { is_secret, name: dns_label(key), key, mode });
     }
     // The name matters only to other projects, which cannot use objects of this namespace.
     definition.text_of("name")?;
-    let mut content = Content { name: name.to_owned(), is_directory: false, is_secret, files: BTreeMap::new() };
+    let mut content =
+        Content { name: name.to_owned(), is_directory: false, is_secret, owner: Some(owner), files: BTreeMap::new() };
     let text = if let Some(file) = definition.get("file") {
         let path = local_path(context, file.text()?, file)?;
         let metadata = context.files.system.metadata(&path).map_err(|error| context.files.error(&path, &error));
         let metadata = metadata.map_err(|error| error.at(&file.location))?;
         collect(context.files, &mut content, &path, metadata).map_err(|error| error.at(&file.location))?;
         context.budget.charge(content.size()).map_err(|error| error.at(&file.location))?;
+        if content.is_directory && owner != FileOwner::default() {
+            // Only a single file gets its owner.
+            mode |= DEFAULT_MODE;
+        }
         // Compose bind-mounts the file, so a script stays executable.
         let keeps_execute = node.get("mode").is_none();
         content.files.values_mut().for_each(|file| file.1 = if keeps_execute { mode | file.1 & 0o111 } else { mode });
@@ -231,7 +254,11 @@ pub(super) fn add(
     }
     pod.resources.push(context.object(kind, &name, Some(&pod.service), &node.location, body)?);
     let sub_path = content.files.keys().next().filter(|_| !content.is_directory).cloned();
-    Ok((pod.add_volume(&name, volume_source(content.is_secret, &name, &items)), sub_path))
+    let volume = pod.add_volume(&name, volume_source(content.is_secret, &name, &items));
+    if let Some(owner) = content.owner.filter(|owner| sub_path.is_some() && *owner != FileOwner::default()) {
+        pod.options.file_owners.insert(volume.clone(), owner);
+    }
+    Ok((volume, sub_path))
 }
 
 pub(super) fn volume_source(is_secret: bool, name: &str, items: &Value) -> Value {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_objects::pod::container_options::StartCondition;
+
 use super::context::Context;
 use crate::{
     diagnostic::{Diagnostic, Result},
@@ -22,12 +24,14 @@ pub(super) struct Member<'a> {
     /// The name as a DNS label.
     pub(super) label: String,
     pub(super) node: &'a Node,
+    /// Its dependencies within its group, by their labels.
+    pub(super) starts_after: BTreeMap<String, StartCondition>,
 }
 
 /// The services that share a network namespace, and therefore a pod.
 #[derive(Debug)]
 pub(super) struct Group<'a> {
-    /// The owner of the namespace, followed by the services that join it.
+    /// The owner of the namespace, followed by the services that join it, each after its dependencies.
     pub(super) members: Vec<Member<'a>>,
     pub(super) dependencies: Vec<Dependency>,
     pub(super) is_selected: bool,
@@ -69,6 +73,7 @@ pub(super) fn resolve<'a>(context: &mut Context<'a>, options: &Options) -> Resul
     if services.len() > MAX_SERVICES {
         return Err(context.root.report(format!("the project exceeds the limit of {MAX_SERVICES} services")));
     }
+    check_labels(&services)?;
     let mut edges = BTreeMap::new();
     for (name, node) in &services {
         edges.insert(*name, references(node, &services)?);
@@ -91,7 +96,8 @@ pub(super) fn resolve<'a>(context: &mut Context<'a>, options: &Options) -> Resul
     for name in &enabled {
         owners.insert(*name, namespace_owner(name, &services)?);
     }
-    let member = |name: &'a str| Member { name, label: dns_label(name), node: services[name] };
+    let member =
+        |name: &'a str| Member { name, label: dns_label(name), node: services[name], starts_after: BTreeMap::new() };
     let mut groups = Vec::new();
     for &owner in &enabled {
         if owners[owner] != owner {
@@ -104,11 +110,18 @@ pub(super) fn resolve<'a>(context: &mut Context<'a>, options: &Options) -> Resul
             }
         }
         let mut dependencies = Vec::new();
-        for edge in members.iter().flat_map(|member| &edges[member.name]) {
-            // An optional dependency may be disabled or undefined.
-            let Some(target) = owners.get(edge.target) else { continue };
-            dependencies.extend(dependency(context, edge, owner, target));
+        for member in &mut members {
+            for edge in &edges[member.name] {
+                // An optional dependency may be disabled or undefined.
+                let Some(&target) = owners.get(edge.target) else { continue };
+                if target == owner {
+                    order_within_group(context, member, edge);
+                } else {
+                    dependencies.push(dependency(context, edge, target));
+                }
+            }
         }
+        let members = members_in_start_order(members)?;
         let is_selected = members.iter().any(|member| selected.contains(member.name));
         groups.push(Group { members, dependencies, is_selected });
     }
@@ -117,6 +130,19 @@ pub(super) fn resolve<'a>(context: &mut Context<'a>, options: &Options) -> Resul
     }
     let disabled = services.keys().filter(|name| !enabled.contains(*name)).map(|name| dns_label(name));
     Ok(Graph { groups: in_start_order(groups)?, disabled: disabled.collect() })
+}
+
+/// Refuses two services that would have the same objects, even if no profile enables both.
+fn check_labels(services: &Services<'_>) -> Result<()> {
+    let mut names = BTreeMap::new();
+    for (name, node) in services {
+        let label = dns_label(name);
+        if let Some(first) = names.insert(label.clone(), *name) {
+            let message = format!("`{first}` and `{name}` both become the service `{label}`");
+            return Err(node.report(message).hint("rename one of them"));
+        }
+    }
+    Ok(())
 }
 
 fn by_profile<'a>(context: &Context<'_>, options: &Options, services: &Services<'a>) -> Result<Vec<&'a str>> {
@@ -216,19 +242,52 @@ fn namespace_owner<'a>(name: &'a str, services: &Services<'a>) -> Result<&'a str
     Err(services[name].problem("is part of a cycle of `network_mode`"))
 }
 
-/// Converts an edge from the group of `owner` to that of `target`.
-fn dependency(context: &mut Context<'_>, edge: &Edge<'_>, owner: &str, target: &str) -> Option<Dependency> {
+/// Converts an edge to another group, whose owner is `target`.
+fn dependency(context: &mut Context<'_>, edge: &Edge<'_>, target: &str) -> Dependency {
     let Edge { node, condition, is_required, restarts_dependent, .. } = *edge;
-    if owner == target {
-        if condition != Condition::Started {
-            context.ignore(node, "services that share a network namespace start together");
-        }
-        return None;
-    }
     let warning = node.report("only `quorate compose up` waits for dependencies; these objects start together");
     // One warning per project is enough.
     context.warn_manifests_once(warning);
-    Some(Dependency { service: dns_label(target), condition, is_required, restarts_dependent })
+    Dependency { service: dns_label(target), condition, is_required, restarts_dependent }
+}
+
+/// Converts an edge between two containers of one pod, whose node enforces it.
+fn order_within_group(context: &mut Context<'_>, member: &mut Member<'_>, edge: &Edge<'_>) {
+    if context.site.lacks_project_support || context.site.has_legacy_nodes {
+        if edge.condition != Condition::Started {
+            let reason = "services that share a network namespace start together until all nodes run release 0.4";
+            context.ignore(edge.node, reason);
+        }
+        return;
+    }
+    let condition = match edge.condition {
+        Condition::Started => StartCondition::Started,
+        // The node would keep waiting after a failure.
+        _ if !edge.is_required => {
+            let warning = edge.node.problem("is optional and shares the network namespace, so only its start counts");
+            context.warn(warning.hint("remove `required: false`"));
+            StartCondition::Started
+        }
+        Condition::Healthy => StartCondition::Healthy,
+        Condition::Completed => StartCondition::Completed,
+    };
+    // `network_mode` implies a start, and `depends_on` may ask for more.
+    let strictest = member.starts_after.entry(dns_label(edge.target)).or_insert(condition);
+    *strictest = condition.max(*strictest);
+}
+
+/// Sorts a group's members topologically. The owner stays first, because the others join its namespace.
+fn members_in_start_order(mut pending: Vec<Member<'_>>) -> Result<Vec<Member<'_>>> {
+    let mut ordered: Vec<Member<'_>> = Vec::new();
+    while let Some(first) = pending.first() {
+        let has_started = |label: &String| ordered.iter().any(|other| other.label == *label);
+        let Some(next) = pending.iter().position(|member| member.starts_after.keys().all(has_started)) else {
+            let names: Vec<_> = pending.iter().map(|member| member.name).collect();
+            return Err(first.node.report(format!("the dependencies of {} form a cycle", names.join(", "))));
+        };
+        ordered.push(pending.remove(next));
+    }
+    Ok(ordered)
 }
 
 /// Sorts the groups topologically, and selects the dependencies of the selected ones.

@@ -1,5 +1,6 @@
 //! A service's health check: its `healthcheck` merged with its image's `HEALTHCHECK`, as probes.
 
+use quorate_objects::compose::UNHEALTHY_AFTER;
 use quorate_proto::rpc::image_config::HealthCheck;
 use serde_json::{Value, json};
 
@@ -7,6 +8,7 @@ use super::{
     build::image_config,
     context::{Context, escape},
     graph::Member,
+    pod::Pod,
 };
 use crate::{
     diagnostic::Result,
@@ -26,6 +28,9 @@ const START_INTERVAL: u32 = 2;
 /// A failure threshold that a startup probe does not reach. Compose never restarts an unhealthy
 /// container.
 const UNLIMITED_FAILURES: u32 = 1_000_000;
+
+/// The time in seconds that a failing check is assumed to take. Docker's interval begins when a check ends.
+const CHECK_SECONDS: u64 = 1;
 
 /// The `test` of a health check.
 enum Test {
@@ -70,7 +75,12 @@ impl Test {
 
 /// Adds a readiness probe, and a startup probe that checks more often. As in Docker, each setting
 /// that the service omits or sets to zero is taken from the image.
-pub(super) fn apply(context: &mut Context<'_>, container: &mut Value, member: &Member<'_>) -> Result<()> {
+pub(super) fn apply(
+    context: &mut Context<'_>,
+    pod: &mut Pod,
+    container: &mut Value,
+    member: &Member<'_>,
+) -> Result<()> {
     let own = member.node.get("healthcheck");
     let image = image_config(context, member)?;
     let inherited = image.and_then(|image| image.health_check.clone()).unwrap_or_default();
@@ -95,13 +105,30 @@ pub(super) fn apply(context: &mut Context<'_>, container: &mut Value, member: &M
     let own_retries = setting("retries").map_or(Ok(0), Node::number::<u16>)?;
     let retries = first_set([own_retries.into(), inherited.retries.min(UNLIMITED_FAILURES)], DEFAULT_RETRIES);
     let start_interval = first_set([seconds("start_interval")?], START_INTERVAL.min(interval));
-    // Failures never count before the first success, which covers any start period.
-    seconds("start_period")?;
+    let start_period = match (seconds("start_period")?, image.and_then(|image| image.health_check.as_ref())) {
+        (0, Some(check)) => check.start_period_millis.map(to_seconds),
+        (own, _) => Some(own),
+    };
+    // If an older node has described the image, a slow start cannot be told from a failure.
+    if let Some(start_period) = start_period {
+        let failing = u64::from(retries) * (u64::from(interval) + CHECK_SECONDS);
+        // The startup probe may notice a success one period later than Docker.
+        record_unhealthy_after(pod, &member.label, u64::from(start_period) + failing + u64::from(start_interval));
+    }
 
     let probe = |period: u32, failures: u32| json!({"exec": {"command": command}, "periodSeconds": period, "timeoutSeconds": timeout, "failureThreshold": failures});
     container["startupProbe"] = probe(start_interval, UNLIMITED_FAILURES);
     container["readinessProbe"] = probe(interval, retries);
     Ok(())
+}
+
+fn record_unhealthy_after(pod: &mut Pod, container: &str, seconds: u64) {
+    let annotation = &mut pod.metadata["annotations"][UNHEALTHY_AFTER];
+    let entries = match annotation.as_str() {
+        Some(others) => format!("{others},{container}={seconds}"),
+        None => format!("{container}={seconds}"),
+    };
+    *annotation = json!(entries);
 }
 
 fn warn_of_unknown_image(context: &mut Context<'_>, check: &Node) {

@@ -25,7 +25,7 @@ pub(super) fn check(root: &Node) -> Result<()> {
     services.iter().try_for_each(|(_, service)| check_map(service, SERVICE_KEYS))
 }
 
-fn check_map(map: &Node, known: &str) -> Result<()> {
+pub(super) fn check_map(map: &Node, known: &str) -> Result<()> {
     let known = known.split(' ');
     for (key, node) in map.entries()? {
         if !key.starts_with("x-") && !known.clone().any(|known| known == key) {

@@ -1,6 +1,8 @@
 //! A resolved mount, and the storage behind it.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{collections::BTreeMap, path::PathBuf, rc::Rc};
+
+use quorate_objects::pod::container_options::FileOwner;
 
 use crate::{cluster::ClaimRole, node::Node, project::ClaimOrigin};
 
@@ -11,6 +13,8 @@ pub(super) struct Content {
     pub(super) name: String,
     pub(super) is_directory: bool,
     pub(super) is_secret: bool,
+    /// The owner of a single file. Without one, it belongs to root.
+    pub(super) owner: Option<FileOwner>,
     /// The contents and mode of each file, by its relative path.
     pub(super) files: BTreeMap<String, (Vec<u8>, u32)>,
 }
@@ -90,6 +94,8 @@ pub(super) struct MountOptions {
     pub(super) skips_copy: bool,
     /// Whether the source is known to be a single file.
     pub(super) is_file: bool,
+    /// The path on this machine, if the mount is the read-only copy of a bind mount.
+    pub(super) copied_from: Option<PathBuf>,
     pub(super) sub_path: Option<String>,
     pub(super) propagation: Option<&'static str>,
 }

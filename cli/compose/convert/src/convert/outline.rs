@@ -70,39 +70,53 @@ pub fn outline(options: &Options, system: &dyn FileSystem) -> std::result::Resul
     })
 }
 
-/// The claims of the volumes in a project's files.
+/// The services in a project's files, and the claims that the enabled ones mount.
 #[derive(Debug, Clone, Default)]
-pub struct DeclaredVolumes {
-    /// Those under the top-level `volumes` that the project creates.
+pub struct Declarations {
+    /// The names of all services, as DNS labels.
+    pub services: BTreeSet<String>,
+    /// Those that the active profiles enable.
+    pub enabled: BTreeSet<String>,
+    /// The volumes under the top-level `volumes` that the project creates.
     pub named: BTreeSet<String>,
-    /// Those that are marked as external.
+    /// All volumes that are marked as external.
     pub external: BTreeSet<String>,
-    /// The anonymous volumes of all services, by the names that release 0.2 gave them.
+    /// The anonymous volumes, by the names that release 0.2 gave them.
     pub anonymous: BTreeSet<String>,
 }
 
-/// Loads a project and returns its volumes.
+/// Loads a project and returns what it declares.
 ///
 /// # Errors
 /// Fails if a file is unreadable, has an unknown key or lacks a required variable, or if a top-level
 /// volume is invalid. A service that cannot be converted is no error, because Docker may accept it.
-pub fn declared_volumes(
-    options: &Options,
-    system: &dyn FileSystem,
-) -> std::result::Result<DeclaredVolumes, Diagnostic> {
+pub fn declarations(options: &Options, system: &dyn FileSystem) -> std::result::Result<Declarations, Diagnostic> {
     with_context(options, system, |mut context, _| {
         let root = context.root;
         let top_level = storage::declared_volumes(root)?;
-        let mut anonymous = BTreeSet::new();
+        let mut declared = Declarations { external: top_level.external_volumes, ..Declarations::default() };
+        // Whatever is missing from the result is only kept.
+        let disabled = graph::resolve(&mut context, options).ok().map(|graph| graph.disabled);
         for (name, service) in root.entries_of("services")? {
-            // A volume that is missing from the result is only kept.
+            let label = dns_label(name);
+            declared.services.insert(label.clone());
+            if disabled.as_ref().map_or_else(|| service.get("profiles").is_some(), |it| it.contains(&label)) {
+                continue;
+            }
             for (target, entry) in mount_syntax::entries(&mut context, service).unwrap_or_default() {
-                if entry.kind == EntryKind::Volume && entry.source.is_empty() {
-                    anonymous.insert(dns_label(&format!("{}{target}", dns_label(name))));
+                if entry.kind != EntryKind::Volume {
+                    continue;
+                }
+                if entry.source.is_empty() {
+                    declared.anonymous.insert(dns_label(&format!("{label}{target}")));
+                } else if let Some(definition) = root.definition("volumes", entry.source) {
+                    declared.named.insert(dns_label(definition.text_of("name")?.unwrap_or(entry.source)));
                 }
             }
+            declared.enabled.insert(label);
         }
-        Ok(DeclaredVolumes { named: top_level.named_volumes, external: top_level.external_volumes, anonymous })
+        declared.named.retain(|claim| top_level.named_volumes.contains(claim));
+        Ok(declared)
     })
 }
 

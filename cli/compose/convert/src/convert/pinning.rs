@@ -21,7 +21,7 @@ use super::{
     ports::{Port, Publication},
 };
 use crate::{
-    cluster::{ANY_PATH, Cluster, MountRecord, PIN_CLAIM, Pin},
+    cluster::{ANY_PATH, Cluster, HOME_CLAIM, MountRecord, PIN_CLAIM, Pin},
     diagnostic::{Diagnostic, Result},
     node::Node,
     project::ClaimOrigin,
@@ -45,6 +45,25 @@ pub(super) struct Anchor<'a> {
     origin: &'a Node,
 }
 
+/// What ties a service, and those with which it shares claims, to a node.
+#[derive(Debug, Clone)]
+pub(super) struct Tie<'a> {
+    /// The pin that it needs besides its claims.
+    pub(super) anchor: Option<Anchor<'a>>,
+    /// The node that the pin or the claims select, if that is known.
+    pub(super) node: Option<String>,
+    /// The names of all services that must run on that node with it, and its own.
+    pub(super) component: Vec<String>,
+    /// Whether one of their claims has a volume.
+    pub(super) is_bound: bool,
+    /// Whether one of their claims cannot fail over.
+    pub(super) has_local_claim: bool,
+    /// Whether they use something that another machine could not supply, such as a device.
+    pub(super) needs_machine: bool,
+    /// Whether they use something that any machine has, and must be near the rest of the project for it.
+    pub(super) needs_company: bool,
+}
+
 /// Something other than data that a service uses on its machine.
 struct Need<'a> {
     kind: NeedKind,
@@ -58,6 +77,7 @@ enum NeedKind {
     /// A system path, or an address other than loopback.
     Machine,
     Loopback,
+    DockerSocket,
     /// The host's network, through which the service reaches the project's loopback ports.
     HostNetwork,
 }
@@ -90,38 +110,38 @@ struct Planner<'a, 'b> {
     loopback: Option<Pin>,
 }
 
-/// Returns the anchor of each pinned service, and updates the record's paths and services.
+/// Returns the tie of each service, and updates the record's paths and services.
 pub(super) fn plan<'a>(
     context: &mut Context<'_>,
     workloads: &[Workload<'a>],
     record: &mut MountRecord,
-) -> Result<BTreeMap<String, Anchor<'a>>> {
+) -> Result<BTreeMap<String, Tie<'a>>> {
     let site = context.site;
     let no_cluster = Cluster::default();
     let cluster = site.cluster.as_ref().unwrap_or(&no_cluster);
     let mut planner = Planner { cluster, local_node: site.local_node.as_deref(), workloads, record, loopback: None };
     planner.update_record(context);
 
-    let mut components = planner.components()?;
+    let mut components = planner.components(context)?;
     // New services and those on the host's network follow the loopback ports that are deployed.
     components.sort_by_key(|component| {
         let is_new = component.workloads.iter().all(|workload| !cluster.services.contains_key(workload.group.name()));
         (component.has_need(NeedKind::HostNetwork), is_new)
     });
-    let mut anchors = BTreeMap::new();
+    let mut ties = BTreeMap::new();
     for component in &components {
-        let anchor = planner.place(context, component)?;
-        for name in component.workloads.iter().map(|workload| workload.group.name()) {
+        let tie = planner.place(context, component)?;
+        for name in &tie.component {
             planner.record.services.remove(name);
-            if let Some(anchor) = &anchor {
-                planner.record.services.insert(name.to_owned(), anchor.pin.clone());
-                anchors.insert(name.to_owned(), anchor.clone());
+            if let Some(anchor) = &tie.anchor {
+                planner.record.services.insert(name.clone(), anchor.pin.clone());
             }
+            ties.insert(name.clone(), tie.clone());
         }
     }
     planner.record.host_paths.remove(ANY_PATH);
     planner.record.is_released = false;
-    Ok(anchors)
+    Ok(ties)
 }
 
 impl<'a, 'b> Planner<'a, 'b> {
@@ -138,7 +158,8 @@ impl<'a, 'b> Planner<'a, 'b> {
             self.record.host_paths.retain(|path, _| !taken.iter().any(|parent| Path::new(path).starts_with(parent)));
         }
         for (name, service) in &cluster.services {
-            if matches!(self.record.services.get(name), Some(Pin::Node(_) | Pin::Claim)) {
+            let follows_home = service.claims.contains(HOME_CLAIM);
+            if follows_home || matches!(self.record.services.get(name), Some(Pin::Node(_) | Pin::Claim)) {
                 continue;
             }
             let pin = match &service.node {
@@ -157,7 +178,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         }
     }
 
-    fn components(&self) -> Result<Vec<Component<'a, 'b>>> {
+    fn components(&self, context: &Context<'_>) -> Result<Vec<Component<'a, 'b>>> {
         let workloads = self.workloads;
         let has_loopback_port = workloads.iter().flat_map(|workload| &workload.ports).any(is_on_loopback);
         let mut components: Vec<Component<'a, 'b>> = Vec::new();
@@ -165,7 +186,7 @@ impl<'a, 'b> Planner<'a, 'b> {
             let mut merged = Component {
                 workloads: vec![workload],
                 claims: self.local_claims(workload),
-                needs: needs(workload, has_loopback_port)?,
+                needs: needs(context, workload, has_loopback_port)?,
             };
             let is_connected =
                 |other: &Component<'a, 'b>| merged.claims.keys().any(|name| other.claims.contains_key(name));
@@ -193,7 +214,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         claims
     }
 
-    fn place(&mut self, context: &mut Context<'_>, component: &Component<'a, 'b>) -> Result<Option<Anchor<'a>>> {
+    fn place(&mut self, context: &mut Context<'_>, component: &Component<'a, 'b>) -> Result<Tie<'a>> {
         let bound = self.bound_claims(component);
         let paths = self.place_paths(context, component, &bound)?;
         self.check(context, component, &paths, &bound)?;
@@ -204,10 +225,20 @@ impl<'a, 'b> Planner<'a, 'b> {
         };
         let pin = anchor.as_ref().or(bound.first()).map(|anchor| anchor.pin.clone());
         self.warn_about_needs(context, component, pin.as_ref());
+        let node = pin.as_ref().and_then(|pin| self.node_of(pin)).map(str::to_owned);
         if self.loopback.is_none() && component.has_need(NeedKind::Loopback) {
             self.loopback = pin.filter(|pin| *pin != Pin::Constraints);
         }
-        Ok(anchor)
+        let is_local = |claim: &&Claim<'a>| claim.replicated_size.is_none() && !self.is_replicated(&claim.name);
+        Ok(Tie {
+            anchor,
+            node,
+            component: component.workloads.iter().map(|workload| workload.group.name().to_owned()).collect(),
+            is_bound: self.has_bound_claim(component),
+            has_local_claim: component.claims.values().any(is_local),
+            needs_machine: component.has_need(NeedKind::Device) || component.has_need(NeedKind::Machine),
+            needs_company: component.has_need(NeedKind::Loopback) || component.has_need(NeedKind::HostNetwork),
+        })
     }
 
     /// Returns the anchors of the claims whose node is known.
@@ -220,7 +251,21 @@ impl<'a, 'b> Planner<'a, 'b> {
                 origin: claim.definition,
             })
         };
-        component.claims.values().filter_map(anchor).collect()
+        let mut anchors: Vec<_> = component.claims.values().filter_map(anchor).collect();
+        if anchors.is_empty() {
+            anchors.extend(self.home_anchor(component));
+        }
+        anchors
+    }
+
+    /// Returns the anchor of services that have followed the project's data, and may stay with it.
+    fn home_anchor(&self, component: &Component<'a, 'b>) -> Option<Anchor<'a>> {
+        let pin = Pin::Node(self.cluster.claims.get(HOME_CLAIM)?.node.clone()?);
+        let follower = component.workloads.iter().find(|workload| {
+            self.cluster.services.get(workload.group.name()).is_some_and(|it| it.claims.contains(HOME_CLAIM))
+        })?;
+        let anchor = Anchor { pin, subject: "the project's data".to_owned(), origin: follower.group.node() };
+        self.suits_all(component, &anchor.pin).then_some(anchor)
     }
 
     fn has_bound_claim(&self, component: &Component<'a, 'b>) -> bool {
@@ -540,7 +585,7 @@ fn is_on_loopback(port: &Port<'_>) -> bool {
     matches!(port.publication, Publication::Host { address: Some(address), .. } if address.is_loopback())
 }
 
-fn needs<'a>(workload: &Workload<'a>, project_has_loopback_port: bool) -> Result<Vec<Need<'a>>> {
+fn needs<'a>(context: &Context<'_>, workload: &Workload<'a>, project_has_loopback_port: bool) -> Result<Vec<Need<'a>>> {
     let mut needs = Vec::new();
     let group = workload.group;
     for member in &group.members {
@@ -567,10 +612,14 @@ fn needs<'a>(workload: &Workload<'a>, project_has_loopback_port: bool) -> Result
         }
     }
     for mount in &workload.mounts {
-        if let Source::Host { path, node: None } = &mount.source
-            && host_path::classify(path) == PathClass::Machine
-        {
-            needs.push(Need { kind: NeedKind::Machine, subject: path.clone(), origin: mount.node });
+        let Source::Host { path, node: None } = &mount.source else { continue };
+        if host_path::classify(path) != PathClass::Machine {
+            continue;
+        }
+        let kind = if host_path::is_docker_socket(path) { NeedKind::DockerSocket } else { NeedKind::Machine };
+        // A node without Docker cannot be the one that the user means.
+        if kind == NeedKind::Machine || Local::inspect(context.files, Path::new(path)) == Local::File {
+            needs.push(Need { kind, subject: path.clone(), origin: mount.node });
         }
     }
     Ok(needs)

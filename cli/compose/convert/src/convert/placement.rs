@@ -1,12 +1,17 @@
-//! Scheduling constraints from `deploy.placement` and `platform`.
+//! Scheduling constraints from `deploy.placement`, `platform` and mounts of the Docker socket.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
+use quorate_objects::{
+    json_list::items,
+    node_role::{NATIVE_RUNTIME, RUNTIME_LABEL},
+};
 use serde_json::{Value, json};
 
 use super::{
     context::{Context, push},
     graph::Group,
+    host_path::is_docker_socket,
     pod::Pod,
 };
 use crate::{diagnostic::Result, node::Node};
@@ -57,11 +62,62 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, group: &Group<'_>)
 
 /// Restricts a pod to one node, in addition to its constraints.
 pub(super) fn require_node(pod: &mut Pod, node: &str) {
+    require(pod, &Requirement { key: HOSTNAME, is_equal: true, value: node });
+}
+
+/// Keeps a pod that mounts the Docker socket off the nodes with the native runtime. Such a machine can have an engine
+/// too, which the cluster does not know, so a pod that belongs there stays. `pinned_node` is the node of its paths.
+pub(super) fn require_docker_socket(
+    context: &mut Context<'_>,
+    pod: &mut Pod,
+    group: &Group<'_>,
+    pinned_node: Option<&str>,
+) -> Result<()> {
+    let volumes = items(&pod.spec["volumes"]);
+    let mut paths = volumes.iter().filter_map(|volume| volume["hostPath"]["path"].as_str());
+    let Some(socket) = paths.find(|path| is_docker_socket(path)) else { return Ok(()) };
+    let site = context.site;
+    let mut claims = volumes.iter().filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str());
+    let fixed_node = pinned_node.or_else(|| claims.find_map(|claim| site.claim(claim)?.node.as_deref()));
+    let runtime_of = |node: &str| site.cluster.as_ref()?.nodes.get(node)?.get(RUNTIME_LABEL).map(String::as_str);
+
+    let runs_here = site.local_node.is_some() && (fixed_node.is_none() || fixed_node == site.local_node.as_deref());
+    // An engine's directory may be closed to the user.
+    let has_socket_here = runs_here && !matches!(context.files.find(Path::new(socket)), Ok(None));
+    let runtime = fixed_node.or(site.local_node.as_deref()).and_then(runtime_of);
+    if has_socket_here && runtime.is_none_or(|runtime| runtime == NATIVE_RUNTIME) {
+        return Ok(());
+    }
+
+    let is_native = runtime == Some(NATIVE_RUNTIME) || site.has_docker_node == Some(false);
+    let because = match fixed_node {
+        Some(node) if is_native && !runs_here => {
+            let warning =
+                format!("node {node} uses the native runtime, so it has {socket} only if Docker runs there too");
+            context.warn(group.node().report(warning));
+            return Ok(());
+        }
+        Some(node) if is_native => format!("it must run on node {node}, which has no Docker Engine"),
+        None if Constraints::read(group)?.selects_nodes() => return Ok(()),
+        None if site.has_docker_node == Some(false) => "no node uses the Docker runtime".to_owned(),
+        _ => {
+            // A node has no such label while a release before 0.4 leads.
+            require(pod, &Requirement { key: RUNTIME_LABEL, is_equal: false, value: NATIVE_RUNTIME });
+            return Ok(());
+        }
+    };
+    if !group.is_selected {
+        return Ok(());
+    }
+    let error = group.node().report(format!("service {} mounts {socket}, but {because}", group.name()));
+    Err(error.hint("remove the mount, or install Docker on a node and run `quorate compose up` there"))
+}
+
+fn require(pod: &mut Pod, requirement: &Requirement<'_>) {
     let required = &mut pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
     if required.is_null() {
         *required = json!({"nodeSelectorTerms": [{}]});
     }
-    let requirement = Requirement { key: HOSTNAME, is_equal: true, value: node };
     push(&mut required["nodeSelectorTerms"][0]["matchExpressions"], requirement.to_expression());
 }
 
@@ -91,6 +147,10 @@ impl<'a> Constraints<'a> {
             }
         }
         Ok(Self(requirements))
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Returns whether the service asks for nodes by name or label, instead of only excluding some.

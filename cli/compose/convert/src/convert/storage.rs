@@ -1,7 +1,14 @@
 //! The volumes of pods, and the project's claims.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
+use quorate_storage::{
+    in_place::{HOST_FILES, HOST_PATH},
+    persistent_volume,
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -12,17 +19,19 @@ use super::{
     external::external_name,
     file_mount,
     graph::{Group, Member},
-    host_path::{self, PathClass},
+    home::{self, Home, ListedClaim},
+    host_path,
     mount_source::{Claim, Mount, Nfs, Source},
     mounts::{self, Sources},
-    pinning::{self, Anchor, Workload},
+    path_choices::{Choice, PathChoices},
+    pinning::{self, Tie, Workload},
     placement::{self, Constraints},
     pod::Pod,
     ports::Port,
     workload::{Controller, Replication},
 };
 use crate::{
-    cluster::{ClaimRole, PIN_CLAIM, Pin, ROLE_ANNOTATION},
+    cluster::{ClaimRole, HOME_CLAIM, PIN_CLAIM, Pin, ROLE_ANNOTATION},
     diagnostic::Result,
     names::dns_label,
     node::Node,
@@ -39,8 +48,10 @@ pub(super) struct Consumer<'a, 'b> {
 pub(super) struct Storage<'a> {
     /// The mounts of each container, by the name of its service in the file.
     mounts: BTreeMap<&'a str, Vec<Mount<'a>>>,
-    /// The reason for each pin, by the name of the group.
-    anchors: BTreeMap<String, Anchor<'a>>,
+    /// By the name of the group.
+    ties: BTreeMap<String, Tie<'a>>,
+    home: Home,
+    choices: PathChoices,
     claims: Claims,
     project: ProjectStorage,
 }
@@ -56,7 +67,8 @@ impl<'a> Storage<'a> {
         let mut project = declared_volumes(context.root)?;
         let on_one_node = consumers.iter().filter(|it| it.replication.controller != Controller::DaemonSet);
         let on_one_node: Vec<&'a Group<'a>> = on_one_node.map(|it| it.group).collect();
-        let directories = Directories::new(context, &on_one_node)?;
+        let choices = PathChoices::read(context)?;
+        let directories = Directories::new(context, &on_one_node, &choices)?;
         let mut reserved: BTreeSet<String> = project.named_volumes.union(&project.external_volumes).cloned().collect();
         reserved.extend(directories.claims().map(str::to_owned));
         let anonymous = AnonymousClaims::new(context, reserved);
@@ -79,8 +91,31 @@ impl<'a> Storage<'a> {
 
         project.record = context.site.record().cloned().unwrap_or_default();
         project.record.directories = sources.directories.into_record(context);
-        let anchors = pinning::plan(context, &workloads, &mut project.record)?;
-        Ok(Self { mounts, anchors, claims: Claims::default(), project })
+        let ties = pinning::plan(context, &workloads, &mut project.record)?;
+        let mut home = Home::default();
+        let site = context.site;
+        if let Some(cluster) = &site.cluster {
+            let record = &project.record;
+            home =
+                home::Planner { cluster, workloads: &workloads, ties: &ties, choices: &choices, record }.plan(context);
+        }
+        project.record.services.retain(|service, _| !home.unpinned.contains(service));
+        project.released.clone_from(&home.released);
+        Ok(Self { mounts, ties, home, choices, claims: Claims::default(), project })
+    }
+
+    /// Returns the path on the node that a service mounts in place of a copy, because it is tied to that node anyway.
+    fn real_path(&self, context: &Context<'_>, service: &str, copied_from: Option<&Path>) -> Option<String> {
+        let path = copied_from.filter(|path| self.choices.of(path) != Some(Choice::Copy))?.to_str()?;
+        let local_node = context.site.local_node.as_deref().filter(|_| context.site.allows_paths_in_place())?;
+        let is_here = if self.home.unpinned.contains(service) {
+            // The path must follow the service to another node.
+            self.home.claims[HOME_CLAIM].node.as_deref() == Some(local_node)
+                && self.home.contains(Some(local_node), path)
+        } else {
+            matches!(&self.ties.get(service)?.anchor.as_ref()?.pin, Pin::Node(node) if node == local_node)
+        };
+        is_here.then(|| path.to_owned())
     }
 
     /// Returns the entry by which a service mounts the Docker socket.
@@ -113,7 +148,9 @@ impl<'a> Storage<'a> {
         for Mount { source, target, options, node } in mounts {
             let mut sub_path = options.sub_path.clone();
             let mut is_read_only = options.is_read_only;
-            let volume = match source {
+            let real_path = self.real_path(context, &pod.service, options.copied_from.as_deref());
+            let real_source = real_path.map(|path| Source::Host { path, node: None });
+            let volume = match real_source.as_ref().unwrap_or(source) {
                 Source::Claim(claim) => {
                     self.claims.define(context, claim)?;
                     let is_external = matches!(claim.origin, ClaimOrigin::External { .. });
@@ -137,7 +174,14 @@ impl<'a> Storage<'a> {
                     pod.add_volume(name, json!({"hostPath": {"path": path, "type": "DirectoryOrCreate"}}))
                 }
                 Source::Host { path, .. } => {
-                    pod.add_volume(&format!("host{path}"), json!({"hostPath": {"path": path}}))
+                    let mut source = json!({"hostPath": {"path": path}});
+                    // A node would create a directory in place of a missing one.
+                    if host_path::is_docker_socket(path) {
+                        source["hostPath"]["type"] = json!("Socket");
+                    } else if options.copied_from.is_some() && options.is_file {
+                        source["hostPath"]["type"] = json!("File");
+                    }
+                    pod.add_volume(&format!("host{path}"), source)
                 }
                 Source::Memory(size) => {
                     let mut source = json!({"emptyDir": {"medium": "Memory"}});
@@ -187,21 +231,43 @@ impl<'a> Storage<'a> {
         group: &Group<'_>,
     ) -> Result<ServiceStorage> {
         let mut storage = ServiceStorage::default();
-        let mounts = group.members.iter().filter_map(|member| self.mounts.get(member.name)).flatten();
-        for mount in mounts {
-            let path = match &mount.source {
-                Source::Host { path, node } if node.is_some() || host_path::classify(path) == PathClass::Data => path,
-                Source::PerNode { path, .. } => path,
-                _ => continue,
-            };
-            storage.host_paths.insert(path.clone());
+        let tie = self.ties.get(group.name());
+        for mount in group.members.iter().filter_map(|member| self.mounts.get(member.name)).flatten() {
+            if let Source::PerNode { path, .. } = &mount.source {
+                storage.host_paths.insert(path.clone());
+            }
+            let Some(path) = home::data_path(mount) else { continue };
+            storage.host_paths.insert(path.to_owned());
+            if self.choices.of(Path::new(path)) == Some(Choice::Host) {
+                storage.excluded_paths.insert(path.to_owned());
+            }
+        }
+        let volumes = pod.spec.get("volumes").and_then(Value::as_array).into_iter().flatten();
+        let copies = volumes.filter_map(|it| it["configMap"]["name"].as_str().or(it["secret"]["secretName"].as_str()));
+        storage.copies = copies.map(str::to_owned).collect();
+
+        // No container mounts these claims.
+        for name in self.home.listed.get(group.name()).into_iter().flatten() {
+            let claim = &self.home.claims[name];
+            self.claims.list(context, name, claim, group.node())?;
+            pod.add_volume(name, json!({"persistentVolumeClaim": {"claimName": name}}));
+            let is_bound = context.site.claim(name).is_some_and(|existing| existing.is_bound);
+            if let Some(node) = claim.node.as_ref().filter(|_| !is_bound) {
+                self.project.placements.insert(name.clone(), node.clone());
+            }
         }
         let named_node = Constraints::read(group)?.named_node();
         if let Some(node) = named_node {
             storage.node = Some(node.to_owned());
             storage.pinned_by = Some("its constraints".to_owned());
         }
-        let Some(anchor) = self.anchors.get(group.name()) else { return Ok(storage) };
+        let anchor = tie.and_then(|tie| tie.anchor.as_ref());
+        if self.home.unpinned.contains(group.name()) {
+            storage.node = storage.node.or_else(|| self.home.claims[HOME_CLAIM].node.clone());
+            storage.pinned_by = Some(anchor.map_or("the project's data", |it| &it.subject).to_owned());
+            return Ok(storage);
+        }
+        let Some(anchor) = anchor else { return Ok(storage) };
         match &anchor.pin {
             Pin::Constraints => return Ok(storage),
             Pin::Node(node) => {
@@ -245,7 +311,25 @@ impl Claims {
         self.create(context, &claim.name, role, &claim.description, claim.definition, Some(claim))
     }
 
-    /// Creates a claim on its first use. `mounted` is `None` for the claim that only pins.
+    /// Creates the home, or the claim of a directory in place.
+    fn list(&mut self, context: &mut Context<'_>, name: &str, claim: &ListedClaim, node: &Node) -> Result<()> {
+        let role = if name == HOME_CLAIM { ClaimRole::Home } else { ClaimRole::Directory };
+        let description = claim.place.as_ref().map_or("the project's home", |place| &place.directory);
+        self.create(context, name, &role, description, node, None)?;
+        for Resource { object, .. } in self.0.get_mut(name).into_iter().flat_map(|created| &mut created.resources) {
+            // Nothing is stored in the claim's own directory, so it takes no part of a quota worth naming.
+            object["spec"]["resources"]["requests"]["storage"] = json!("1Mi");
+            object["spec"]["storageClassName"] = json!(persistent_volume::CLASS);
+            let Some(place) = &claim.place else { continue };
+            object["metadata"]["annotations"][HOST_PATH] = json!(place.directory);
+            if let Some(files) = &place.files {
+                object["metadata"]["annotations"][HOST_FILES] = json!(json!(files).to_string());
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a claim on its first use. `mounted` is `None` for a claim that pods only list.
     fn create(
         &mut self,
         context: &mut Context<'_>,
@@ -305,10 +389,18 @@ pub(super) fn declared_volumes(root: &Node) -> Result<ProjectStorage> {
     for (key, definition) in root.entries_of("volumes")? {
         // A copy is read, because the keys of a definition that is never read cause no warnings.
         let definition = definition.clone();
-        match external_name(key, &definition)? {
-            Some(name) => storage.external_volumes.insert(dns_label(name)),
-            None => storage.named_volumes.insert(dns_label(definition.text_of("name")?.unwrap_or(key))),
-        };
+        if let Some(name) = external_name(key, &definition)? {
+            storage.external_volumes.insert(dns_label(name));
+            continue;
+        }
+        let name = definition.text_of("name")?.unwrap_or(key);
+        let claim = dns_label(name);
+        // The services of two profiles would share it, although no conversion sees both.
+        if let Some(other) = storage.volume_names.insert(claim.clone(), name.to_owned()).filter(|other| other != name) {
+            let error = definition.report(format!("`{name}` and `{other}` both become the volume `{claim}`"));
+            return Err(error.hint("rename one of them"));
+        }
+        storage.named_volumes.insert(claim);
     }
     Ok(storage)
 }

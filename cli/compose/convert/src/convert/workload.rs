@@ -1,5 +1,6 @@
 //! The workload of a service: its kind, replicas, restart policy and update strategy.
 
+use quorate_objects::pod::container_options::StartCondition;
 use serde_json::json;
 
 use super::{
@@ -170,6 +171,22 @@ fn mark_completing(context: &Context<'_>, group: &Group<'_>, pod: &mut Pod, cont
     Ok(())
 }
 
+/// Makes the node start and stop the containers of a shared pod in the order of their dependencies.
+fn order_containers(group: &Group<'_>, pod: &mut Pod) {
+    for member in &group.members {
+        pod.container_options(&member.label).starts_after.clone_from(&member.starts_after);
+        for (dependency, condition) in &member.starts_after {
+            // As for a Job, the need to complete overrides the restart policy.
+            pod.container_options(dependency).stays_completed |= *condition == StartCondition::Completed;
+        }
+    }
+    // A dependent gets half of the pod's grace period, and its dependencies the rest.
+    let is_ordered = group.members.iter().any(|member| !member.starts_after.is_empty());
+    if let Some(seconds) = pod.spec["terminationGracePeriodSeconds"].as_u64().filter(|_| is_ordered) {
+        pod.spec["terminationGracePeriodSeconds"] = json!(seconds * 2);
+    }
+}
+
 pub(super) fn convert(
     context: &mut Context<'_>,
     group: &Group<'_>,
@@ -182,6 +199,7 @@ pub(super) fn convert(
     annotate(context, &mut metadata, service, &["deploy", "labels"])?;
     let mut spec = json!({});
     mark_completing(context, group, &mut pod, controller)?;
+    order_containers(group, &mut pod);
     spec["template"] = pod.into_template(service)?;
     let kind = if let Controller::Job { retries } = controller {
         spec["template"]["spec"]["restartPolicy"] = json!(if retries == 0 { "Never" } else { "OnFailure" });

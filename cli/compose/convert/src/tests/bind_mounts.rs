@@ -1,8 +1,13 @@
 //! Tests of sequences of `up`, `down` and edits: every mount stays with its data.
+//!
+//! These show the pins, with which a cluster that has a node of release 0.3 is left. `home` has a current cluster.
+
+mod home;
 
 use std::collections::BTreeMap;
 
 use quorate_proto::rpc::image_config::ImageConfig;
+use quorate_storage::in_place::{HOST_FILES, HOST_PATH, InPlace};
 
 use super::*;
 use crate::{
@@ -15,12 +20,21 @@ struct World {
     /// The files of the machine that runs `up`.
     files: Vec<(&'static str, String)>,
     image_volumes: Option<Vec<String>>,
+    supports_projects: bool,
+    /// The value of `x-quorate.paths`.
+    choices: &'static str,
 }
 
 impl World {
     fn new(files: &[&'static str]) -> Self {
         let files = files.iter().map(|path| (*path, "text".to_owned())).collect();
-        Self { cluster: Cluster { node_count: 3, ..Cluster::default() }, files, image_volumes: None }
+        Self {
+            cluster: Cluster { node_count: 3, ..Cluster::default() },
+            files,
+            image_volumes: None,
+            supports_projects: false,
+            choices: "",
+        }
     }
 
     /// Adds a claim as release 0.2 created it.
@@ -32,6 +46,7 @@ impl World {
     /// Converts and deploys services on `machine`, which is a node unless it is `laptop`.
     fn up(&mut self, machine: &str, services: &str) -> Result<Project, String> {
         let mut site = Site { cluster: Some(self.cluster.clone()), ..Site::default() };
+        site.lacks_project_support = !self.supports_projects;
         site.local_node = (machine != "laptop").then(|| machine.to_owned());
         if let Some(volumes) = self.image_volumes.clone() {
             let config = ImageConfig { volumes, ..ImageConfig::default() };
@@ -39,7 +54,7 @@ impl World {
         }
         let text =
             format!("services: {{{}}}\nvolumes: {{x: , db-data: , bind-data: }}", services.replace('<', "{image: i, "));
-        let text = text.replace('>', "}");
+        let text = format!("{}\nx-quorate: {{paths: {{{}}}}}", text.replace('>', "}"), self.choices);
         let mut files: Vec<_> = self.files.iter().map(|(path, text)| (*path, text.as_str())).collect();
         files.push(("compose.yaml", text.as_str()));
         let project = convert_files(&Options { site, ..options() }, &files)?;
@@ -54,8 +69,11 @@ impl World {
             let node = service.storage.node.clone().or(bound).unwrap_or_else(|| "n3".to_owned());
             for name in &deployed.claims {
                 self.add_old_claim(name, &node);
-                let role = &object(&project, "PersistentVolumeClaim", name)["metadata"]["annotations"][ROLE_ANNOTATION];
-                self.cluster.claims.get_mut(name).unwrap().role = role.as_str().map(ClaimRole::parse);
+                let annotations = &object(&project, "PersistentVolumeClaim", name)["metadata"]["annotations"];
+                let claim = self.cluster.claims.get_mut(name).unwrap();
+                claim.role = annotations[ROLE_ANNOTATION].as_str().map(ClaimRole::parse);
+                let files = annotations[HOST_FILES].as_str();
+                claim.in_place = annotations[HOST_PATH].as_str().map(|path| InPlace::parse(path, files).unwrap());
             }
             deployed.host_paths.clone_from(&service.storage.host_paths);
             deployed.node = Some(node);

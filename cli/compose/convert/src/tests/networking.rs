@@ -93,7 +93,8 @@ fn names_are_listed_as_written() {
     assert_eq!(annotation(&project, "web", DNS_NETWORKS), "shop-default");
     assert_eq!(workload(&project, "web")["spec"]["template"]["metadata"]["annotations"][DNS_NETWORKS], "shop-default");
     assert_eq!(warnings(&project), ["compose.yaml:7: the name `web` is ignored: it belongs to another service"]);
-    assert!(error("services: {a_b: {image: i}, a-b: {image: i}}").ends_with("both become the Service `a-b`"));
+    let namesakes = error("services: {a_b: {image: i}, a-b: {image: i, profiles: [other]}}");
+    assert_eq!(namesakes, "compose.yaml:1: `a-b` and `a_b` both become the service `a-b`");
 }
 
 #[test]

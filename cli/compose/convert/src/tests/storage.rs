@@ -52,7 +52,11 @@ fn sensitive_files_become_secrets() {
         let source = file.strip_prefix("home").map_or(format!("./{file}"), |rest| format!("~{rest}"));
         let project = with_files(&web(&format!("volumes: ['{source}:/a:ro']")), &[(file, text)]).unwrap();
         let volume = &pod(&project, "web")["volumes"][0];
-        assert_eq!(volume["secret"]["items"][0]["mode"], 0o644, "{file}");
+        assert_eq!(volume["secret"]["items"][0]["mode"], if file == "private" { 0o600 } else { 0o644 }, "{file}");
+        let annotations = &workload(&project, "web")["spec"]["template"]["metadata"]["annotations"];
+        let options: Value =
+            serde_json::from_str(annotations["quorate.dev/container-options"].as_str().unwrap()).unwrap();
+        assert_eq!(options["fileOwners"][volume["name"].as_str().unwrap()], json!({"uid": 1000, "gid": 100}));
         assert_eq!(container(&project)["volumeMounts"][0]["subPath"], volume["secret"]["items"][0]["path"]);
     }
 }

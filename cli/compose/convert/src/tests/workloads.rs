@@ -172,7 +172,7 @@ fn cluster_with_older_nodes_gets_no_container_options() {
 fn health_check_of_the_image_fills_in_what_the_service_omits() {
     let probe = |keys: &str| {
         let test = vec!["CMD".to_owned(), "check".to_owned()];
-        let check = HealthCheck { test, interval_millis: 4_500, timeout_millis: 0, retries: 7 };
+        let check = HealthCheck { test, interval_millis: 4_500, retries: 7, ..HealthCheck::default() };
         let project = with_image(ImageConfig { health_check: Some(check), ..ImageConfig::default() }, keys);
         container(&project)["readinessProbe"].clone()
     };
@@ -198,6 +198,31 @@ fn services_are_ordered_and_follow_headless_dependencies() {
     let restarts = project.services[3].dependencies.iter().map(|it| (it.service.as_str(), it.restarts_dependent));
     assert_eq!(restarts.collect::<Vec<_>>(), [("a", true), ("b", false), ("c", true)]);
     assert_eq!(error(&web("depends_on:\n- db")), "compose.yaml:5: the project has no service `db`");
+}
+
+#[test]
+fn services_of_one_pod_start_in_the_order_of_their_dependencies() {
+    let text = web("restart: always")
+        + "  app: {image: i, restart: always, network_mode: 'service:web', depends_on: \
+           {web: {condition: service_healthy}, setup: {condition: service_completed_successfully}}}\n"
+        + "  setup: {image: i, network_mode: 'service:web'}";
+    let shared = project(&text);
+    let names = pod(&shared, "web")["containers"].as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap());
+    assert_eq!(names.collect::<Vec<_>>(), ["web", "setup", "app"]);
+    let options = &pod_options(&shared)["containers"];
+    assert_eq!(options["app"]["startsAfter"], json!({"web": "healthy", "setup": "completed"}));
+    assert_eq!(options["setup"]["startsAfter"], json!({"web": "started"}));
+    assert_eq!(pod(&shared, "web")["terminationGracePeriodSeconds"], 20);
+
+    let cycle = web("depends_on: [app]") + "  app: {image: i, network_mode: 'service:web'}";
+    assert!(error(&cycle).ends_with("the dependencies of web, app form a cycle"));
+}
+
+#[test]
+fn start_period_and_retries_set_the_time_until_a_container_is_unhealthy() {
+    let checked = project(&web("healthcheck: {test: a, interval: 9s, retries: 4, start_period: 1m}"));
+    let annotations = &workload(&checked, "web")["spec"]["template"]["metadata"]["annotations"];
+    assert_eq!(annotations[quorate_objects::compose::UNHEALTHY_AFTER], "web=102");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use quorate_objects::{
     json_list::items,
     pod::{
         START_ON_ATTACH,
-        container_options::{self, PodOptions},
+        container_options::{self, PodOptions, StartCondition},
     },
 };
 use serde_json::{Value, json};
@@ -149,6 +149,11 @@ pub(super) fn pod(service: &Service, settings: &PodSettings<'_>) -> Resource {
         } else if position == 0 {
             // The owner of the network, such as a VPN, runs as a sidecar, which ends with the command.
             container["restartPolicy"] = json!("Always");
+            if waits_for_health(&metadata, &settings.container, &template["name"])
+                && let Some(probe) = template.get("startupProbe")
+            {
+                container["startupProbe"] = probe.clone();
+            }
             let mut init_containers = items(&spec["initContainers"]).to_vec();
             init_containers.push(container);
             spec["initContainers"] = Value::Array(init_containers);
@@ -159,7 +164,15 @@ pub(super) fn pod(service: &Service, settings: &PodSettings<'_>) -> Resource {
     Resource { object, location: service.workload.location.clone() }
 }
 
-/// Removes the options of the containers that the pod lacks, and those that concern restarts.
+/// Returns whether `container` starts only when the container named `dependency` is healthy.
+fn waits_for_health(metadata: &Value, container: &str, dependency: &Value) -> bool {
+    let options = PodOptions::parse(metadata["annotations"][container_options::ANNOTATION].as_str());
+    options.is_ok_and(|options| {
+        options.starts_after(container).any(|(name, until)| *dependency == name && until == StartCondition::Healthy)
+    })
+}
+
+/// Removes the options of the containers that the pod lacks, and those that concern restarts and order.
 fn adapt_container_options(metadata: &mut Value, spec: &Value) {
     let annotation = metadata["annotations"][container_options::ANNOTATION].as_str();
     // Only `--label` can make the annotation invalid, and the server then reports the cause.
@@ -170,6 +183,7 @@ fn adapt_container_options(metadata: &mut Value, spec: &Value) {
     });
     for container in options.containers.values_mut() {
         container.stays_completed = false;
+        container.starts_after.clear();
     }
     if let Some(annotation) = options.to_annotation() {
         metadata["annotations"][container_options::ANNOTATION] = json!(annotation);
@@ -246,6 +260,7 @@ services:
     image: app
     pids_limit: 10
     network_mode: service:web
+    depends_on: {web: {condition: service_healthy}}
 volumes: {data: }
 ";
 
@@ -318,6 +333,8 @@ volumes: {data: }
         assert_eq!(pod["spec"]["containers"][0]["name"], "app");
         let sidecar = &pod["spec"]["initContainers"][0];
         assert_eq!((&sidecar["name"], &sidecar["restartPolicy"]), (&json!("web"), &json!("Always")));
+        assert!(sidecar["startupProbe"].is_object(), "the command waits until the sidecar is healthy");
+        assert!(!pod["metadata"]["annotations"].to_string().contains("startsAfter"));
         assert!(duplicates_stateful_owner(&service, "app") && !duplicates_stateful_owner(&service, "web"));
     }
 

@@ -8,7 +8,10 @@ use quorate_compose::{
 };
 use quorate_objects::kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS};
 use quorate_proto::error::ApiError;
-use quorate_storage::replicated_volume;
+use quorate_storage::{
+    in_place::{HOST_FILES, HOST_PATH, InPlace},
+    replicated_volume,
+};
 use serde_json::json;
 
 use crate::prepare;
@@ -23,6 +26,8 @@ pub(super) fn apply(
     random: &str,
 ) -> Result<Vec<Diagnostic>, ApiError> {
     let mut options = Options { overlay: Some(overlay), ..options.clone() };
+    // The directory of a single command does not become a volume of the project.
+    options.site.forbids_host_paths = true;
     // The project's own mounts count as deployed, so that they keep their places.
     if let Some(cluster) = &mut options.site.cluster {
         cluster.record = Some(project.storage.record.clone());
@@ -30,7 +35,16 @@ pub(super) fn apply(
             let role = claim.object["metadata"]["annotations"][ROLE_ANNOTATION].as_str().map(ClaimRole::parse);
             let class = claim.object["spec"]["storageClassName"].as_str();
             let replicated_class = class.filter(|class| *class == replicated_volume::CLASS).map(str::to_owned);
-            let new_claim = ExistingClaim { is_own: true, role, replicated_class, ..ExistingClaim::default() };
+            let annotations = &claim.object["metadata"]["annotations"];
+            let directory = annotations[HOST_PATH].as_str();
+            let new_claim = ExistingClaim {
+                is_own: true,
+                role,
+                replicated_class,
+                node: project.storage.placements.get(name_of(claim)).cloned(),
+                in_place: directory.and_then(|it| InPlace::parse(it, annotations[HOST_FILES].as_str()).ok()),
+                ..ExistingClaim::default()
+            };
             cluster.claims.entry(name_of(claim).to_owned()).or_insert(new_claim);
         }
     }

@@ -16,14 +16,17 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_policy::workload::rollout::ROLLED_BACK;
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{ApiError, Reason},
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::workload::{self, Update};
 use crate::{
     lifecycle,
-    readiness::{self, Obstacle, Phase, State},
+    readiness::{self, HealthWaiter, Obstacle, Phase, State},
 };
 
 /// Time for which a Job must run to count as ready, so that an immediate failure is reported. Other
@@ -69,8 +72,8 @@ struct Tracker<'a> {
     refused_since: Option<Instant>,
     /// Whether it has failed because of a pod, whose logs may tell more.
     has_failed_pod: bool,
-    /// Whether a container has started and exited, which a poll may never see as running.
-    has_restarted: bool,
+    /// Whether a container has started, even if it has exited since and no poll has seen it running.
+    has_started: bool,
 }
 
 impl<'a> Tracker<'a> {
@@ -85,7 +88,7 @@ impl<'a> Tracker<'a> {
             start_errors: BTreeMap::new(),
             refused_since: None,
             has_failed_pod: false,
-            has_restarted: false,
+            has_started: false,
         }
     }
 
@@ -121,7 +124,7 @@ impl<'a> Tracker<'a> {
             if self.earlier_pods.contains(pod.uid()) {
                 continue;
             }
-            self.has_restarted |= readiness::has_restarted(pod);
+            self.has_started |= readiness::has_restarted(pod);
             let has_failed = match readiness::obstacle(pod) {
                 None | Some(Obstacle::FirstBackOff) => false,
                 Some(Obstacle::BackOff) => true,
@@ -136,6 +139,17 @@ impl<'a> Tracker<'a> {
             }
         }
         state
+    }
+
+    /// Fails the observed `state` if `waiter` would wait in vain for the service's health.
+    fn check_health(&mut self, state: State, objects: &[Object], waiter: HealthWaiter, now: Timestamp) -> State {
+        if self.workload.is_none() {
+            return state;
+        }
+        // A failed health check must not block the dependents that wait only for the start.
+        self.has_started |= state.phase.satisfies(Condition::Started);
+        let pods = readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
+        readiness::with_health(state, pods, waiter, now)
     }
 
     /// Takes the service's action.
@@ -225,8 +239,10 @@ pub(super) async fn run(
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
     loop {
         let objects = inventory::list(session, project, &[WORKLOAD_KINDS, &[&PODS, &SERVICES]].concat()).await?;
-        for tracker in &mut trackers {
+        let waiters: Vec<HealthWaiter> = trackers.iter().map(|it| health_waiter(it, &trackers, goal)).collect();
+        for (tracker, waiter) in trackers.iter_mut().zip(waiters) {
             let state = tracker.observe(&objects, Instant::now());
+            let state = tracker.check_health(state, &objects, waiter, session.clock.wall());
             report(session, tracker.name(), &state, &tracker.state)?;
             tracker.state = state;
             if let Some(seconds) = stop_seconds {
@@ -267,6 +283,17 @@ pub(super) async fn run(
     }
 }
 
+fn health_waiter(tracker: &Tracker<'_>, all: &[Tracker<'_>], goal: Condition) -> HealthWaiter {
+    let mut edges = all.iter().filter(|other| !other.has_begun).flat_map(|other| &other.step.service.dependencies);
+    if edges.any(|edge| edge.service == tracker.name() && edge.condition == Condition::Healthy) {
+        HealthWaiter::Dependent
+    } else if goal == Condition::Healthy {
+        HealthWaiter::Command
+    } else {
+        HealthWaiter::Nobody
+    }
+}
+
 fn may_begin(tracker: &Tracker<'_>, all: &[Tracker<'_>]) -> bool {
     !tracker.has_begun && tracker.step.service.dependencies.iter().all(|edge| is_met(edge, all))
 }
@@ -293,7 +320,7 @@ fn is_met(edge: &Dependency, all: &[Tracker<'_>]) -> bool {
         return true; // `--no-deps` has left it out.
     };
     // As in Docker Compose, a container has started even if it does not keep running.
-    if edge.condition == Condition::Started && dependency.has_restarted {
+    if edge.condition == Condition::Started && dependency.has_started {
         return true;
     }
     let phase = dependency.state.phase;
@@ -392,7 +419,7 @@ services:
             tracker.has_begun = service.dependencies.is_empty();
             if service.name == "app" {
                 tracker.state.phase = Phase::Failed;
-                tracker.has_restarted = true;
+                tracker.has_started = true;
             }
             trackers.push(tracker);
         }

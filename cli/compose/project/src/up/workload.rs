@@ -5,7 +5,11 @@ use std::collections::BTreeSet;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{compose_state::inventory, resource::compose};
 use quorate_compose::Service;
-use quorate_objects::{kinds::JOBS, object::Object, pod::container_options::has_completed};
+use quorate_objects::{
+    kinds::JOBS,
+    object::Object,
+    pod::{container_options::has_completed, run_state},
+};
 use quorate_policy::workload::rollout::RESTART_ON_CONFIG_CHANGE;
 use quorate_proto::rpc::Propagation;
 use tokio::time::Instant;
@@ -17,6 +21,8 @@ use crate::{lifecycle, readiness, write};
 /// replacement. A change replaces the pods.
 const INPUTS: &[&str] = &["spec", "template", "metadata", "annotations", "quorate.dev/compose-inputs"];
 
+const HOST_NAME: &[&str] = &["spec", "template", "spec", "hostname"];
+
 /// The prefix of the input that records a forced replacement.
 const RECREATED: &str = "recreated@";
 
@@ -27,6 +33,8 @@ pub(super) struct Update {
     pub(super) inputs: Vec<String>,
     /// Whether its pods are replaced even if nothing has changed.
     pub(super) recreates: bool,
+    /// Whether its containers wait for `start`.
+    pub(super) stays_stopped: bool,
 }
 
 /// A workload after its write.
@@ -60,12 +68,19 @@ pub(super) async fn apply(
         manifest.object.set(INPUTS, inputs.join(" "));
     }
 
+    let pods = readiness::pods(objects, Some(&service.name));
+    if let Some(name) = default_host_name(&manifest.object, stored, pods.clone()) {
+        manifest.object.set(HOST_NAME, name);
+    }
+
+    if update.stays_stopped {
+        manifest.object.set(&["metadata", "annotations", run_state::STOPPED], "0");
+    }
     if let Some(stored) = stored {
         lifecycle::clear_stop(session, stored).await?;
     }
     let workload = write::object(session, &manifest, deadline).await?;
 
-    let pods = readiness::pods(objects, Some(&service.name));
     let template = ["spec", "template"];
     let is_unchanged = stored.is_some_and(|stored| stored.at(&template) == workload.at(&template));
     // A Job would count a deleted pod as a failure.
@@ -74,10 +89,45 @@ pub(super) async fn apply(
     }
     // As in Docker Compose, a finished service runs again. One that waits in a back-off gets a new
     // attempt now, because the user may have removed the cause.
-    for pod in pods.filter(|pod| has_completed(pod) || readiness::obstacle(pod).is_some()) {
-        inventory::delete(session, pod, Propagation::Background).await?;
+    for pod in pods {
+        if has_completed(pod) {
+            Box::pin(lifecycle::run_again(session, pod, deadline)).await?;
+        } else if readiness::obstacle(pod).is_some() {
+            inventory::delete(session, pod, Propagation::Background).await?;
+        }
     }
     Ok(Written { workload, earlier_pods: BTreeSet::new() })
+}
+
+/// Removes from a manifest that [`apply`] has written what `desired`, which comes from the file, cannot have.
+pub(crate) fn remove_additions(written: &mut Object, desired: &Object) {
+    written.unset(INPUTS);
+    let annotations = &INPUTS[..INPUTS.len() - 1];
+    if written.strings(annotations).is_empty() {
+        written.unset(annotations);
+    }
+    if desired.text(HOST_NAME).is_none() {
+        written.unset(HOST_NAME);
+    }
+}
+
+/// Returns the host name of a single pod whose service sets none. Programs such as RabbitMQ keep their data
+/// under that name, so it never changes: a service that has none yet adopts the name of its present pod.
+fn default_host_name<'a>(
+    desired: &Object,
+    stored: Option<&Object>,
+    mut pods: impl Iterator<Item = &'a Object>,
+) -> Option<String> {
+    // The converter chooses this strategy if two pods never run at once.
+    let is_single =
+        desired.text(&["spec", "strategy", "type"]) == Some("Recreate") && desired.as_workload().replicas() == Some(1);
+    let has_name_of_node = desired.at(&["spec", "template", "spec", "hostNetwork"]).is_some_and(|flag| *flag == true);
+    if !is_single || has_name_of_node || desired.text(HOST_NAME).is_some() {
+        return None;
+    }
+    let earlier = stored.and_then(|stored| stored.text(HOST_NAME));
+    let of_present_pod = pods.find(|pod| !pod.as_pod().is_finished()).map(Object::name);
+    Some(earlier.or(of_present_pod).unwrap_or(desired.name()).to_owned())
 }
 
 /// Returns the input that records the last forced replacement. It is carried over, because dropping it
@@ -96,6 +146,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn single_pod_keeps_the_host_name_that_it_has() {
+        let object = |kind: &str, name: &str| {
+            let spec = json!({"replicas": 1, "strategy": {"type": "Recreate"}});
+            let value = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, "spec": spec});
+            Object::from_value(value).unwrap()
+        };
+        let (mut desired, mut stored) = (object("Deployment", "mq"), object("Deployment", "mq"));
+        let pods = [object("Pod", "mq-5d8-abcde")];
+        assert_eq!(default_host_name(&desired, None, std::iter::empty()).unwrap(), "mq");
+        assert_eq!(default_host_name(&desired, Some(&stored), pods.iter()).unwrap(), "mq-5d8-abcde");
+        stored.set(HOST_NAME, "mq-1f2-first");
+        assert_eq!(default_host_name(&desired, Some(&stored), pods.iter()).unwrap(), "mq-1f2-first");
+        desired.set(&["spec", "replicas"], 2);
+        assert_eq!(default_host_name(&desired, Some(&stored), pods.iter()), None);
+    }
 
     #[test]
     fn forced_replacement_happens_once() {

@@ -37,15 +37,6 @@ pub(super) struct EngineVolumes {
     containers: Vec<Value>,
 }
 
-/// A running container of Docker Compose that can write to a path of this machine.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Writer<'a> {
-    pub(super) container: &'a str,
-    /// The service's name in the file.
-    pub(super) service: &'a str,
-    pub(super) path: &'a str,
-}
-
 impl EngineVolumes {
     /// `names` has one volume on each line.
     pub(super) fn new(names: &str, mut containers: Vec<Value>) -> Self {
@@ -82,28 +73,6 @@ impl EngineVolumes {
             ClaimOrigin::Anonymous { service } => self.anonymous_volume(service, Path::new(&mount.path)),
             ClaimOrigin::Nfs | ClaimOrigin::Bind { .. } => None,
         }
-    }
-
-    /// Returns the project's running containers that have one of `paths` as a writable bind mount.
-    pub(super) fn writers(&self, paths: &BTreeSet<String>) -> Vec<Writer<'_>> {
-        let mut writers = Vec::new();
-        for container in &self.containers {
-            let labels = &container["Config"]["Labels"];
-            // A pod's container inherits the other labels from an image that Docker Compose has built.
-            if container["State"]["Running"] != true || labels["com.docker.compose.oneoff"] != "False" {
-                continue;
-            }
-            let mounts = container["Mounts"].as_array().into_iter().flatten();
-            let writable = mounts.filter(|mount| mount["Type"] == "bind" && mount["RW"] == true);
-            let mut sources = writable.filter_map(|mount| mount["Source"].as_str());
-            let Some(path) = sources.find(|source| paths.contains(*source)) else { continue };
-            writers.push(Writer {
-                container: container["Name"].as_str().unwrap_or_default().trim_start_matches('/'),
-                service: labels["com.docker.compose.service"].as_str().unwrap_or_default(),
-                path,
-            });
-        }
-        writers
     }
 
     /// Only its container tells to which service an anonymous volume belongs.
@@ -187,7 +156,7 @@ fn command(arguments: &[&str]) -> Program {
 }
 
 /// Runs `docker` and returns its output.
-async fn docker(arguments: &[&str]) -> Result<String, ApiError> {
+pub(crate) async fn docker(arguments: &[&str]) -> Result<String, ApiError> {
     let verb = arguments.first().copied().unwrap_or_default();
     match command(arguments).timeout(COMMAND_TIMEOUT).run().await {
         Ok(exit) => Ok(exit.stdout),
@@ -213,25 +182,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn only_a_running_container_of_docker_compose_is_a_writer() {
-        let container = |name: &str, is_running: bool, one_off: Option<&str>, is_writable: bool| {
-            let labels = json!({"com.docker.compose.service": "db", "com.docker.compose.oneoff": one_off});
-            let mounts = json!([{"Type": "bind", "Source": "/srv/data", "RW": is_writable}]);
-            json!({"Name": name, "State": {"Running": is_running}, "Config": {"Labels": labels}, "Mounts": mounts})
-        };
-        let containers = vec![
-            container("/writer", true, Some("False"), true),
-            container("/stopped", false, Some("False"), true),
-            container("/pod", true, None, true),
-            container("/reader", true, Some("False"), false),
-        ];
-        let engine = EngineVolumes::new("", containers);
-        let expected = Writer { container: "writer", service: "db", path: "/srv/data" };
-        assert_eq!(engine.writers(&BTreeSet::from(["/srv/data".to_owned()])), [expected]);
-        assert!(engine.writers(&BTreeSet::from(["/srv/other".to_owned()])).is_empty());
-    }
 
     #[test]
     fn anonymous_volume_is_that_of_the_first_replica() {

@@ -16,6 +16,7 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::error::{ApiError, Reason};
+use quorate_storage::in_place::HOST_PATH;
 use serde_json::Value;
 
 use super::engine::EngineVolumes;
@@ -194,6 +195,12 @@ pub(super) fn has_interrupted_import(targets: &[Target<'_>], claims: &[Object]) 
 pub(super) fn has_new_claim(targets: &[Target<'_>], claims: &[Object]) -> bool {
     let mut states = targets.iter().map(|target| ClaimState::find(claims, target.claim()).unwrap_or_default());
     states.any(|state| !state.is_bound || state.interrupted_kind().is_some())
+}
+
+/// Returns whether a claim's data is a directory of the user's. A service can mount such a claim as an external volume
+/// or from another machine, but it is never filled or replaced.
+pub(super) fn is_in_place(name: &str, claims: &[Object]) -> bool {
+    claims.iter().any(|claim| claim.name() == name && claim.annotation(HOST_PATH).is_some())
 }
 
 /// Returns whether a pod only serves to fill the project's claims.

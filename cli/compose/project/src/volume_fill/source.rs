@@ -7,42 +7,14 @@ use quorate_commands::{
     compose_state::inventory::service_of,
     volume_copy::transfer::{RemoteDirectory, Upload},
 };
-use quorate_compose::{ClaimMount, Project};
+use quorate_compose::ClaimMount;
 use quorate_objects::object::Object;
 use quorate_proto::error::{ApiError, Reason};
 
 use super::{
-    engine::{self, EngineVolumes, VolumeReader},
+    engine::{self, VolumeReader},
     plan::{Fill, Source},
 };
-use crate::prepare;
-
-/// Fails if Docker still runs a service on the directory that its pod would use on `local_node`. Two
-/// instances of a database corrupt their files, and a lock file does not work across containers.
-pub(crate) async fn ensure_directories_are_idle(project: &Project, local_node: Option<&str>) -> Result<(), CliError> {
-    let mut services = prepare::selected(project);
-    services.retain(|service| {
-        let is_local = local_node.is_some() && service.storage.node.as_deref() == local_node;
-        is_local && !service.storage.host_paths.is_empty()
-    });
-    if services.is_empty() {
-        return Ok(());
-    }
-    let Some(engine) = EngineVolumes::observe_if_present(&project.engine_name).await else { return Ok(()) };
-    let mut errors = Vec::new();
-    for service in services {
-        for writer in engine.writers(&service.storage.host_paths) {
-            // Another service shares the directory under Docker too.
-            if prepare::runs(service, writer.service) {
-                let what = format!("failed to start service {}", service.name);
-                let because = format!("{} is in use by Docker: {}", writer.path, writer.container);
-                let error = ApiError::new(Reason::Conflict, what, because);
-                errors.push(error.hint("run `docker compose stop` first"));
-            }
-        }
-    }
-    CliError::if_any(errors)
-}
 
 /// Fails if a container of the local engine uses the source, because the copy would be inconsistent.
 pub(super) async fn ensure_source_is_idle(fill: &Fill<'_>) -> Result<(), ApiError> {

@@ -11,7 +11,7 @@ use quorate_objects::accessors::PodStatus;
 use quorate_proto::clock::Instant;
 use quorate_runtime::{Container, Role};
 
-use super::{Action, Context, POD_SLOT, PodPlan};
+use super::{Action, Context, POD_SLOT, PodPlan, start_order};
 use crate::{
     pod::{BoundPod, MIN_GRACE, Stage},
     sync::{lifecycle_hook, pod_state::PodState},
@@ -156,8 +156,9 @@ pub(super) fn stop_in_order(
     };
     let next = running(observed).map(stop_order).min();
     for container in running(observed) {
-        if left.is_zero() || Some(stop_order(container)) == next {
-            let left = left.max(MIN_GRACE.min(grace));
+        let is_next = Some(stop_order(container)) == next && !start_order::is_needed(bound, observed, container);
+        if left.is_zero() || is_next {
+            let left = left.min(start_order::share_of_grace(bound, container, grace)).max(MIN_GRACE.min(grace));
             plan.push_action(context, stop_with_hook(bound, observed, container, left, why, context));
         } else {
             plan.wake(until);

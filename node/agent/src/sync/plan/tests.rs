@@ -113,6 +113,8 @@ fn summarize(plan: &PodPlan) -> Vec<String> {
         Action::PostStart { id, .. } => format!("begin {id}"),
         Action::UpdateLimits { id, .. } => format!("limit {id}"),
         Action::Stop { id, .. } => format!("stop {id}"),
+        Action::SetFreezer { id, state, .. } => format!("{state:?} {id}"),
+        Action::Signal { signal, ids, .. } => format!("{signal} {}", ids.join(" ")),
         Action::Remove { id } => format!("remove {id}"),
         Action::Unmount => "unmount".to_owned(),
     };
@@ -641,4 +643,26 @@ fn exec_pre_stop_hook_runs_without_sandbox() {
         .container("a", 0, running())
         .plan();
     assert!(matches!(&plan.actions[..], [Action::Stop { call: Some(_), .. }]), "{:?}", plan.actions);
+}
+
+#[test]
+fn container_starts_after_its_dependency_is_healthy_and_stops_before_it() {
+    let shared = || {
+        let vpn = json!({"name": "vpn", "image": "i", "readinessProbe": {"exec": {"command": ["true"]}}});
+        let mut shared = case(json!({"containers": [vpn, {"name": "app", "image": "i"}]}));
+        let options = r#"{"containers": {"app": {"startsAfter": {"vpn": "healthy"}}}}"#;
+        shared.bound.options = quorate_objects::pod::container_options::PodOptions::parse(Some(options));
+        shared.with_sandbox()
+    };
+    assert_eq!(shared().actions(), ["start vpn 0"]);
+    let mut waiting = shared().container("vpn", 0, running());
+    assert_eq!(waiting.plan().waiting["app"].message, "waiting for container vpn to become healthy");
+    waiting.memory.containers.get_mut("vpn").unwrap().health.as_mut().unwrap().1.restore(true, true);
+    assert_eq!(waiting.actions(), ["start app 0"]);
+
+    for (state, expected) in [(running(), "stop app-0"), (exited(0), "stop vpn-0")] {
+        let mut stopping = shared().container("vpn", 0, running()).container("app", 0, state);
+        stopping.memory.begin_node_shutdown(NOW);
+        assert_eq!(stopping.actions(), [expected]);
+    }
 }

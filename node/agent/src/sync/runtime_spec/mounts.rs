@@ -45,11 +45,14 @@ impl PodVolumes<'_> {
                 return Err(ContainerConfigError::BlockVolumeMounted { volume: mount.name.clone() });
             }
             let files = is_file_volume(volume);
+            // The files of any other volume are not the pod's to give away.
+            let options = self.bound.options.as_ref().ok().filter(|_| files);
             mounts.push(Mount {
                 source,
                 sub_path: resolve_sub_path(mount, variables, allowance)?,
                 // A missing key of a ConfigMap or Secret must not become an empty directory.
                 create_sub_path: !files,
+                owner: options.and_then(|options| options.file_owners.get(&mount.name)).copied(),
                 target: mount.mount_path.clone(),
                 read_only: files || mount.read_only == Some(true) || self.is_read_only(volume),
                 recursive: match mount.recursive_read_only.as_deref() {

@@ -2,7 +2,7 @@
 // The volumes that `quorate volume list` shows.
 
 import { usePoll } from "../ui/runtime.js";
-import { json } from "./client.js";
+import { command, json } from "./client.js";
 
 /**
  * @typedef {object} Volume A `VolumeSummary` of `proto/src/rpc/volume.rs`.
@@ -10,6 +10,7 @@ import { json } from "./client.js";
  * @property {string} claim
  * @property {string | null} volume
  * @property {string | null} node
+ * @property {string | null} [hostPath] The directory of a volume in place.
  * @property {number} requestedBytes
  * @property {number | null} usedBytes
  * @property {number} copies
@@ -24,7 +25,24 @@ import { json } from "./client.js";
 
 /** @typedef {{namespace: string | null, object: string, reason: string}} UnprotectedData `object` is `KIND/NAME`. */
 
+/**
+ * @typedef {{id: string, time: number, isForeign: boolean, volumes: {claim: string}[]}} Backup A `BackupSnapshot`.
+ * @typedef {object} Operation An `OperationStatus`.
+ * @property {string} action
+ * @property {string[]} claims
+ * @property {string | null} targetNode
+ * @property {string} phase
+ * @property {{doneBytes: number, totalBytes: number} | null} progress
+ * @property {string | null} waiting
+ * @property {string | null} error
+ * @property {number} created
+ */
+
 const POLL_INTERVAL = 10_000;
+const OPERATIONS_INTERVAL = 2000;
+
+/** Listing backups opens their repository. */
+const BACKUPS_INTERVAL = 60_000;
 
 /** A lost node may leave a request unanswered, which would stop the polling. */
 const TIMEOUT = 15_000;
@@ -37,6 +55,16 @@ function useVolumeList(namespace) {
     return { volumes: new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume])), unprotected };
   }).value;
 }
+
+/** @param {string} namespace @param {"operations" | "snapshots"} action @param {number} interval */
+const useListing = (namespace, action, interval) =>
+  usePoll(`${action} ${namespace}`, interval, async (signal) => JSON.parse(await command({ volume: { namespace, action } }, signal)));
+
+/** @param {string} namespace @returns {{value?: Operation[], error?: Error}} Oldest first. */
+export const useOperations = (namespace) => useListing(namespace, "operations", OPERATIONS_INTERVAL);
+
+/** @param {string} namespace @returns {{value?: Backup[], error?: Error}} Oldest first. */
+export const useBackups = (namespace) => useListing(namespace, "snapshots", BACKUPS_INTERVAL);
 
 /**
  * Returns the data that no backup covers.

@@ -58,12 +58,17 @@ export function hasCompleted(pod) {
   return containers.length > 0 && containers.every(isDone);
 }
 
+/** @param {KubeObject} object A pod or a workload. Returns whether its containers are kept stopped, as after `compose stop`. */
+const isStopped = ({ metadata }) => metadata.annotations?.["quorate.dev/stopped"] !== undefined;
+
 /** @param {KubeObject} pod @returns {Status} */
 export function podStatus(pod) {
   const { phase, reason } = pod.status ?? {};
   if (pod.metadata.deletionTimestamp) return status("idle", "Terminating");
   if (phase === "Succeeded" || hasCompleted(pod)) return status("idle", "Completed");
   if (phase === "Failed") return status("bad", reason ?? "Failed");
+  if (isStopped(pod)) return status("idle", "Stopped");
+  if (pod.metadata.annotations?.["quorate.dev/paused"] !== undefined) return status("idle", "Paused");
   if (isTrue(pod, "Ready")) return status("ok", "Running");
   if (condition(pod, "PodScheduled")?.reason === "Unschedulable") return status("bad", "Unschedulable");
   const containers = containerStatuses(pod).map(containerStatus);
@@ -95,6 +100,7 @@ export function workloadStatus(workload) {
     return isTrue(workload, "Complete") ? status("idle", "Complete") : status("busy", "Running");
   }
   const { ready, desired, updated, total } = replicas(workload);
+  if (isStopped(workload) && !ready) return status("idle", "Stopped");
   if (isTrue(workload, "ReplicaFailure")) return status("bad", "Cannot create pods");
   if (condition(workload, "Progressing")?.status === "False") return status("bad", "Rollout failed");
   if (workload.spec.paused) return status("idle", "Paused");

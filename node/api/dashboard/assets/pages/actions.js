@@ -10,7 +10,9 @@ import { ask, notify } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 import { leaveTo } from "../ui/navigation.js";
 import { button, checkbox } from "../ui/widgets.js";
+import { volumeButtons } from "./project-actions.js";
 import { listOf } from "./sections.js";
+import { useVolumeOf } from "./summary/volume.js";
 
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
 
@@ -154,6 +156,7 @@ export function actionButtons(kind, object) {
     is("deployments", "statefulsets") && mayOn("patch", kind, object, "scale") && button("Scale", () => scale(kind, object)),
     is("deployments", "statefulsets", "daemonsets") && mayOn("patch", kind, object) && button("Restart", () => restart(object)),
     is("nodes") && nodeButtons(kind, object),
+    is("persistentvolumeclaims", "persistentvolumes") && volumeButtons(useVolumeOf(object)),
     mayOn("delete", kind, object) && button("Delete", () => remove(kind, object), "danger"),
   ];
 }

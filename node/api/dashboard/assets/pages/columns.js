@@ -7,6 +7,7 @@ import { KINDS, kindOf } from "../api/kinds.js";
 import { MAX_MEASURED_NODES, useNodeUsage } from "../api/usage.js";
 import { fullest, usedFraction } from "../model/disks.js";
 import { bytes, cpu, quantity } from "../model/format.js";
+import { hasPlaceholderPort } from "../model/project.js";
 import { eventTime, memberOf, replicas, restarts } from "../model/status.js";
 import { h } from "../ui/dom.js";
 import { linkTo } from "../ui/router.js";
@@ -176,7 +177,8 @@ export function serverColumns({ kind, columns, items }, withNamespace) {
   const printed = columns.map((column, index) => ({ ...column, index })).filter(({ name, priority }) => !priority && !["Name", "Age"].includes(name));
   const onPhone = printed.find(({ name }) => ["Status", "Hosts"].includes(name)) ?? printed[0];
   const own = printed.map(({ name: title, index }) => {
-    const value = (/** @type {any} */ row) => (/^<(none|unset)>$/.test(row.cells[index]) ? "" : row.cells[index]);
+    const isBlank = (/** @type {any} */ row) => /^<(none|unset)>$/.test(row.cells[index]) || (kind === KINDS.services && hasPlaceholderPort(row, row.cells[index]));
+    const value = (/** @type {any} */ row) => (isBlank(row) ? "" : row.cells[index]);
     const cell = (/** @type {any} */ row) =>
       title === "Status" && Object.hasOwn(PHASES, value(row)) ? badge({ tone: PHASES[value(row)], label: value(row) }) : value(row);
     return { title, value, cell, style: index === onPhone.index ? "clip" : "minor clip" };

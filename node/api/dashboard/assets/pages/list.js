@@ -19,6 +19,17 @@ import { unprotectedCard, volumeColumns } from "./volumes.js";
 /** Milliseconds for which a list remembers its search. */
 const SEARCH_LINGER = 120_000;
 
+/** The server's columns for which the list of claims has room. A claim's own page has the others. */
+const CLAIM_COLUMNS = ["Name", "Namespace", "Status", "Capacity", "Age"];
+
+/** @param {import("../ui/table.js").Column[]} printed The server's columns. @param {string} namespace */
+function claimColumns(printed, namespace) {
+  const kept = printed.filter(({ title }) => CLAIM_COLUMNS.includes(title));
+  const columns = kept.map((column) => (column.title === "Namespace" ? { ...column, style: "minor muted fluid" } : column));
+  // The age stays the last column.
+  return columns.toSpliced(-1, 0, ...volumeColumns(namespace));
+}
+
 /**
  * @param {{id: string, title: string, namespaced: boolean}} subject
  * @param {import("../ui/table.js").Column[]} columns @param {any[]} rows
@@ -47,10 +58,9 @@ export function listPage(kind) {
   const informer = useObjects(kind, { namespace, table: !own });
   const withNamespace = kind.namespaced && !namespace;
   const rows = kind === KINDS.events ? newestFirst(informer.items) : informer.items;
-  const columns = own?.(withNamespace) ?? serverColumns(informer, withNamespace);
+  const printed = own?.(withNamespace) ?? serverColumns(informer, withNamespace);
   const isOfClaims = kind === KINDS.persistentvolumeclaims;
-  // The age stays the last column.
-  if (isOfClaims) columns.splice(-1, 0, ...volumeColumns(namespace));
+  const columns = isOfClaims ? claimColumns(printed, namespace) : printed;
   return [list(kind, columns, rows, pending(informer)), isOfClaims && unprotectedCard(namespace)];
 }
 

@@ -8,6 +8,7 @@ import { KINDS, WORKLOADS } from "../api/kinds.js";
 /** @type {Section[]} */
 export const SECTIONS = [
   { title: "Overview", icon: "overview", pages: [""] },
+  { title: "Projects", icon: "projects", pages: ["projects"] },
   { title: "Nodes", icon: "nodes", pages: ["nodes"] },
   { title: "Workloads", icon: "workloads", pages: ["workloads", "horizontalpodautoscalers", "poddisruptionbudgets"] },
   { title: "Pods", icon: "pods", pages: ["pods"] },

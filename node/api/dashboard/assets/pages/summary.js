@@ -9,6 +9,7 @@ import { table } from "../ui/table.js";
 import { ago, card, chips, empty, facts, objectLink, pending } from "../ui/widgets.js";
 import { eventColumns, newestFirst, podColumns } from "./columns.js";
 import { explanation } from "./explanation.js";
+import { projectsTable } from "./projects.js";
 import { listOf } from "./sections.js";
 import { configSummary } from "./summary/config.js";
 import { ingressSummary, serviceSummary } from "./summary/network.js";
@@ -33,6 +34,7 @@ const SUMMARIES = {
   secrets: configSummary,
   persistentvolumeclaims: volumeSummary,
   persistentvolumes: volumeSummary,
+  namespaces: (namespace) => ({ ...genericSummary(namespace), lead: card("Projects", projectsTable(namespace.metadata.name)) }),
 };
 
 /** @param {KubeObject} object @returns {Summary} The top-level scalars of `spec` and `status`. */

@@ -1,13 +1,13 @@
 // @ts-check
-// The node, usage, copies and backups of provisioned volumes, in the list of claims and in summaries.
+// The node, usage, copies, backups and operations of provisioned volumes, in lists and in summaries.
 
-import { useUnprotected, useVolumes } from "../api/volumes.js";
+import { useOperations, useUnprotected, useVolumes } from "../api/volumes.js";
 import { bytes } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
-import { ago, badge, card, objectLink, usageMeter } from "../ui/widgets.js";
+import { ago, badge, card, failure, meter, objectLink, usageMeter } from "../ui/widgets.js";
 
-/** @import { Volume } from "../api/volumes.js" */
+/** @import { Operation, UnprotectedData, Volume } from "../api/volumes.js" */
 /** @import { Child } from "../ui/dom.js" */
 
 /** @type {[string, number][]} */
@@ -30,7 +30,7 @@ function usageOf({ usedBytes, requestedBytes }) {
 }
 
 /** @param {number | null} time A Unix timestamp. @returns {Child} */
-const agoOrNever = (time) => (time === null ? "Never" : ago(new Date(1000 * time).toISOString(), " ago"));
+export const agoOrNever = (time) => (time === null ? "Never" : ago(new Date(1000 * time).toISOString(), " ago"));
 
 /** @param {Volume} volume @returns {Child} */
 const lastBackupOf = ({ lastBackup }) => agoOrNever(lastBackup);
@@ -72,7 +72,7 @@ export function volumeColumns(namespace) {
     return volume && show(volume);
   };
   return [
-    { title: "Node", style: "minor", value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
+    { title: "Node", style: "minor fluid", value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
     { title: "Used", style: "minor number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
     { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(copiesOf) },
     { title: "Last backup", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
@@ -80,9 +80,35 @@ export function volumeColumns(namespace) {
   ];
 }
 
-/** @param {string} namespace @returns {Child} The card with the data that no backup covers, if there is any. */
-export function unprotectedCard(namespace) {
-  const rows = useUnprotected(namespace);
+/** @param {Operation} operation @returns {Child} */
+function progressOf({ phase, progress, waiting, error }) {
+  if (error || phase === "Succeeded") return error;
+  if (waiting || !progress?.totalBytes) return waiting;
+  const { doneBytes, totalBytes } = progress;
+  return h("span.ratio", null, meter(doneBytes / totalBytes), `${bytes(doneBytes)} of ${bytes(totalBytes)}`);
+}
+
+/** @param {Volume[]} volumes Of one namespace. @returns {Child} The card with their operations, if there are any. */
+export function operationsCard(volumes) {
+  if (!volumes.length) return null;
+  const { value = [], error } = useOperations(volumes[0].namespace);
+  const rows = value.filter(({ claims }) => volumes.some(({ claim }) => claims.includes(claim))).toReversed();
+  if (error) return card("Operations", failure(error));
+  return rows.length > 0 && card("Operations", table("operations", [
+    { title: "Action", cell: ({ action, targetNode }) => (targetNode ? `${action} to ${targetNode}` : action) },
+    { title: "Volumes", style: "minor fluid muted", cell: ({ claims }) => claims.join(", ") },
+    { title: "Phase", cell: ({ phase }) => badge({ tone: phase === "Succeeded" ? "ok" : phase === "Failed" ? "bad" : "busy", label: phase }) },
+    { title: "Progress", style: "fluid", cell: progressOf },
+    { title: "Started", style: "minor number muted", cell: ({ created }) => agoOrNever(created) },
+  ], rows, { pageSize: 5 }));
+}
+
+/**
+ * Returns the card with the data that no backup covers, if there is any.
+ * @param {string} namespace @param {(data: UnprotectedData) => boolean} [isShown] @returns {Child}
+ */
+export function unprotectedCard(namespace, isShown = () => true) {
+  const rows = useUnprotected(namespace).filter(isShown);
   /** @type {import("../ui/table.js").Column[]} */
   const columns = [
     { title: "Object", style: "name", value: (data) => data.object },
@@ -102,6 +128,7 @@ export const unprotectedReason = (namespace, object) => useUnprotected(namespace
 export function volumeFacts(volume) {
   return [
     ["Node", nodeOf(volume)],
+    ["Path on the node", volume.hostPath ?? undefined],
     ["Used", usageOf(volume)],
     ["Copies", copiesOf(volume)],
     ...copyFacts(volume),

@@ -13,6 +13,8 @@ import { failure } from "./widgets.js";
  * @property {() => Child} body
  * @property {string} verb The label of the confirming button.
  * @property {boolean} [isDestructive] Whether Cancel has the focus, so that Enter does no harm.
+ * @property {boolean} [outlivesDialog] Whether the node completes it after the dialog is closed.
+ * @property {() => boolean} [isIncomplete] Whether the user must still choose something.
  * @property {(cancelled: AbortSignal, print: (text: string) => void) => Promise<string | void>} run
  *   Returns a notice, which closes the dialog and may be empty, or nothing to leave it open.
  * @property {() => void} [decline] Called if the dialog is closed before the action is done.
@@ -75,6 +77,8 @@ function modal(current) {
     if (phase === "asking") submit(current, element);
   };
   const style = action.isDestructive ? "danger solid" : "primary";
+  const canCancel = phase === "asking" || (phase === "running" && !action.outlivesDialog);
+  const disabled = phase === "running" || action.isIncomplete?.();
   return h("dialog", { key: current.id, ref, onclose, "aria-labelledby": "dialog-title" },
     h("form", { onsubmit },
       h("h2", { id: "dialog-title" }, action.title),
@@ -82,8 +86,8 @@ function modal(current) {
       output && h("pre.output", { ref: (/** @type {Element} */ box) => (box.scrollTop = box.scrollHeight) }, output),
       error && failure(error),
       h("footer", null,
-        h("button.button", { key: "close", type: "button", autofocus: action.isDestructive, onclick: () => element.close() }, phase === "done" ? "Close" : "Cancel"),
-        phase !== "done" && h("button.button", { type: "submit", class: style, disabled: phase === "running" }, phase === "running" ? "Working…" : action.verb))));
+        h("button.button", { key: "close", type: "button", autofocus: action.isDestructive, onclick: () => element.close() }, canCancel ? "Cancel" : "Close"),
+        phase !== "done" && h("button.button", { type: "submit", class: style, disabled }, phase === "running" ? "Working…" : action.verb))));
 }
 
 export const overlays = () => [

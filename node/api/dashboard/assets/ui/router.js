@@ -31,6 +31,9 @@ export function linkTo(kind, { namespace, name }, tab = "") {
   return `#/${segments.map(encodeURIComponent).join("/")}`;
 }
 
+/** @param {import("../model/project.js").Project} project */
+export const projectLink = ({ namespace, name }) => `#/projects/${(name ? [namespace, name] : [NO_NAMESPACE, namespace]).map(encodeURIComponent).join("/")}`;
+
 /** The namespace that lists are limited to, or an empty string. Each tab has its own. */
 export const selectedNamespace = () => sessionStorage.getItem("namespace") ?? "";
 

@@ -64,7 +64,8 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
         let hint = "a move, a restore or a migration deletes the pods that use the claims";
         permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
     }
-    if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. }, .. } = request {
+    if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. } | Intent::RestoreOn { .. }, .. } = request
+    {
         let hint = "only an administrator may choose the node of a volume";
         permissions.push((volume_administration(), hint));
     }
@@ -86,7 +87,7 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
             let action = match intent {
                 Intent::Move { .. } => "move",
                 Intent::Backup => "backup",
-                Intent::Restore { .. } => "restore",
+                Intent::Restore { .. } | Intent::RestoreOn { .. } => "restore",
                 Intent::Migrate { .. } => "migrate",
                 Intent::Undo { .. } => "undo",
                 Intent::TestRestore { .. } => "test-restore",

@@ -1,14 +1,17 @@
 //! Authorization of the writes that need a permission of their own, because they expose Secrets,
-//! decide who authenticates, or run a command in a pod.
+//! decide who authenticates, run a command in a pod, or reach a node's files.
 
 use quorate_objects::{
-    kinds::{Kind, PODS},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_policy::inventory::{self, RequiredPermission};
+use quorate_policy::{
+    admission::changes_place,
+    inventory::{self, RequiredPermission},
+};
 use quorate_proto::{error::ApiError, rpc::ChangeKind};
-use quorate_storage::volume_backup;
+use quorate_storage::{in_place::HOST_PATH, volume_backup};
 
 use super::rbac;
 use crate::backend::{Attributes, UserInfo};
@@ -31,6 +34,11 @@ pub(crate) fn check(
         let hint = "a backup command runs in the pod's container, so changing it needs this permission";
         rbac::check(user, &exec, snapshot).map_err(|denial| denial.hint(hint))?;
     }
+    if kind == &PERSISTENTVOLUMECLAIMS && planned.annotation(HOST_PATH).is_some() && changes_place(stored, planned) {
+        let create = Attributes::new("create", "", "pods").on(planned.namespace().unwrap_or_default(), "");
+        let hint = "a volume in place gives what a pod's `hostPath` gives, so it needs this permission";
+        rbac::check(user, &create, snapshot).map_err(|denial| denial.hint(hint))?;
+    }
     let required = inventory::required_permissions(kind, stored, planned, change == ChangeKind::Deleted);
     for RequiredPermission { permission, name, subject } in required {
         let attributes = Attributes::new(permission.verb, inventory::DOMAIN, permission.resource).on("", &name);
@@ -47,6 +55,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn new_place_of_a_claim_needs_the_right_to_create_pods() {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"namespace": "shop", "name": "data", "annotations": {HOST_PATH: "/srv/data"}}});
+        let claim = Object::from_value(claim).unwrap();
+        let user = UserInfo::new("ann", ["annotators"]);
+        let mut snapshot = Snapshot::default();
+        let denial = check(&user, ChangeKind::Created, &claim, &snapshot).unwrap_err();
+        assert!(denial.because.contains("pods"), "{denial:?}");
+
+        let key = PERSISTENTVOLUMECLAIMS.key(Some("shop"), "data").unwrap();
+        snapshot.commit(&Txn::new().put(key, claim.to_document())).unwrap();
+        check(&user, ChangeKind::Configured, &claim, &snapshot).unwrap();
+    }
 
     #[test]
     fn new_backup_command_of_an_existing_pod_needs_exec() {

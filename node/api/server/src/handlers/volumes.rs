@@ -181,7 +181,13 @@ impl Shared {
             }
             Intent::Restore { snapshot, from, force } => {
                 let (backup, from) = (snapshot.as_deref(), from.as_deref());
-                self.restore(caller, RestoreRequest { request, namespace, claims, backup, from, force }).await
+                self.restore(caller, RestoreRequest { request, namespace, claims, backup, from, node: None, force })
+                    .await
+            }
+            Intent::RestoreOn { snapshot, node, force } => {
+                let (backup, node) = (Some(snapshot.as_str()), Some(node.as_str()));
+                let restore = RestoreRequest { request, namespace, claims, backup, from: None, node, force };
+                Box::pin(self.restore(caller, restore)).await
             }
             Intent::Migrate { class, force } => {
                 let construct =

@@ -30,7 +30,7 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_policy::{
-    admission::{Admission, AdmissionError},
+    admission::{Admission, AdmissionError, PlaceError},
     security_settings,
 };
 use quorate_proto::{
@@ -104,7 +104,10 @@ fn denied(subject: &ErrorSubject, namespace: &str, because: &AdmissionError, sna
         AdmissionError::LimitRange(_) | AdmissionError::PodLevelResources(_) | AdmissionError::Quota(_) => {
             format!("see `quorate get quota,limits -n {}`", truncate(namespace))
         }
-        AdmissionError::PodSecurity(_) => pod_security::hint(namespace, snapshot),
+        AdmissionError::PodSecurity(_) | AdmissionError::Place(PlaceError::Forbidden(_)) => {
+            pod_security::hint(namespace, snapshot)
+        }
+        AdmissionError::Place(_) => "`quorate volume list` shows the claims with their paths and operations".to_owned(),
         AdmissionError::AdminAccess => "remove `adminAccess`, or ask an administrator for the label".to_owned(),
         AdmissionError::DiskOfPersistentVolume(_) => "use the disk through a `persistentVolumeClaim`".to_owned(),
         AdmissionError::RuntimeClass(_) => "`quorate get runtimeclasses` lists the classes".to_owned(),

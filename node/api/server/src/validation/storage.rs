@@ -153,10 +153,12 @@ pub(crate) fn claim_change(stored: &Object, next: &Object, errors: &mut Vec<Fiel
              once it is bound",
         )
         .with_standard_detail("spec is immutable after creation");
-        errors.push(problem.hint(
+        errors.push(problem.hint(if stored.annotation(quorate_storage::in_place::HOST_PATH).is_some() {
+            "delete the claim and create it again: its directory stays as it is"
+        } else {
             "create another claim and copy the data to it: deleting this claim deletes its data, unless its volume \
-             has `persistentVolumeReclaimPolicy: Retain`",
-        ));
+             has `persistentVolumeReclaimPolicy: Retain`"
+        }));
         return;
     }
 

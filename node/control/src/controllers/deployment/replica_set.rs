@@ -7,7 +7,10 @@ use std::borrow::Cow;
 use quorate_objects::{
     kinds::PODS,
     object::Object,
-    pod::container_options::{self, has_completed},
+    pod::{
+        container_options::{self, has_completed},
+        run_state,
+    },
     snapshot::Stored,
 };
 use quorate_policy::workload::rollout::{MAX_REPLICAS, ROLLOUT_OPTIONS};
@@ -108,7 +111,7 @@ pub(super) fn annotate(object: &mut Cow<'_, Object>, annotation: &str, value: &s
 /// Mirrors the Deployment's opt-in annotations to a set, removing those that the Deployment no
 /// longer has.
 pub(super) fn copy_opt_in_annotations(set: &mut Cow<'_, Object>, deployment: &Object) {
-    for key in ROLLOUT_OPTIONS {
+    for key in ROLLOUT_OPTIONS.into_iter().chain([run_state::STOPPED]) {
         match deployment.annotation(key) {
             Some(value) => annotate(set, key, value),
             None if set.annotation(key).is_some() => set.to_mut().unset(&["metadata", "annotations", key]),

@@ -264,6 +264,17 @@ fn existing_node_gets_kubelet_platform_labels() {
 }
 
 #[test]
+fn runtime_label_follows_the_status() {
+    let mut cluster = Cluster::with_nodes(1);
+    for (version, label) in [("other://1", None), ("docker://20.10.24", Some("docker")), ("native://1", Some("native"))]
+    {
+        cluster.patch(&key("n1"), &json!({"status": {"nodeInfo": {"containerRuntimeVersion": version}}}));
+        cluster.settle();
+        assert_eq!(cluster.get(&key("n1")).object.label("quorate.dev/runtime"), label);
+    }
+}
+
+#[test]
 fn foreign_taints_are_kept_and_get_time_added() {
     let mut cluster = Cluster::with_nodes(1);
     cluster.patch(&key("n1"), &json!({"spec": {"taints": [{"key": "mine", "effect": "NoExecute"}]}}));

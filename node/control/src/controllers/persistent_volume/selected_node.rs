@@ -16,6 +16,7 @@ use quorate_proto::{
     clock::{rfc3339, time_between},
     kv::txn::Txn,
 };
+pub(crate) use quorate_storage::persistent_volume::SELECTED_NODE;
 
 use super::{matching::waits_for_consumer, storage_class};
 use crate::{
@@ -25,9 +26,6 @@ use crate::{
         event::{self, Event},
     },
 };
-
-/// The claim annotation that tells a provisioner which node a scheduler has chosen.
-pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The claim annotation with the comma-separated names of the nodes that were selected, oldest first.
 const TRIED_NODES: &str = "quorate.dev/tried-nodes";

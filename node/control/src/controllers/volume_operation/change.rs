@@ -167,10 +167,18 @@ impl<'a> Change<'a> {
         self.operation.volumes.iter().filter_map(|volume| self.claim(volume)).collect()
     }
 
+    /// Locates the data of a claim. A copy that the operation gives up counts as lost.
+    ///
+    /// # Errors
+    /// Fails if the claim has no built-in volume, or has data that the operation must not give up.
+    pub(super) fn claim_data(&self, claim: &Object) -> Result<ClaimData<'a>, CreateError> {
+        create::remaining_data(self.objects, claim, self.operation.restore_node.as_ref())
+    }
+
     /// Returns the claims of `volumes` whose data is on an existing node.
     pub(super) fn claims_with_data(&self) -> Vec<&'a Object> {
         let mut claims = objects_of(&self.claims());
-        claims.retain(|claim| matches!(create::claim_data(self.objects, claim), Ok(ClaimData::Present { .. })));
+        claims.retain(|claim| matches!(self.claim_data(claim), Ok(ClaimData::Present { .. })));
         claims
     }
 

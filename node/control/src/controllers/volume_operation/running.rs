@@ -135,12 +135,13 @@ fn take_result(change: &mut Change<'_>) -> Result<Option<StepResult>, Obstacle> 
     }
 }
 
-/// Fails if a claim that it writes is being deleted, or if another node has adopted a local volume.
+/// Fails if a claim that it writes is being deleted, or if another node has adopted a local volume or has
+/// returned with one that was to be given up.
 fn check_claims(change: &Change<'_>) -> Result<(), Obstacle> {
     change.check_written_claims()?;
     let own_uid = change.operation.node.as_ref().map(|node| node.uid.as_str());
     for claim in change.required_claims()? {
-        if let ClaimData::Present { volume, node } = create::claim_data(change.objects, &claim.object)?
+        if let ClaimData::Present { volume, node } = change.claim_data(&claim.object)?
             && Slot::of(&volume.object).is_none()
             && Some(node.object.uid()) != own_uid
         {

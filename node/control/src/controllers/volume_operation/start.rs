@@ -5,10 +5,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_objects::{compose, kinds::NODES, snapshot::Stored};
+use quorate_objects::{compose, kinds::NODES, object::Object, snapshot::Stored};
+use quorate_policy::{admission::PlaceError, security_settings};
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     backup_target::BackupTarget,
+    in_place::InPlace,
     persistent_volume,
     replicated_volume::Slot,
     volume_operation::{
@@ -165,9 +167,10 @@ fn start_restore(
     }
     let with_data = change.claims_with_data();
     create::check_replaceable_pods(change.objects, &with_data, force)?;
-    let node = match required_node(change)? {
-        Some(node) => node,
-        None => place_restore(change, minimum_nodes, all)?,
+    let node = match (change.operation.restore_node.clone(), required_node(change)?) {
+        (Some(named), _) => change.node(Some(&named))?,
+        (None, Some(node)) => node,
+        (None, None) => place_restore(change, minimum_nodes, all)?,
     };
     take_turn(change, node, None, all)?;
     let phase = if change.operation.uses_repository() { Phase::Opening } else { Phase::Copying };
@@ -179,7 +182,7 @@ fn start_restore(
 fn required_node<'a>(change: &Change<'a>) -> Result<Option<&'a Stored>, Obstacle> {
     let mut found: Option<(&str, &'a Stored)> = None;
     for claim in objects_of(&change.claims()) {
-        let node = match create::claim_data(change.objects, claim)? {
+        let node = match change.claim_data(claim)? {
             ClaimData::Present { node, .. } => Some(node),
             ClaimData::Unfilled(volume) if Slot::of(&volume.object).is_some() => {
                 create::serving_node(change.objects, &volume.object)
@@ -233,7 +236,10 @@ fn gather_claims<'a>(change: &mut Change<'a>) -> Result<&'a Stored, Obstacle> {
     let node = create::common_node(change.objects, &claims)?;
     // A schedule leaves out the claims that opt out of backups.
     if !change.operation.action.is_scheduled() {
-        let claims = create::with_shared_claims(change.objects, &claims, &node.object)?;
+        let claims = match change.operation.action {
+            Action::Backup { .. } => create::backup_group(change.objects, &claims, &node.object)?,
+            _ => create::with_shared_claims(change.objects, &claims, &node.object)?,
+        };
         change.operation.volumes = claims.into_iter().map(create::operation_volume).collect();
     }
     Ok(node)
@@ -270,6 +276,25 @@ fn take_turn(
     limits::check_turn(&change.operation, all)
 }
 
+/// Returns the place of a claim that is a volume in place, if the operation may use it on its nodes.
+///
+/// Reading needs the right to host paths too. A backup or a clone can be read from an ordinary claim, and earlier
+/// releases let any editor store the annotation.
+fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Result<Option<InPlace>, Obstacle> {
+    let place = InPlace::of(claim).map_err(|error| Obstacle::Fail(format!("claim {}: {error}", claim.name())))?;
+    if place.is_none() {
+        return Ok(None);
+    }
+    if !security_settings::allows_host_paths(change.objects, claim) {
+        return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
+    }
+    create::check_in_place(change.objects, &[claim], node)?;
+    if let Some(target) = change.operation.target() {
+        create::check_in_place(change.objects, &[claim], &change.node(Some(target))?.object)?;
+    }
+    Ok(place)
+}
+
 /// Locks the claims, creates the volumes and the copies that they lack, and starts the first phase.
 fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
     // Nothing is edited before the last check, because a failure commits the edits too.
@@ -277,10 +302,14 @@ fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTr
     let mut claims = Vec::new();
     for claim in change.required_claims()? {
         let replication = replicas::plan(change, &mut placer, &claim.object, &node.object)?;
-        claims.push((claim, create::claim_data(change.objects, &claim.object)?, replication));
+        let place = place_of(change, &claim.object, &node.object)?;
+        if place.is_some() && !matches!(replication, Replication::Absent) {
+            return Err(CreateError::NotReplicable { claim: claim.object.name().to_owned() }.into());
+        }
+        claims.push((claim, create::claim_data(change.objects, &claim.object)?, replication, place));
     }
     let id = change.operation.id.clone();
-    for (index, (claim, data, replication)) in claims.into_iter().enumerate() {
+    for (index, (claim, data, replication, place)) in claims.into_iter().enumerate() {
         reserved.insert(claim.object.uid().to_owned());
         change.edit(claim).set(&["metadata", "annotations", LOCK], id.as_str());
         let (slot, created) = match &replication {
@@ -306,9 +335,11 @@ fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTr
             volume.volume = Some(name);
             volume.slot = slot;
             volume.class = class.map(str::to_owned);
+            volume.in_place = place;
         } else if let Action::Clone { source } = &mut change.operation.action {
             source.volume = Some(name);
             source.slot = slot;
+            source.in_place = place;
         }
     }
     change.expect(node);

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::{object::Object, snapshot::Stored};
+use quorate_objects::{kinds::NODES, object::Object, snapshot::Stored};
 use quorate_policy::workload::disruption_budget::{self, DisruptionReason};
 use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
@@ -19,10 +19,13 @@ use quorate_storage::{
 };
 
 use super::{
-    change::{Change, Obstacle},
+    change::{Change, Obstacle, objects_of},
     placement, replicas,
 };
-use crate::object::{edit::update, pod::mark_terminating};
+use crate::object::{
+    edit::update,
+    pod::{force_delete, mark_terminating},
+};
 
 /// Time beyond the pods' grace period within which their node must confirm that they have stopped.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -108,7 +111,7 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
     if matches!(change.operation.action, Action::Restore { .. }) {
         let node = change.node(change.operation.node.as_ref())?;
         for claim in change.claims() {
-            match create::claim_data(change.objects, &claim.object)? {
+            match change.claim_data(&claim.object)? {
                 ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
                     Hold::Unrestored.set(change.edit(claim));
                     let next = change.edit(volume);
@@ -124,10 +127,25 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
         for volume in change.local_volumes() {
             markers::record(change.edit(volume), &marker);
         }
+        if change.operation.restore_node.is_some() {
+            remove_stranded_pods(change);
+        }
         change.expect(node);
     }
     change.enter(Phase::Finishing);
     Ok(())
+}
+
+/// Removes the claims' pods from the nodes that are not Ready. Those cannot confirm that the pods have stopped, and
+/// whatever the pods still write goes to copies that are given up.
+fn remove_stranded_pods(change: &mut Change<'_>) {
+    let objects = change.objects;
+    for pod in create::pods_using(objects, &objects_of(&change.claims())) {
+        let node = pod.object.as_pod().node_name().and_then(|name| objects.find(&NODES, None, name));
+        if node.is_some_and(|node| !node.object.as_node().is_ready()) {
+            change.deletions.push(force_delete(Txn::new(), pod, change.context.wall));
+        }
+    }
 }
 
 /// Returns the active pods of the claims that are bound to a node.

@@ -25,6 +25,7 @@ mod backups;
 mod deletions;
 mod migrations;
 mod moves;
+mod projects;
 mod refusals;
 mod replicated;
 mod restores;
@@ -97,7 +98,7 @@ impl Cluster {
 
     fn plan_restore(&self, claim: &str) -> Result<Operation, CreateError> {
         let claims = [RestoredClaim { claim: self.stored_claim(claim), from: None }];
-        self.new_operation().restore(&self.objects, "default", &claims, BACKUP.to_owned(), false)
+        self.new_operation().restore(&self.objects, "default", &claims, BACKUP.to_owned(), None, false)
     }
 
     fn plan_test_restore(&self, claim: &str) -> Result<Operation, CreateError> {

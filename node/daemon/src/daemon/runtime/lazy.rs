@@ -190,6 +190,7 @@ implement_runtime! {
     fn update_limits(id: &str, limits: &Limits) -> ();
     fn limit_huge_pages(id: &str, limits: &BTreeMap<u64, u64>) -> ();
     fn set_freezer(id: &str, state: FreezerState) -> ();
+    fn signal(id: &str, signal: &str) -> ();
     fn stop(id: &str, grace: Duration) -> ();
     fn remove(id: &str) -> ();
     fn check(id: &str, address: Ipv4Addr, check: &ProbeHandler, timeout: Duration) -> ProbeResult;

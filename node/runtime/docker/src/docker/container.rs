@@ -9,5 +9,6 @@ mod log_links;
 pub(crate) mod options;
 mod primary_group;
 pub(crate) mod recursive_read_only;
+mod run_state;
 pub(crate) mod security_profile;
 pub(crate) mod selinux;

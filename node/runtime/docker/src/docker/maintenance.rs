@@ -1,11 +1,17 @@
-//! Engine and disk access for `quorate doctor` and `quorate reset`, which run without an agent.
+//! Engine and disk access for `quorate doctor` and `quorate reset`, which run without an agent, and for the
+//! node's check of the containers that are not its own.
 //!
 //! Unlike the agent, a reset removes the resources of every cluster, because a machine that has
 //! rejoined may still hold those of its earlier clusters.
 //!
 //! Invariant: only containers and networks with Quorate's cluster label are removed.
 
-use std::{collections::HashMap, fs, io, path::Path, time::Duration};
+use std::{
+    collections::HashMap,
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bollard::{models::ContainerSummary, query_parameters::ListImagesOptions};
 use futures_util::future::{BoxFuture, join_all};
@@ -29,7 +35,32 @@ pub struct EngineSettings {
     pub live_restore: bool,
 }
 
+/// A writable mount of a running container that belongs to no pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForeignMount {
+    /// The container's name.
+    pub container: String,
+    /// The path on the machine.
+    pub source: PathBuf,
+    /// The project, if the container is a replica of a service of Docker Compose.
+    pub compose_project: Option<String>,
+    /// The name of that service.
+    pub compose_service: Option<String>,
+}
+
 impl Docker {
+    /// Lists the writable mounts of the running containers that belong to no pod.
+    ///
+    /// # Errors
+    /// Fails if the engine does not respond.
+    pub fn foreign_mounts(&self) -> BoxFuture<'_, Result<Vec<ForeignMount>, RuntimeError>> {
+        Box::pin(async move {
+            let states = Vec::from(["paused", "restarting", "running"].map(str::to_owned));
+            let containers = self.list_all_containers(Some(&HashMap::from([("status", states)]))).await?;
+            Ok(containers.into_iter().flat_map(writable_foreign_mounts).collect())
+        })
+    }
+
     /// Queries the engine's settings.
     ///
     /// # Errors
@@ -99,6 +130,27 @@ impl Docker {
     }
 }
 
+fn writable_foreign_mounts(container: ContainerSummary) -> Vec<ForeignMount> {
+    let labels = container.labels.unwrap_or_default();
+    if labels.contains_key(CLUSTER) {
+        return Vec::new();
+    }
+    // Any container inherits the other labels from an image that Docker Compose has built.
+    let is_replica = labels.get("com.docker.compose.oneoff").is_some_and(|value| value == "False");
+    let compose_label = |name: &str| labels.get(name).filter(|_| is_replica).cloned();
+    // The other names are those of legacy links, such as `/web/db`.
+    let name = container.names.into_iter().flatten().find(|name| name.rfind('/') == Some(0));
+    let name = name.or(container.id).unwrap_or_default();
+    let writable = container.mounts.into_iter().flatten().filter(|mount| mount.rw == Some(true));
+    let to_foreign = |source: String| ForeignMount {
+        container: name.trim_start_matches('/').to_owned(),
+        source: source.into(),
+        compose_project: compose_label("com.docker.compose.project"),
+        compose_service: compose_label("com.docker.compose.service"),
+    };
+    writable.filter_map(|mount| mount.source).map(to_foreign).collect()
+}
+
 /// Returns whether a container uses the network namespace of a sandbox.
 fn joins_sandbox(container: &ContainerSummary) -> bool {
     let mode = container.host_config.as_ref().and_then(|config| config.network_mode.as_deref());
@@ -158,6 +210,23 @@ mod tests {
     use nix::mount::{MsFlags, mount};
 
     use super::*;
+
+    #[test]
+    fn only_writable_mounts_outside_pods_are_foreign() {
+        let mounts_with = |labels: serde_json::Value| {
+            let mounts = serde_json::json!([{"Source": "/srv/data", "RW": true}, {"Source": "/srv/conf", "RW": false}]);
+            let summary = serde_json::json!({"Names": ["/web/db", "/db"], "Labels": labels, "Mounts": mounts});
+            writable_foreign_mounts(serde_json::from_value(summary).unwrap())
+        };
+        let expected = ForeignMount {
+            container: "db".to_owned(),
+            source: "/srv/data".into(),
+            compose_project: None,
+            compose_service: None,
+        };
+        assert_eq!(mounts_with(serde_json::json!({"com.docker.compose.service": "from-its-image"})), [expected]);
+        assert_eq!(mounts_with(serde_json::json!({CLUSTER: "1"})), []);
+    }
 
     #[test]
     fn root_reset_removes_unfinished_copies_and_keeps_displaced_data() {

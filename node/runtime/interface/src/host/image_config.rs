@@ -26,6 +26,7 @@ fn health_check(check: &Value) -> HealthCheck {
         test: check["Test"].as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
         interval_millis: millis("Interval"),
         timeout_millis: millis("Timeout"),
+        start_period_millis: Some(millis("StartPeriod")),
         retries: check["Retries"].as_u64().and_then(|retries| u32::try_from(retries).ok()).unwrap_or_default(),
     }
 }

@@ -79,8 +79,8 @@ impl Containers {
         subpath::mount(&self.config.dir, &mut spec, RemappedRoot::default())?;
         let bundle = self.config.bundle(&record.id);
         let staging = Staging::create(&self.config, &record.id, bundle.clone(), self.id_mapping(sandbox)?)?;
-        let root = staging.mount_point("rootfs").context("create the container's root")?;
-        staging.with_layers(&layers.root, |lower| root::mount(&bundle, &root, lower))?;
+        let root = staging.mount_point(root::MOUNT_POINT).context("create the container's root")?;
+        staging.with_layers(&layers.root, |lower| root::mount(&bundle, &root, lower, spec.keeps_files))?;
         let mut mounts = mounts::host_paths(&self.config, &spec, workload.has_message_file)?;
         let user = user(&spec, image, &root, &mounts)?;
         staging.idmap_volumes(&mut mounts)?;

@@ -64,7 +64,7 @@ fn try_user_namespace(config: &Config, id: &str, lower: &LowerDirectories) -> Re
     let mapping = IdMapping { first_host_id: POD_IDS.start, program };
     let staging = Staging::create(config, id, config.bundle(id), Some(mapping))?;
     let target = staging.mount_point("rootfs").context("create a mount point")?;
-    staging.with_layers(lower, |lower| root::mount(&staging.bundle, &target, lower))?;
+    staging.with_layers(lower, |lower| root::mount(&staging.bundle, &target, lower, false))?;
     if fs::metadata(&target).context("read the root's owner")?.uid() != POD_IDS.start {
         return Err(RuntimeError::Rejected("an idmapped layer has kept its owner".to_owned()));
     }

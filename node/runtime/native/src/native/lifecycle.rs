@@ -60,6 +60,9 @@ impl Containers {
             limits: spec.limits,
             kind: Kind::Workload(self.describe_workload(&spec, &image, &mounted)?),
         };
+        if spec.keeps_files {
+            self.set_layer_aside(&record)?;
+        }
         self.remove_namesake(&record)?;
         let entry = self.insert(record)?;
         self.set_up_or_remove(&entry, || {
@@ -69,7 +72,7 @@ impl Containers {
             };
             let layers =
                 Layers { root: layers_of(&image)?, mounted: mounted.iter().map(layers_of).collect::<Result<_, _>>()? };
-            self.write_bundle(&entry, spec, &image.config, &layers)
+            self.with_kept_layer(&entry.record, || self.write_bundle(&entry, spec, &image.config, &layers))
         })?;
         Ok(entry.record.id.clone())
     }

@@ -23,19 +23,34 @@ use rustix::fs::OFlags;
 /// The directory in a bundle with the files that the container has written.
 pub(super) const UPPER: &str = "upper";
 
-/// Mounts a writable root at `target`. Its changes go into the bundle.
-pub(super) fn mount(bundle: &Path, target: &Path, lower: &LowerDirectories) -> io::Result<()> {
-    let (upper, work) = (bundle.join(UPPER), bundle.join("work"));
-    fs::create_dir(&upper)?;
-    fs::create_dir(&work)?;
-    // The overlay's root takes its owner and mode from the upper directory.
-    if let Some(top) = lower.names.first() {
-        copy_owner_and_mode(&lower.base.join(top), &upper)?;
+/// The name of the mount point of a container's root.
+pub(super) const MOUNT_POINT: &str = "rootfs";
+
+/// The directory in a bundle that the overlay uses for itself.
+const WORK: &str = "work";
+
+/// Mounts a writable root at `target`. Its changes go into the bundle, which may already have some.
+/// With `is_kept`, they can be used after a crash.
+pub(super) fn mount(bundle: &Path, target: &Path, lower: &LowerDirectories, is_kept: bool) -> io::Result<()> {
+    let (upper, work) = (bundle.join(UPPER), bundle.join(WORK));
+    if !upper.try_exists()? {
+        fs::create_dir(&upper)?;
+        // The overlay's root takes its owner and mode from the upper directory.
+        if let Some(top) = lower.names.first() {
+            copy_owner_and_mode(&lower.base.join(top), &upper)?;
+        }
     }
-    // Without `volatile`, unmounting syncs the whole disk. A root is never reused after a crash.
+    fs::create_dir(&work)?;
+    // Without `volatile`, unmounting syncs the whole disk. With it, `fsync` does nothing.
+    let volatile = if is_kept { "" } else { ",volatile" };
     let (upper, work) = (option_value(&upper)?, option_value(&work)?);
-    let options = format!("lowerdir={},upperdir={upper},workdir={work},index=off,volatile", lower.option());
+    let options = format!("lowerdir={},upperdir={upper},workdir={work},index=off{volatile}", lower.option());
     mount_overlay(&lower.base, target, MsFlags::empty(), &options)
+}
+
+/// Returns whether the kernel has marked a bundle's root as mounted with `volatile`.
+pub(super) fn was_volatile(bundle: &Path) -> bool {
+    bundle.join(WORK).join("work/incompat/volatile").exists()
 }
 
 /// Mounts an image's files at `target`, which must be empty. No remount can make them writable.

@@ -37,6 +37,14 @@ impl Containers {
         Ok(true)
     }
 
+    /// Sends a signal to the main process of a running container.
+    pub(super) fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
+        let entry = self.get(id)?;
+        let _operation = entry.begin_operation()?;
+        self.main_pid(&entry)?;
+        self.run_oci(&entry.record.workload()?.runtime, &["kill", id, &signal.to_string()]).context("send the signal")
+    }
+
     /// Kills a container or a sandbox if it is running.
     pub(super) fn force_stop(&self, entry: &Entry) -> Result<(), RuntimeError> {
         let _operation = entry.begin_operation()?;

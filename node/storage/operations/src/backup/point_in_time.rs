@@ -17,9 +17,9 @@ use quorate_volume::{
     error::VolumeError,
     files,
     manifest::{self, Activity},
+    mirror::Source as _,
     repository::{RepositoryError, SnapshotId, Source, WrittenSnapshot},
     rsync,
-    space::Space,
 };
 use tokio::time::sleep;
 
@@ -48,7 +48,7 @@ pub(super) enum Method {
 struct Conditions {
     /// Whether no file has changed in the last seconds.
     is_quiet: bool,
-    /// Whether a copy is possible and fits. It is only measured if the volumes are not quiet.
+    /// Whether a copy may be possible. It is only checked if the volumes are not quiet.
     can_capture: bool,
 }
 
@@ -156,7 +156,7 @@ impl<'a> Volumes<'a> {
         let mut settled_at: Option<Duration> = None;
         for (index, original) in self.originals.iter().enumerate() {
             let before = self.manifest("before", index);
-            Box::pin(manifest::scan(&self.session.step.work, &original.path, Activity::Live, &before)).await?;
+            original.scan(&self.session.step.work, Activity::Live, &before).await?;
             settled_at = settled_at.max(manifest::settled_at(&before).await?);
         }
         Ok(settled_at)
@@ -169,7 +169,7 @@ impl<'a> Volumes<'a> {
                 continue;
             }
             let (before, after) = (self.manifest("before", index), self.manifest("after", index));
-            match Box::pin(manifest::scan(&self.session.step.work, &original.path, Activity::Quiet, &after)).await {
+            match original.scan(&self.session.step.work, Activity::Quiet, &after).await {
                 // A directory has vanished. The next method reports any other cause.
                 Err(VolumeError::Program(ProgramError::Failed { .. })) => return Ok(true),
                 scanned => scanned?,
@@ -185,17 +185,12 @@ impl<'a> Volumes<'a> {
         self.session.step.work.path().join(format!("{moment}-{index}"))
     }
 
+    /// The capture itself finds out whether it fits, from its first scan.
     async fn can_capture(&self) -> Result<bool, VolumeError> {
-        let work = &self.session.step.work;
-        if self.locals.is_empty() || capture::has_reflinks(work).await? {
+        if self.locals.is_empty() || rsync::check_installed().is_ok() {
             return Ok(true);
         }
-        let mut needed: u64 = 0;
-        for original in &self.locals {
-            needed = needed.saturating_add(files::usage(&original.path).await?);
-        }
-        let has_room = Space::measure(work.path()).await?.admit(needed).is_ok();
-        Ok(has_room && rsync::check_installed().is_ok())
+        capture::has_reflinks(&self.session.step.work).await
     }
 
     async fn remove_copies(&self) -> Result<(), VolumeError> {
@@ -216,7 +211,7 @@ impl<'a> Volumes<'a> {
         if self.has_changed(|original| original.is_replicated).await? {
             return Ok(None);
         }
-        let root = self.snapshots.mount(&self.root).await?;
+        let root = self.mount_originals().await?;
         let Some(snapshot) = self.live_pass(&root, parent.as_ref()).await? else { return Ok(None) };
         let has_changed = self.has_changed(|original| !original.is_replicated).await?;
         Ok((!has_changed).then_some(Written { snapshot, method: Method::InPlace, frozen: None }))
@@ -233,7 +228,7 @@ impl<'a> Volumes<'a> {
             let Some(frozen) = Box::pin(self.capture_locals()).await? else { return Ok(None) };
             Some(frozen)
         };
-        let root = self.snapshots.mount(&step.work.staging()).await?;
+        let root = self.snapshots.mount(&step.work.staging(), &[]).await?;
         let written = self.session.when_unlocked(|| self.run_restic(&root, None)).await;
         // An overflow is also the cause of files that could not be read.
         self.snapshots.verify().await?;
@@ -280,7 +275,7 @@ impl<'a> Volumes<'a> {
         let mut parent = self.parent().await?;
         self.snapshots.prepare().await?;
         self.snapshots.take().await?;
-        let root = self.snapshots.mount(&self.root).await?;
+        let root = self.mount_originals().await?;
         for _ in 0..MAX_LIVE_PASSES {
             if let Some(snapshot) = self.live_pass(&root, parent.as_ref()).await? {
                 parent = Some(snapshot.id);
@@ -289,9 +284,12 @@ impl<'a> Volumes<'a> {
         }
         self.snapshots.prepare().await?;
         let pass = async {
+            for original in &self.locals {
+                original.refresh(&step.work).await?;
+            }
             self.touch_changed(since).await?;
             self.snapshots.take().await?;
-            let root = self.snapshots.mount(&self.root).await?;
+            let root = self.mount_originals().await?;
             let written = self.run_restic(&root, parent.as_ref()).await;
             self.snapshots.verify().await?;
             written.map_err(|error| self.session.error(&error))
@@ -318,6 +316,12 @@ impl<'a> Volumes<'a> {
         let find = find.args(["-xdev", "-type", "f", "-newerct", since.as_str()]);
         find.args(["-exec", "touch", "-a", "-c", "-h", "--", "{}", "+"]).run().await?;
         Ok(())
+    }
+
+    /// Returns a directory that has the volumes as their pods see them, and the snapshots of the replicated ones.
+    async fn mount_originals(&self) -> Result<PathBuf, StepError> {
+        let in_place: Vec<Original> = self.locals.iter().filter(|local| local.in_place.is_some()).cloned().collect();
+        self.snapshots.mount(&self.root, &in_place).await
     }
 
     async fn parent(&self) -> Result<Option<SnapshotId>, StepError> {

@@ -12,7 +12,7 @@ use quorate_storage::{
     replicated_volume::Slot,
     volume_operation::{Action, Operation},
 };
-use quorate_volume::{error::VolumeError, files, layout::Layout, space::Space};
+use quorate_volume::{capture::Original, error::VolumeError, files, layout::Layout, space::Space};
 
 use crate::{
     replicated::Machine as _,
@@ -25,7 +25,7 @@ const VIEW: &str = "view";
 /// The size below which a copy-on-write file is not reduced, in bytes.
 const MIN_COW_BYTES: u64 = 64 << 20;
 
-/// The snapshots of a backup's replicated volumes. Without such volumes, all methods do nothing.
+/// The snapshots of a backup's replicated volumes, and the view that shows all of its volumes in one directory.
 pub(super) struct Snapshots<'a> {
     step: &'a Step,
     replicas: Vec<Replica>,
@@ -72,9 +72,9 @@ impl<'a> Snapshots<'a> {
     }
 
     /// Mounts the snapshots, and returns a directory that has each volume under its name, as restic needs
-    /// them. The local volumes are taken from `local_root`.
-    pub(super) async fn mount(&self, local_root: &Path) -> Result<PathBuf, StepError> {
-        if self.replicas.is_empty() {
+    /// them. The local volumes are taken from `local_root`, except those in `elsewhere`.
+    pub(super) async fn mount(&self, local_root: &Path, elsewhere: &[Original]) -> Result<PathBuf, StepError> {
+        if self.replicas.is_empty() && elsewhere.is_empty() {
             return Ok(local_root.to_owned());
         }
         let view = self.step.work.path().join(VIEW);
@@ -84,14 +84,16 @@ impl<'a> Snapshots<'a> {
             self.bind(&data, &view.join(name)).await?;
         }
         for name in self.step.local_volumes()? {
-            self.bind(&local_root.join(&name), &view.join(&name)).await?;
+            let original = elsewhere.iter().find(|original| original.name == name);
+            let directory = original.map_or_else(|| local_root.join(&name), |original| original.path.clone());
+            self.bind(&directory, &view.join(&name)).await?;
         }
         Ok(view)
     }
 
     async fn bind(&self, directory: &Path, mount_point: &Path) -> Result<(), VolumeError> {
         files::blocking("create", mount_point, |path| atomic_file::create_directory(path, 0o700)).await?;
-        self.step.work.program("mount", &["--bind"]).arg(directory).arg(mount_point).run().await?;
+        self.step.work.program("mount", &["--bind", "--read-only"]).arg(directory).arg(mount_point).run().await?;
         Ok(())
     }
 
@@ -106,9 +108,6 @@ impl<'a> Snapshots<'a> {
 
     /// Removes the snapshots, in whatever state they are.
     pub(super) async fn remove(&self) -> Result<(), StepError> {
-        if self.replicas.is_empty() {
-            return Ok(());
-        }
         // Its mounts keep the snapshots open.
         files::remove(&self.step.work.path().join(VIEW)).await?;
         for replica in &self.replicas {

@@ -133,8 +133,7 @@ async fn root_local_copy_equals_its_source_after_hidden_changes() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     let work = layout.open_work("op").await.unwrap();
-    let original =
-        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
+    let original = Original::local("data", layout.existing("data").await.unwrap());
     Box::pin(check_passes(&work, &original, &original.path)).await;
 }
 
@@ -144,7 +143,7 @@ async fn root_remote_copy_equals_its_source_after_hidden_changes() {
     let layout = Layout::new(dir.path());
     let (sending, receiving) = (layout.open_work("source").await.unwrap(), layout.open_work("target").await.unwrap());
     let path = layout.existing("data").await.unwrap();
-    let original = Original { name: "data".to_owned(), path: path.clone(), is_replicated: false };
+    let original = Original::local("data", path.clone());
     let (remote, server) = connect(&sending, original);
     tokio::select! {
         () = Box::pin(check_passes(&receiving, &remote, &path)) => {}
@@ -157,8 +156,7 @@ async fn root_quiet_pass_updates_a_large_file_by_block_and_keeps_the_baseline() 
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     let work = layout.open_work("op").await.unwrap();
-    let original =
-        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
+    let original = Original::local("data", layout.existing("data").await.unwrap());
     let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
     let (disk, copy) = (original.path.join("disk"), work.staged("data").unwrap().join("disk"));
     write_at(&disk, 8 << 20, b"1");
@@ -179,8 +177,7 @@ async fn path_beyond_the_limit_is_refused_before_the_copy() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());
     let work = layout.open_work("op").await.unwrap();
-    let original =
-        Original { name: "data".to_owned(), path: layout.existing("data").await.unwrap(), is_replicated: false };
+    let original = Original::local("data", layout.existing("data").await.unwrap());
     let deep = format!("{}/", "d".repeat(255)).repeat(17);
     Program::new("mkdir").arg("--parents").arg(deep).current_dir(&original.path).run().await.unwrap();
     let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
@@ -194,7 +191,7 @@ async fn root_copy_into_another_file_system_is_installed_only_if_it_fits() {
     let layout = Layout::new(dir.path());
     let local = layout.open_work("op").await.unwrap();
     let path = layout.existing("data").await.unwrap();
-    let original = Original { name: "data".to_owned(), path, is_replicated: false };
+    let original = Original::local("data", path);
     let root = dir.path().join("mount");
     fs::create_dir(&root).unwrap();
     mount(Some("tmpfs"), &root, Some("tmpfs"), MsFlags::empty(), Some("size=8m")).unwrap();

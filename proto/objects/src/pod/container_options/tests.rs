@@ -104,3 +104,15 @@ fn pod_has_completed_once_every_container_stays_stopped() {
     assert!(!has_completed(&pod(&json!({}), &spec, &exited(0))));
     assert!(!has_completed(&pod(&stays, &json!({"containers": [{"name": "web"}, {"name": "vpn"}]}), &exited(0))));
 }
+
+#[test]
+fn container_waits_only_for_an_earlier_one() {
+    let spec = serde_json::json!({"containers": [{"name": "vpn"}, {"name": "app"}]});
+    for (container, dependency, is_valid) in
+        [("app", "vpn", true), ("vpn", "app", false), ("app", "app", false), ("app", "db", false)]
+    {
+        let annotation = serde_json::json!({"containers": {container: {"startsAfter": {dependency: "healthy"}}}});
+        let options = PodOptions::parse(Some(&annotation.to_string())).unwrap();
+        assert_eq!(validate::check_against_spec(&options, &spec).is_ok(), is_valid, "{annotation}");
+    }
+}

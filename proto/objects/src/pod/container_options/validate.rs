@@ -107,6 +107,9 @@ pub enum OptionsError {
     /// The options name a container that the spec lacks.
     #[error("the pod has no container `{0}`")]
     UnknownContainer(String),
+    /// The named container would wait for one that may never start.
+    #[error("`startsAfter` of `{0}` can name only containers that precede it in `containers`")]
+    StartOrder(String),
     /// An option would have no effect, or would change the node.
     #[error("`{option}` cannot be combined with `{field}`")]
     Conflict {
@@ -174,6 +177,8 @@ pub(super) fn check_against_spec(options: &PodOptions, spec: &Value) -> Result<(
         }
     }
 
+    check_start_order(options, spec)?;
+
     let conflict = |option: &str, field: &'static str| Err(OptionsError::Conflict { option: sanitize(option), field });
     let uses_host_network = spec["hostNetwork"] == true;
     let network_options = [
@@ -195,6 +200,20 @@ pub(super) fn check_against_spec(options: &PodOptions, spec: &Value) -> Result<(
     let bypasses_cluster_dns = matches!(spec["dnsPolicy"].as_str(), Some("None" | "Default"));
     if bypasses_cluster_dns && !options.dns_servers.is_empty() {
         return conflict("dnsServers", "dnsPolicy");
+    }
+    Ok(())
+}
+
+/// Checks that containers wait only for earlier ones, which rules out a cycle.
+fn check_start_order(options: &PodOptions, spec: &Value) -> Result<(), OptionsError> {
+    let names = || spec["containers"].as_array().into_iter().flatten().map(|container| container["name"].as_str());
+    let position = |name: &str| names().position(|other| other == Some(name));
+    for name in options.containers.keys() {
+        for (dependency, _) in options.starts_after(name) {
+            if position(dependency).zip(position(name)).is_none_or(|(first, second)| first >= second) {
+                return Err(OptionsError::StartOrder(sanitize(name)));
+            }
+        }
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use quorate_objects::{
     capability::Capability,
-    compose,
+    compose, feature_gate,
     kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     node_role,
     object::Object,
@@ -12,6 +12,7 @@ use quorate_proto::rpc::volume::MAX_VOLUMES;
 
 use super::{error::CreateError, hold::Hold, pods::pods_using};
 use crate::{
+    in_place::HOST_PATH,
     persistent_volume,
     replicated_volume::{Health, ReplicatedVolume, Slot, record::Phase},
     volume_operation::NodeRef,
@@ -81,6 +82,30 @@ pub fn claim_data<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<ClaimDat
     })
 }
 
+/// Like [`claim_data`], for an operation with this `restore_node`. A copy on another node counts as lost.
+///
+/// # Errors
+/// Also fails if that other node is Ready, or if the volume is replicated.
+pub fn remaining_data<'a>(
+    snapshot: &'a Snapshot,
+    claim: &Object,
+    restore_node: Option<&NodeRef>,
+) -> Result<ClaimData<'a>, CreateError> {
+    let data = claim_data(snapshot, claim)?;
+    let ClaimData::Present { volume, node } = data else { return Ok(data) };
+    if restore_node.is_none_or(|named| named.uid == node.object.uid()) {
+        return Ok(data);
+    }
+    let (claim, name) = (claim.name().to_owned(), node.object.name().to_owned());
+    if Slot::of(&volume.object).is_some() {
+        Err(CreateError::ServedElsewhere { claim, node: name })
+    } else if node.object.as_node().is_ready() {
+        Err(CreateError::DataElsewhere { claim, node: name })
+    } else {
+        Ok(ClaimData::Lost(volume))
+    }
+}
+
 /// Returns the node that has a local volume or serves a replicated one, unless the volume is lost.
 #[must_use]
 pub fn serving_node<'a>(snapshot: &'a Snapshot, volume: &Object) -> Option<&'a Stored> {
@@ -136,8 +161,8 @@ fn data_node<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<&'a Stored, C
     }
 }
 
-/// Returns the claims, and all claims on `node` that pods tie to them directly or through others, by
-/// name. Ephemeral volumes are not added, because they end with their pod.
+/// Returns the claims, and all claims on `node` that pods or a Compose project tie to them directly or through
+/// others, by name. Ephemeral volumes are not added, because they end with their pod.
 ///
 /// # Errors
 /// Fails if there are more than [`MAX_VOLUMES`].
@@ -146,6 +171,31 @@ pub fn with_shared_claims<'a>(
     claims: &[&'a Object],
     node: &Object,
 ) -> Result<Vec<&'a Object>, CreateError> {
+    follow_ties(snapshot, claims, node, |_| true)
+}
+
+/// Like [`with_shared_claims`], for a backup. A project with more claims than one operation takes is backed up in parts.
+///
+/// # Errors
+/// Fails if even the claims that share a pod are more than [`MAX_VOLUMES`].
+pub fn backup_group<'a>(
+    snapshot: &'a Snapshot,
+    claims: &[&'a Object],
+    node: &Object,
+) -> Result<Vec<&'a Object>, CreateError> {
+    match with_shared_claims(snapshot, claims, node) {
+        Err(CreateError::TooManyVolumes) => follow_ties(snapshot, claims, node, |claim| !compose::is_home_claim(claim)),
+        whole => whole,
+    }
+}
+
+/// Adds the claims on `node` that are tied to the group. A tie counts if both of its claims pass `can_tie`.
+fn follow_ties<'a>(
+    snapshot: &'a Snapshot,
+    claims: &[&'a Object],
+    node: &Object,
+    can_tie: fn(&Object) -> bool,
+) -> Result<Vec<&'a Object>, CreateError> {
     let mut group = claims.to_vec();
     let mut visited = 0;
     while let Some(claim) = group.get(visited).copied() {
@@ -153,20 +203,43 @@ pub fn with_shared_claims<'a>(
         if visited > MAX_VOLUMES {
             return Err(CreateError::TooManyVolumes);
         }
-        for pod in pods_using(snapshot, &[claim]) {
-            for name in pod.object.as_pod().named_claims() {
-                if group.iter().any(|known| known.name() == name) {
-                    continue;
-                }
-                let Some(other) = snapshot.find(&PERSISTENTVOLUMECLAIMS, claim.namespace(), name) else { continue };
-                if data_node(snapshot, &other.object).is_ok_and(|found| found.object.uid() == node.uid()) {
-                    group.push(&other.object);
-                }
+        for other in tied_claims(snapshot, claim) {
+            if !can_tie(claim) || !can_tie(other) || group.iter().any(|known| known.name() == other.name()) {
+                continue;
+            }
+            if data_node(snapshot, other).is_ok_and(|found| found.object.uid() == node.uid()) {
+                group.push(other);
             }
         }
     }
     group.sort_by(|first, second| first.name().cmp(second.name()));
     Ok(group)
+}
+
+/// Returns the claims that share a pod with a claim. A project's home claim is also tied to each of its local claims,
+/// so that they stay together while the project has no pods.
+fn tied_claims<'a>(snapshot: &'a Snapshot, claim: &'a Object) -> Vec<&'a Object> {
+    let mut tied = Vec::new();
+    for pod in pods_using(snapshot, &[claim]) {
+        for name in pod.object.as_pod().named_claims() {
+            tied.extend(snapshot.find(&PERSISTENTVOLUMECLAIMS, claim.namespace(), name).map(|other| &other.object));
+        }
+    }
+    let Some(project) = claim.label(compose::PROJECT_LABEL) else { return tied };
+    let is_local_data = |candidate: &Object| {
+        let is_local = snapshot.named_volume(candidate).is_some_and(|volume| Slot::of(&volume.object).is_none());
+        let has_data = !compose::is_pin_claim(candidate) && !compose::is_import_unfinished(candidate);
+        is_local && has_data && !candidate.is_terminating()
+    };
+    for stored in snapshot.list_in(&PERSISTENTVOLUMECLAIMS, claim.namespace().unwrap_or_default()) {
+        let other = &stored.object;
+        let includes_home = compose::is_home_claim(claim) || compose::is_home_claim(other);
+        let is_same_project = other.label(compose::PROJECT_LABEL) == Some(project);
+        if includes_home && is_same_project && is_local_data(claim) && is_local_data(other) {
+            tied.push(other);
+        }
+    }
+    tied
 }
 
 /// Checks that claims may be written. One that is being deleted can still be read.
@@ -202,6 +275,24 @@ pub fn check_node(node: &Object) -> Result<(), CreateError> {
         Err(CreateError::OldNode { node: node.name().to_owned() })
     } else {
         Ok(())
+    }
+}
+
+/// Checks that the members and a node know volumes in place, if a claim is one. An earlier release would take its
+/// empty directory for the data.
+///
+/// # Errors
+/// Fails with a node that does not.
+pub fn check_in_place(snapshot: &Snapshot, claims: &[&Object], node: &Object) -> Result<(), CreateError> {
+    let has_host_path = claims.iter().any(|claim| claim.annotation(HOST_PATH).is_some());
+    if has_host_path { check_project_support(snapshot, node) } else { Ok(()) }
+}
+
+pub(super) fn check_project_support(snapshot: &Snapshot, node: &Object) -> Result<(), CreateError> {
+    let old_node = (!node.supports(Capability::ComposeProjects)).then(|| node.name());
+    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::ComposeProjects)) {
+        Some(node) => Err(CreateError::NoProjectSupport { node: node.to_owned() }),
+        None => Ok(()),
     }
 }
 

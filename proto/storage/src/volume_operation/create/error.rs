@@ -112,6 +112,42 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
+    /// A member, or a node with a part in the operation, predates volumes in place.
+    #[error(
+        "node {node} runs a release before 0.4, which has no volumes in place and cannot restore on a named node: \
+         upgrade it"
+    )]
+    NoProjectSupport {
+        /// The node.
+        node: String,
+    },
+    /// A restore on a named node would give up data that is available.
+    #[error("node {node} has the data of claim {claim} and is Ready: move the volume, which loses nothing")]
+    DataElsewhere {
+        /// The claim.
+        claim: String,
+        /// The node that has its data.
+        node: String,
+    },
+    /// A restore on a named node includes a replicated volume that has a usable copy.
+    #[error(
+        "claim {claim} is replicated, and assigned to node {node}: switch it with `quorate volume move` or \
+         `quorate volume promote`, and restore on the node that serves it"
+    )]
+    ServedElsewhere {
+        /// The claim.
+        claim: String,
+        /// The node that is to serve it.
+        node: String,
+    },
+    /// A migration names a volume in place, or the claim that ties a project's local data together.
+    #[error(
+        "claim {claim} stands for files or directories of its node, so it cannot be replicated: back it up instead"
+    )]
+    NotReplicable {
+        /// The claim.
+        claim: String,
+    },
     /// A restore cannot be undone.
     #[error("no restore {id:.64} has replaced data of claim {claim}, or it has already been undone")]
     NothingReplaced {

@@ -10,6 +10,7 @@ use quorate_objects::{
 
 use super::{claims::claim_data, error::CreateError};
 use crate::{
+    in_place::HOST_PATH,
     replicated_volume::{
         self, Health, ReplicatedVolume, Slot,
         record::{MAX_SIZE_BYTES, MIN_SIZE_BYTES, Phase},
@@ -75,6 +76,9 @@ pub fn check_migration(snapshot: &Snapshot, claims: &[&Object], node: &Object, c
         }
         if compose::is_pin_claim(claim) {
             return Err(CreateError::PinClaim { claim: name, node: node.name().to_owned() });
+        }
+        if compose::is_home_claim(claim) || claim.annotation(HOST_PATH).is_some() {
+            return Err(CreateError::NotReplicable { claim: name });
         }
         let requested_bytes = volume_space::requested_bytes(claim);
         if requested_bytes > MAX_SIZE_BYTES {

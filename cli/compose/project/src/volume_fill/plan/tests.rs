@@ -131,7 +131,8 @@ impl Case {
     /// Describes the plan's steps, or its error.
     fn outcome(self) -> String {
         let mount = mount(self.origin);
-        let project = ProjectId { name: "shop".to_owned(), namespace: "shop".to_owned() };
+        let project =
+            ProjectId { name: "shop".to_owned(), namespace: "shop".to_owned(), engine_name: "shop".to_owned() };
         let engine = EngineVolumes::new(if self.has_engine_volume { "shop_data\n" } else { "" }, Vec::new());
         let facts = Facts {
             project: &project,

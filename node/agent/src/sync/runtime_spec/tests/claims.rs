@@ -1,7 +1,10 @@
 //! Tests of claims, generic ephemeral volumes, block volumes and inline NFS volumes.
 
 use quorate_runtime::HostDevice;
-use quorate_storage::persistent_volume::NODE_UID;
+use quorate_storage::{
+    in_place::{HOST_FILES, HOST_PATH},
+    persistent_volume::{HOLD, NODE_UID},
+};
 
 use super::*;
 use crate::status::inputs::WaitingReason;
@@ -51,6 +54,30 @@ fn ephemeral_volume_uses_only_a_claim_of_its_pod() {
     let VolumeSource::Local { path, device } = owned_by("uid-web").unwrap() else { panic!("not local") };
     assert_eq!([device.name, path, device.handle], ["pv-1", "/srv", "/srv"]);
     assert!(matches!(owned_by("uid-predecessor"), Err(VolumeError::ClaimNotOwned { .. })));
+}
+
+#[test]
+fn claim_in_place_is_mounted_at_its_path_and_holds_a_pod_that_only_lists_it() {
+    let in_place = |annotations: Value| {
+        snapshot(&[
+            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "uid": "node"}}),
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"volumeName": "pv-1"},
+                "metadata": {"name": "web-data", "namespace": "shop", "uid": "claim", "annotations": annotations}}),
+            json!({"apiVersion": "v1", "kind": "PersistentVolume", "spec": {"claimRef": {"uid": "claim"}},
+                "metadata": {"name": "pv-1", "annotations": {NODE_UID: "node"}}}),
+        ])
+    };
+    let source = resolve(claim(false), &in_place(json!({HOST_PATH: "/srv"}))).unwrap();
+    assert_eq!(source, VolumeSource::HostPersistent { path: "/srv".into(), kind: "Directory".into() });
+
+    let files = in_place(json!({HOST_PATH: "/srv", HOST_FILES: r#"[".env"]"#}));
+    assert!(matches!(resolve(claim(false), &files), Err(VolumeError::ClaimOfFiles { .. })));
+    let listing = pod(claim(false), json!({}));
+    let set_up = volumes(&listing, &files, location()).unwrap();
+    assert_eq!(set_up[0].source, VolumeSource::Persistent { volume: "pv-1".into() });
+
+    let held = in_place(json!({HOST_PATH: "/srv", HOLD: "Restoring"}));
+    assert!(matches!(volumes(&listing, &held, location()).unwrap_err().source, VolumeError::ClaimHeld { .. }));
 }
 
 #[test]

@@ -1,9 +1,11 @@
 // @ts-check
 // The summaries of Services and Ingresses.
 
+import { hasPlaceholderPort } from "../../model/project.js";
 import { h } from "../../ui/dom.js";
 import { table } from "../../ui/table.js";
 import { card, chips, empty, objectLink } from "../../ui/widgets.js";
+import { routeLink, routesOf } from "../addresses.js";
 
 /** @import { KubeObject } from "../../api/kinds.js" */
 /** @import { Summary } from "../summary.js" */
@@ -14,6 +16,10 @@ const addresses = ({ status }) => status?.loadBalancer?.ingress?.map((/** @type 
 /** @param {KubeObject} service @returns {Summary} */
 export function serviceSummary(service) {
   const { metadata, spec } = service;
+  const portText = (/** @type {any} */ port) => `${port.port}/${port.protocol ?? "TCP"}`;
+  const ports = spec.ports ?? [];
+  const declared = hasPlaceholderPort(service, ports.map(portText).join(",")) ? [] : ports;
+  const whenEmpty = metadata.annotations?.["quorate.dev/all-ports"] === "true" ? empty("All ports", "Every port of its pods is reachable inside the cluster.") : empty("No ports");
   return {
     facts: [
       ["Type", spec.type],
@@ -23,23 +29,18 @@ export function serviceSummary(service) {
       ["Selector", chips(spec.selector)],
     ],
     lead: card("Ports", table("ports", [
-      { title: "Port", cell: (port) => `${port.port}/${port.protocol ?? "TCP"}` },
+      { title: "Port", cell: portText },
       { title: "Name", style: "muted", cell: (port) => port.name },
       { title: "Target port", cell: (port) => port.targetPort },
       { title: "Node port", cell: (port) => port.nodePort },
-    ], spec.ports ?? [], { whenEmpty: empty("No ports") })),
+    ], declared, { whenEmpty })),
   };
 }
 
 /** @param {KubeObject} ingress @returns {Summary} */
 export function ingressSummary(ingress) {
-  const { metadata: { namespace, annotations }, spec: { rules = [], tls = [], defaultBackend, ingressClassName } } = ingress;
-  const routes = rules.flatMap((/** @type {any} */ { host, http }) => http?.paths.map((/** @type {any} */ path) => ({ host, ...path })) ?? []);
-  const address = (/** @type {any} */ { host = "*", path = "/" }) => {
-    const scheme = annotations?.["quorate.dev/tls"] || tls.some((/** @type {any} */ { hosts }) => hosts?.includes(host)) ? "https" : "http";
-    const url = `${scheme}://${host}${path}`;
-    return /^[a-z0-9.-]+$/.test(host) && path.startsWith("/") ? h("a", { href: url, target: "_blank", rel: "noreferrer" }, url) : `${host}${path}`;
-  };
+  const { metadata: { namespace }, spec: { tls = [], defaultBackend, ingressClassName } } = ingress;
+  const routes = routesOf(ingress);
   return {
     facts: [
       ["Class", ingressClassName],
@@ -47,7 +48,7 @@ export function ingressSummary(ingress) {
       ["Certificates", tls.map((/** @type {any} */ { secretName }) => h("div", null, objectLink({ kind: "Secret", namespace, name: secretName })))],
     ],
     lead: card("Routes", table("routes", [
-      { title: "URL", style: "name", cell: address },
+      { title: "URL", style: "name", cell: (route) => routeLink(ingress, route) },
       { title: "Match", style: "minor muted", cell: (route) => route.pathType ?? "Default" },
       { title: "Service", cell: ({ backend }) => objectLink({ kind: "Service", namespace, name: backend.service?.name }) },
       { title: "Port", cell: ({ backend }) => backend.service?.port?.number ?? backend.service?.port?.name },

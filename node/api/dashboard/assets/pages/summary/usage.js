@@ -12,7 +12,7 @@ import { card, empty, loading } from "../../ui/widgets.js";
 /** @import { KubeObject } from "../../api/kinds.js" */
 
 /** Maximum number of pods that are summed. Each one needs a request. */
-const MAX_PODS = 30;
+export const MAX_PODS = 30;
 
 /** The resolutions that nodes keep, in seconds. */
 const RANGES = [

@@ -3,16 +3,26 @@
 
 import { useVolumes } from "../../api/volumes.js";
 import { objectLink } from "../../ui/widgets.js";
-import { unprotectedReason, volumeFacts } from "../volumes.js";
+import { operationsCard, unprotectedReason, volumeFacts } from "../volumes.js";
 
-/** @param {import("../../api/kinds.js").KubeObject} object @returns {import("../summary.js").Summary} */
-export function volumeSummary({ kind, metadata, spec, status = {} }) {
+/** @import { KubeObject } from "../../api/kinds.js" */
+
+/** @param {KubeObject} object A claim or a PersistentVolume. Returns its entry in the list of volumes, if it has one. */
+export function useVolumeOf({ kind, metadata, spec }) {
+  const isClaim = kind === "PersistentVolumeClaim";
+  const claim = isClaim ? metadata : spec.claimRef;
+  const found = claim?.namespace ? useVolumes(claim.namespace)(claim) : undefined;
+  // A released volume still names its claim, whose successor has another volume.
+  return isClaim || found?.volume === metadata.name ? found : undefined;
+}
+
+/** @param {KubeObject} object @returns {import("../summary.js").Summary} */
+export function volumeSummary(object) {
+  const { kind, metadata, spec, status = {} } = object;
   const { claimRef, nodeAffinity } = spec;
   const isClaim = kind === "PersistentVolumeClaim";
   const claim = isClaim ? metadata : claimRef;
-  const found = claim?.namespace ? useVolumes(claim.namespace)(claim) : undefined;
-  // A released volume still names its claim, whose successor has another volume.
-  const local = isClaim || found?.volume === metadata.name ? found : undefined;
+  const local = useVolumeOf(object);
   const isInUse = isClaim || status.phase === "Bound";
   const unprotected = isInUse ? unprotectedReason(claim?.namespace ?? "", `pvc/${claim?.name}`) : unprotectedReason("", `pv/${metadata.name}`);
   return {
@@ -26,8 +36,9 @@ export function volumeSummary({ kind, metadata, spec, status = {} }) {
       ["Node", local ? undefined : nodeAffinity?.required?.nodeSelectorTerms?.[0]?.matchExpressions?.[0]?.values?.join(", ")],
       ...(local ? volumeFacts(local) : []),
       ["Not protected", unprotected],
-      ["Path", (spec.local ?? spec.hostPath)?.path],
+      ["Path", local?.hostPath ? undefined : (spec.local ?? spec.hostPath)?.path],
       ["Reclaim policy", spec.persistentVolumeReclaimPolicy],
     ],
+    lead: local && operationsCard([local]),
   };
 }

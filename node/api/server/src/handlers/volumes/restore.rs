@@ -25,6 +25,7 @@ use quorate_proto::{
     },
 };
 use quorate_storage::{
+    in_place::{HOST_FILES, HOST_PATH},
     persistent_volume, replicated_volume,
     volume_backup::{
         claim_metadata,
@@ -53,6 +54,8 @@ pub(super) struct RestoreRequest<'a> {
     pub backup: Option<&'a str>,
     /// The name of the only claim in the backup.
     pub from: Option<&'a str>,
+    /// The node that gets the volumes.
+    pub node: Option<&'a str>,
     pub force: bool,
 }
 
@@ -136,7 +139,7 @@ impl Shared {
         backup: &BackupSnapshot,
         snapshot: Arc<Snapshot>,
     ) -> Planned<OperationStatus> {
-        let RestoreRequest { request, namespace, from, force, .. } = restore;
+        let RestoreRequest { request, namespace, from, node, force, .. } = restore;
         if let Some(earlier) = earlier_attempt(NOT_RESTORED, &snapshot, request, Some(namespace))? {
             return Ok((Txn::new(), earlier));
         }
@@ -168,7 +171,8 @@ impl Shared {
             claims.push(claim);
         }
         let restored: Vec<_> = claims.iter().map(|claim| RestoredClaim { claim, from }).collect();
-        let operation = self.new_operation(request).restore(&snapshot, namespace, &restored, backup.id.clone(), force);
+        let operation =
+            self.new_operation(request).restore(&snapshot, namespace, &restored, backup.id.clone(), node, force);
         let (txn, status) = plan_operation(NOT_RESTORED, &snapshot, operation)?;
         batch.push(txn).map_err(|error| internal(NOT_RESTORED, &error))?;
         Ok((batch.txn, status))
@@ -243,6 +247,9 @@ fn missing_metadata(claim: &Object, recorded: &ClaimMetadata) -> Option<WriteOpe
     let ClaimMetadata { mut labels, mut annotations, .. } = recorded.clone();
     labels.retain(|key, _| claim.label(key).is_none());
     annotations.retain(|key, _| claim.annotation(key).is_none() && claim_metadata::is_portable(key));
+    // An existing claim decides where its data is.
+    annotations.remove(HOST_PATH);
+    annotations.remove(HOST_FILES);
     if labels.is_empty() && annotations.is_empty() {
         return None;
     }

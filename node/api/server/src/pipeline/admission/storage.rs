@@ -12,6 +12,7 @@ use quorate_objects::{
 };
 use quorate_proto::error::Reason;
 use quorate_storage::{
+    in_place::HOST_PATH,
     persistent_volume::{self, CLASS, PROVISIONER, SIZE_NOT_ENFORCED},
     replicated_volume::{self, Slot, record::MAX_SIZE_BYTES},
 };
@@ -79,7 +80,8 @@ pub(crate) fn check(
 
 /// Warns about the new or resized claims of the local provisioner.
 pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snapshot) -> Vec<String> {
-    if after.is_custom() {
+    // The request of a volume in place is nominal.
+    if after.is_custom() || after.annotation(HOST_PATH).is_some() {
         return Vec::new();
     }
     let known = before.map(claim_specs).unwrap_or_default();

@@ -28,6 +28,7 @@ mod tests {
         assert_eq!(config.volumes, ["/data", "/logs"]);
         assert_eq!(config.exposed_ports, ["53/udp", "80/tcp"]);
         let test = vec!["CMD".to_owned(), "true".to_owned()];
-        assert_eq!(config.health_check, Some(HealthCheck { test, interval_millis: 1500, ..HealthCheck::default() }));
+        let check = HealthCheck { test, interval_millis: 1500, start_period_millis: Some(0), ..HealthCheck::default() };
+        assert_eq!(config.health_check, Some(check));
     }
 }

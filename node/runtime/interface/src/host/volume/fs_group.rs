@@ -28,6 +28,7 @@ use quorate_fs::{
     if_exists,
     tree::{self, Entry, Mounts},
 };
+use quorate_objects::pod::container_options::FileOwner;
 
 use crate::{FsGroup, Volume};
 
@@ -63,6 +64,11 @@ impl RemappedRoot {
         }
         let group = Some(self.group).filter(|_| fs::metadata(path).is_ok_and(|metadata| metadata.gid() == 0));
         chown(path, Some(self.user), group)
+    }
+
+    /// Gives a path the owner that containers see as `owner`.
+    pub(crate) fn give_to(self, path: &Path, owner: FileOwner) -> io::Result<()> {
+        chown(path, Some(owner.uid.saturating_add(self.user)), Some(owner.gid.saturating_add(self.group)))
     }
 
     /// Like [`Self::assign_owner`], for a directory that the daemon has created, and that a container

@@ -60,6 +60,9 @@ pub fn mount(dir: &Path, container: &mut ContainerSpec, owner: RemappedRoot) -> 
             let volume =
                 open(mount.source.as_str(), OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
             let opened = open_below(volume.into(), Path::new(&sub_path), mount.create_sub_path.then_some(owner))?;
+            if let Some(file_owner) = mount.owner {
+                owner.give_to(&fd_path(&opened), file_owner)?;
+            }
             fs::create_dir_all(pod_dir(dir, &container.uid)?)?;
             let pod = Path::new(SUBPATH_ROOT).join(component(&container.uid)?);
             let mount_point = pod.join(component(&container.name)?).join(number.to_string());
@@ -305,6 +308,16 @@ mod tests {
         assert_eq!(volumes::mounted(&data).unwrap(), [uid("web")]);
         volumes::unmount(&data, &uid("web")).unwrap();
         assert!(!mount_point.exists() && volume.join("a/file").exists() && volumes::mounted(&data).unwrap().is_empty());
+    }
+
+    #[test]
+    fn root_sub_path_gets_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = Some(quorate_objects::pod::container_options::FileOwner { uid: 70, gid: 71 });
+        let mount = Mount { sub_path: "a/file".into(), owner, ..Mount::default() };
+        let mounted = fs::metadata(mount_for_container(dir.path(), &volume(dir.path()), mount).unwrap()).unwrap();
+        assert_eq!((mounted.uid(), mounted.gid()), (70, 71));
+        unmount(dir.path(), &uid("web")).unwrap();
     }
 
     #[test]

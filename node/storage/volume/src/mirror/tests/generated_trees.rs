@@ -331,8 +331,7 @@ async fn root_generated_trees_are_copied_backed_up_and_restored() {
     let (sending, work) = (layout.open_work("source").await.unwrap(), layout.open_work("target").await.unwrap());
     let (local_path, remote_path) = (layout.existing("local").await.unwrap(), layout.existing("remote").await.unwrap());
     let volumes = [local_path.as_path(), remote_path.as_path()];
-    let original =
-        |name: &str| Original { name: name.to_owned(), path: layout.volume(name).unwrap(), is_replicated: false };
+    let original = |name: &str| Original::local(name, layout.volume(name).unwrap());
     let local = original("local");
     let (source, server) = connect(&sending, original("remote"));
     let remote = Mirror { work: &work, name: "remote", source: &source, is_durable: false };

@@ -23,7 +23,11 @@ use quorate_policy::{
     workload::job::{CONTROLLER_UID, JOB_NAME, OLD_LABELS},
 };
 use quorate_proto::kv::{key::Key, txn::Document};
-use quorate_storage::{persistent_volume, volume_backup::claim_metadata, volume_operation::create::Hold};
+use quorate_storage::{
+    persistent_volume::{self, SELECTED_NODE},
+    volume_backup::claim_metadata,
+    volume_operation::create::Hold,
+};
 use serde_json::Value;
 
 /// The kinds whose objects describe only the moment of the backup.
@@ -34,9 +38,6 @@ const KEPT_METADATA: [&str; 4] = ["annotations", "labels", "name", "namespace"];
 
 /// The fields of a pod's `spec` that the scheduler, admission or a debugger has set.
 const ASSIGNED_POD_FIELDS: [&str; 5] = ["ephemeralContainers", "nodeName", "overhead", "preemptionPolicy", "priority"];
-
-/// The annotation of a claim with the node on which its volume is provisioned.
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// The order of creation. Within a stage it is that of the kinds, in which a Role precedes its bindings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

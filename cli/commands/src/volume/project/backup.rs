@@ -1,0 +1,87 @@
+//! `quorate compose backup`.
+//!
+//! Invariant: the command says that the project is backed up only if it knows of nothing that is left out.
+
+use quorate_args::compose::ComposeBackup;
+use quorate_client::{error::CliError, session::Session};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{Intent, MAX_VOLUMES},
+};
+use quorate_storage::volume_backup::coverage;
+
+use super::{Project, by_node};
+use crate::volume::{
+    claims,
+    follow::{Goal, OperationFollower, Wait},
+    format,
+    site_backup::{api_errors, back_up_objects},
+    start::{self, ClaimGroup},
+};
+
+/// Backs up the claims of a project in the session's namespace, and the cluster's objects if the user may.
+///
+/// # Errors
+/// Fails if the project does not exist, or if a backup fails.
+pub async fn back_up(session: &mut Session<'_>, name: &str, arguments: &ComposeBackup) -> Result<(), CliError> {
+    let what = format!("failed to back up project {name}");
+    let project = Box::pin(Project::load_existing(session, name, &what)).await?;
+    let namespace = session.namespace().to_owned();
+    let mut groups = Vec::new();
+    for names in by_node(&project.volumes).into_values() {
+        // Beyond the limit, the cluster adds to each claim those that share a pod with it.
+        let size = if names.len() > MAX_VOLUMES { 1 } else { MAX_VOLUMES };
+        groups
+            .extend(names.chunks(size).map(|part| ClaimGroup { namespace: namespace.clone(), claims: part.to_vec() }));
+    }
+    if groups.len() > 1 {
+        let reason = format!("the volumes are on several nodes, or more than {MAX_VOLUMES}");
+        writeln!(session.console.err, "note: {reason}, so they are not backed up at one point in time")?;
+    }
+    let follower = OperationFollower::new(Goal::CleanSuccess, Wait::start(arguments.wait));
+    Box::pin(start::start_all(session, groups, &Intent::Backup, follower)).await?;
+
+    let mut errors = api_errors(Box::pin(back_up_objects(session, arguments.wait, &mut [])).await)?;
+    let has_objects = errors.is_empty();
+    errors.retain(|error| error.reason != Reason::Forbidden);
+    CliError::if_any(errors)?;
+    if !has_objects {
+        let remedy = "if they are lost, `quorate compose up` creates them again after a restore";
+        writeln!(session.console.err, "note: only an administrator can back up the project's objects; {remedy}")?;
+    }
+    if arguments.wait.no_wait {
+        return Ok(());
+    }
+
+    let warnings = Box::pin(left_out(session, &project)).await?;
+    session.warn(&warnings)?;
+    let result = if !warnings.is_empty() {
+        format!("Project {name} is not backed up completely: the warnings name what is left out.")
+    } else if has_objects {
+        format!("Project {name} is backed up.")
+    } else {
+        format!("The data of project {name} is backed up.")
+    };
+    writeln!(session.console.out, "{result}")?;
+    for workload in &project.workloads {
+        for path in coverage::excluded_paths(workload) {
+            writeln!(session.console.err, "note: {path} of service {} is excluded from backups", workload.name())?;
+        }
+    }
+    if project.directory_volume().is_none() {
+        writeln!(session.console.err, "note: the Compose files are in no volume, so keep a copy of them yourself")?;
+    }
+    Ok(())
+}
+
+/// Returns a warning for each claim and host path of the project that no backup has.
+async fn left_out(session: &Session<'_>, project: &Project) -> Result<Vec<String>, ApiError> {
+    let Some(mut unprotected) = claims::list(session, false).await?.unprotected else {
+        return Ok(vec![format::UNKNOWN_COVERAGE.to_owned()]);
+    };
+    let of_claims = project.claims.iter().map(|claim| format!("pvc/{}", claim.name()));
+    let of_workloads = project.workloads.iter().map(|it| format!("{}/{}", it.kind().to_lowercase(), it.name()));
+    let objects: Vec<String> = of_claims.chain(of_workloads).collect();
+    unprotected.retain(|data| objects.contains(&data.object));
+    Ok(unprotected.iter().map(format::unprotected).collect())
+}

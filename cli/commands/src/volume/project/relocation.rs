@@ -1,0 +1,101 @@
+//! `quorate compose move`.
+//!
+//! The cluster checks the pods that exist. The command also checks the workloads, because a stopped service could not
+//! start after the move.
+
+use quorate_args::compose::ComposeMove;
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+};
+use quorate_objects::{kinds::NODES, object::Object};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{Intent, MAX_VOLUMES, VolumeSummary},
+};
+
+use super::{Project, by_node, node_name};
+use crate::volume::{
+    bind_mounts,
+    follow::{Goal, OperationFollower, Wait},
+    restore::name_claims,
+    start::{self, ClaimGroup},
+};
+
+const OBSTACLE_HINT: &str = "set a host path to `volume` under `x-quorate.paths`, or remove the device or the \
+    constraint; then run `quorate compose up` on the project's node, and move it again";
+
+/// Moves the claims of a project in the session's namespace to a node. Its services follow them.
+///
+/// # Errors
+/// Fails if a part of the project cannot follow, or if a move fails.
+pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &ComposeMove) -> Result<(), CliError> {
+    let node = node_name(&arguments.node);
+    let what = format!("failed to move project {name} to node/{node}");
+    let project = Box::pin(Project::load_existing(session, name, &what)).await?;
+    let nodes = session.list(&NODES, &Filter::default()).await?;
+    let Some(target) = nodes.iter().find(|listed| listed.name() == node) else {
+        let error = ApiError::new(Reason::NotFound, what, "the cluster has no such node");
+        return Err(error.hint("`quorate nodes` lists them").into());
+    };
+
+    // A replicated volume can only switch to its other copy.
+    let can_move =
+        |volume: &&VolumeSummary| volume.replicas.is_empty() || volume.replicas.iter().any(|copy| copy.node == node);
+    let mut sources = by_node(project.volumes.iter().filter(can_move));
+    let has_arrived = sources.remove(&Some(node)).is_some();
+    if has_arrived && sources.is_empty() {
+        return Ok(writeln!(session.console.out, "Project {name} is already on node/{node}.")?);
+    }
+    let mut source_nodes = Vec::new();
+    for (source, claims) in &sources {
+        let Some(source) = nodes.iter().find(|it| Some(it.name()) == *source && it.as_node().is_ready()) else {
+            let because = format!("the node of {} is not Ready, or was deleted", name_claims(claims));
+            let hint = format!("if that machine is lost for good, run `quorate compose restore --node {node}`");
+            return Err(ApiError::new(Reason::Conflict, what, because).hint(hint).into());
+        };
+        if claims.len() > MAX_VOLUMES {
+            let because = format!("its {} volumes exceed the limit of {MAX_VOLUMES} for one move", claims.len());
+            return Err(ApiError::new(Reason::Invalid, what, because).into());
+        }
+        source_nodes.push(source);
+    }
+    let obstacles = find_obstacles(&project, &source_nodes, target);
+    if !obstacles.is_empty() {
+        return Err(ApiError::new(Reason::Conflict, what, obstacles.join("\n")).hint(OBSTACLE_HINT).into());
+    }
+    for volume in project.volumes.iter().filter(|volume| !can_move(volume)) {
+        writeln!(session.console.err, "note: pvc/{} is replicated on other nodes, and stays there", volume.claim)?;
+    }
+    if sources.is_empty() {
+        return Ok(writeln!(session.console.out, "Project {name} has no local data, so there is nothing to move.")?);
+    }
+
+    let namespace = session.namespace().to_owned();
+    let groups = sources.values().map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.clone() });
+    let intent = Intent::Move { node: Some(node.to_owned()), force: arguments.force };
+    let follower = OperationFollower::new(Goal::Success, Wait::start(arguments.wait));
+    Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;
+    if arguments.wait.no_wait {
+        return Ok(());
+    }
+    for (source, claims) in source_nodes.iter().zip(sources.values()) {
+        project.print_places(session, claims, node, false)?;
+        if !project.places(claims).is_empty() {
+            writeln!(session.console.out, "The originals stay on node/{}, and are no longer used.", source.name())?;
+        }
+    }
+    Ok(writeln!(session.console.out, "Project {name} has moved to node/{node}.")?)
+}
+
+/// Returns what keeps the services on the `sources` from following. One that is placed elsewhere is not affected.
+fn find_obstacles(project: &Project, sources: &[&Object], target: &Object) -> Vec<String> {
+    let is_affected = |workload: &&Object| {
+        if sources.is_empty() {
+            // Without volumes, host paths are all the data that the project has.
+            return bind_mounts::data_paths(workload).next().is_some();
+        }
+        sources.iter().any(|source| bind_mounts::allows_node(workload, source))
+    };
+    project.workloads.iter().filter(is_affected).flat_map(|workload| project.obstacles(workload, target)).collect()
+}

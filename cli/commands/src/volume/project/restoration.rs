@@ -1,0 +1,225 @@
+//! `quorate compose restore`: replace a project's data, bring it back on another node, or create it again.
+//!
+//! The command keeps no state, so repeating it continues it.
+//!
+//! Invariant: nothing is changed before the confirmation, and no object that exists is replaced.
+
+mod plan;
+
+use std::io::Read;
+
+use quorate_args::compose::ComposeRestore;
+use quorate_client::{error::CliError, output::short_backup_id, session::Session};
+use quorate_objects::{
+    kinds::{NAMESPACES, NODES},
+    object::Object,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
+};
+use quorate_storage::volume_backup::selection::{self, SelectError};
+use serde_json::json;
+
+use self::plan::{Plan, Situation};
+use super::{Project, by_node, node_name};
+use crate::{
+    compose_state::observed_storage::list_if_allowed,
+    volume::{
+        backups, format,
+        namespace_restore::{refusals, restore_objects},
+        restore::{keeps_replaced_data, name_claims, replace},
+    },
+};
+
+/// The backups from which a project is restored.
+struct Sources {
+    /// Those of the namespace's volumes, oldest first.
+    volumes: Vec<BackupSnapshot>,
+    /// The one of them that the user has named.
+    named: Option<BackupSnapshot>,
+    /// What the site backup would create. It is read only if the project has no services, or if the user has named it.
+    objects: Option<RestoredObjects>,
+    /// Whether the user was refused the site backup.
+    is_tenant: bool,
+}
+
+/// Restores a project in the session's namespace. One of which nothing is left comes back on `local_node` by default.
+///
+/// # Errors
+/// Fails unless it is clear which backup is meant, without a confirmation, or if a part is not restored.
+pub async fn restore(
+    session: &mut Session<'_>,
+    name: &str,
+    arguments: &ComposeRestore,
+    local_node: Option<&str>,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let what = format!("failed to restore project {name}");
+    let project = Box::pin(Project::load(session, name)).await?;
+    let nodes = list_if_allowed(session, &NODES).await?;
+    let sources = Box::pin(Sources::read(session, &project, arguments.snapshot.as_deref(), &what)).await?;
+    // Only an administrator may choose a node.
+    let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
+    let node = arguments.node.as_deref().map(node_name).or(default_node);
+    let plan = Plan::new(&Situation {
+        project: &project,
+        sources: &sources,
+        nodes: &nodes,
+        node,
+        is_point_in_time: arguments.snapshot.is_some() && sources.named.is_none(),
+        namespace: session.namespace(),
+        now: session.clock.wall().as_second(),
+        what: &what,
+    })?;
+    print_plan(session, &project, &sources, &plan)?;
+    if let Some(target) = nodes.iter().find(|listed| Some(listed.name()) == node) {
+        warn_of_obstacles(session, &project, target)?;
+    }
+    if !arguments.yes {
+        let place = node.map(|node| format!(" on node/{node}")).unwrap_or_default();
+        let question =
+            format!("Stop project {name}, and replace its volumes, bind mounts and files{place} with these?");
+        backups::confirm(session, &question, &what, stdin)?;
+    }
+
+    let mut errors = Box::pin(create_objects(session, &project, &sources, &what)).await?;
+    let is_undoable = Box::pin(keeps_replaced_data(session)).await?;
+    for (backup, claims) in &plan.restores {
+        let (snapshot, force) = (backup.clone(), arguments.force);
+        let intent = match node {
+            Some(node) => Intent::RestoreOn { snapshot, node: node.to_owned(), force },
+            None => Intent::Restore { snapshot: Some(snapshot), from: None, force },
+        };
+        let mut undoable = claims.clone();
+        undoable.retain(|claim| is_undoable && plan.replaced.contains(claim));
+        Box::pin(replace(session, claims, &intent, &undoable, arguments.wait)).await?;
+    }
+    errors.extend(plan.unrestorable);
+    CliError::if_any(errors)?;
+    if arguments.wait.no_wait {
+        return Ok(());
+    }
+    let restored: Vec<String> = plan.restores.into_values().flatten().collect();
+    let is_undoable = is_undoable && restored.iter().all(|claim| plan.replaced.contains(claim));
+    Box::pin(print_result(session, name, &restored, is_undoable)).await
+}
+
+impl Sources {
+    /// `id` is the start of the ID of a backup of the volumes, or else of the site.
+    async fn read(
+        session: &mut Session<'_>,
+        project: &Project,
+        id: Option<&str>,
+        what: &str,
+    ) -> Result<Self, CliError> {
+        let volumes = backups::list(session, None).await?;
+        let namespace = session.namespace().to_owned();
+        let (named, site_id) = match id.map(|id| selection::find(&volumes, id)) {
+            None => (None, None),
+            Some(Ok(backup)) => (Some(backup.clone()), None),
+            Some(Err(SelectError::UnknownId(id))) => (None, Some(id)),
+            Some(Err(error)) => return Err(backups::selection_error(what, &error, &namespace).into()),
+        };
+        let mut sources = Self { volumes, named, objects: None, is_tenant: false };
+        if !project.workloads.is_empty() && site_id.is_none() {
+            return Ok(sources);
+        }
+
+        let read = Box::pin(restore_objects(session, site_id.clone(), true, what)).await;
+        let error = match read {
+            Ok(objects) => return Ok(Self { objects: Some(objects), ..sources }),
+            Err(error) => error,
+        };
+        // In a new cluster, the error lists the site backups of the others, of which the user must name one.
+        let is_new_cluster = id.is_none() && sources.volumes.iter().all(|backup| backup.is_foreign);
+        let is_absent = matches!(error.reason, Reason::NotFound | Reason::Forbidden);
+        let is_unusable = error.reason == Reason::Conflict && site_id.is_none() && !is_new_cluster;
+        if !is_absent && !is_unusable {
+            return Err(error.into());
+        }
+        if let Some(id) = site_id {
+            return Err(backups::selection_error(what, &SelectError::UnknownId(id), &namespace).into());
+        }
+        writeln!(session.console.err, "note: the services are not restored from a site backup: {}", error.because)?;
+        sources.is_tenant = error.reason == Reason::Forbidden;
+        Ok(sources)
+    }
+}
+
+fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, plan: &Plan) -> Result<(), CliError> {
+    let now = session.clock.wall();
+    if let Some(objects) = sources.objects.as_ref().filter(|objects| !objects.created.is_empty()) {
+        let (id, ago) = (short_backup_id(&objects.snapshot), format::ago(Some(objects.time), now));
+        writeln!(session.console.out, "Site backup {id} ({ago}): {}", objects.created.join(", "))?;
+    }
+    for backup in &sources.volumes {
+        let Some(claims) = plan.restores.get(&backup.id) else { continue };
+        let (id, size_and_age) = (short_backup_id(&backup.id), format::size_and_age(backup.bytes, backup.time, now));
+        writeln!(session.console.out, "Backup {id} ({size_and_age}): {}", name_claims(claims))?;
+        for place in project.places(claims) {
+            writeln!(session.console.out, "  {place}")?;
+        }
+    }
+    let unrestorable = plan.unrestorable.iter().map(|error| format!("{}: {}", error.what, error.because));
+    let warnings: Vec<String> = plan.warnings.iter().cloned().chain(unrestorable).collect();
+    Ok(session.warn(&warnings)?)
+}
+
+/// Warns about the services with volumes that need more of their old node. The data is worth restoring all the same.
+fn warn_of_obstacles(session: &mut Session<'_>, project: &Project, target: &Object) -> Result<(), CliError> {
+    if project.volumes.iter().all(|volume| volume.node.as_deref() == Some(target.name())) {
+        return Ok(());
+    }
+    let obstacles = project.workloads.iter().flat_map(|workload| project.obstacles(workload, target));
+    let warnings: Vec<String> =
+        obstacles.map(|obstacle| format!("the restore does not change that {obstacle}")).collect();
+    Ok(session.warn(&warnings)?)
+}
+
+/// Creates the missing objects of the site backup, or else the namespace that new claims need. Returns the refusals.
+async fn create_objects(
+    session: &mut Session<'_>,
+    project: &Project,
+    sources: &Sources,
+    what: &str,
+) -> Result<Vec<ApiError>, CliError> {
+    if let Some(planned) = &sources.objects {
+        let objects = restore_objects(session, Some(planned.snapshot.clone()), false, what).await?;
+        writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
+        if !objects.created.is_empty() {
+            let remedy = "if the cluster lacks one, run `quorate compose up --build`, or load it";
+            writeln!(session.console.err, "note: built and loaded images are not restored; {remedy}")?;
+        }
+        return Ok(refusals(&objects));
+    }
+    let namespace = session.namespace();
+    let may_be_missing = project.workloads.is_empty() && project.claims.is_empty() && !sources.is_tenant;
+    if may_be_missing && session.find(&NAMESPACES, namespace).await?.is_none() {
+        session.create(&json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": {"name": namespace}})).await?;
+    }
+    Ok(Vec::new())
+}
+
+async fn print_result(
+    session: &mut Session<'_>,
+    name: &str,
+    restored: &[String],
+    is_undoable: bool,
+) -> Result<(), CliError> {
+    let project = Box::pin(Project::load(session, name)).await?;
+    let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));
+    for (node, claims) in by_node(volumes) {
+        project.print_places(session, &claims, node.unwrap_or(format::NONE), is_undoable)?;
+    }
+    if !project.workloads.is_empty() {
+        let next = "`quorate compose ps` shows its services as they start";
+        return Ok(writeln!(session.console.out, "Project {name} is restored. {next}.")?);
+    }
+    let home = project.directory_volume().and_then(|home| home.host_path.as_ref().zip(home.node.as_ref()));
+    let place = match home {
+        Some((directory, node)) => format!("in {directory} on node/{node}"),
+        None => "with its files".to_owned(),
+    };
+    Ok(writeln!(session.console.out, "The data of project {name} is restored. Run `quorate compose up` {place}.")?)
+}

@@ -1,0 +1,246 @@
+//! The choice of the claims that the restore of a project replaces, and of their backups (pure).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_objects::{
+    compose::{HOME_CLAIM, PIN_CLAIM},
+    object::Object,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::{RestoredObjects, VolumeSummary},
+};
+use quorate_storage::{
+    volume_backup::selection::{self, SelectError, SiteMoment, WantedClaim},
+    volume_operation::create::Hold,
+};
+
+use super::{Project, Sources};
+use crate::volume::{backups::selection_error, restore::has_data};
+
+/// What the cluster and the backup target have of a project, and what the user asks for.
+pub(super) struct Situation<'a> {
+    pub(super) project: &'a Project,
+    pub(super) sources: &'a Sources,
+    /// Empty if the user may not list nodes.
+    pub(super) nodes: &'a [Object],
+    /// The node that is to get the volumes.
+    pub(super) node: Option<&'a str>,
+    /// Whether the volumes return to the time of the site backup, instead of their latest backups.
+    pub(super) is_point_in_time: bool,
+    pub(super) namespace: &'a str,
+    /// The time, as a Unix timestamp.
+    pub(super) now: i64,
+    /// The summary of the errors.
+    pub(super) what: &'a str,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The claims to restore, by the ID of their backup.
+    pub(super) restores: BTreeMap<String, Vec<String>>,
+    /// Those of them whose current data is replaced, and can be brought back.
+    pub(super) replaced: BTreeSet<String>,
+    /// The claims that have no data and get none.
+    pub(super) unrestorable: Vec<ApiError>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Plan {
+    pub(super) fn new(situation: &Situation<'_>) -> Result<Self, ApiError> {
+        let project = situation.project;
+        let mut plan = Self::default();
+        if let Some(node) = situation.node.filter(|node| !situation.is_ready(node)) {
+            let because = format!("node/{node} is not Ready, or does not exist");
+            return Err(ApiError::new(Reason::Conflict, situation.what, because).hint("`quorate nodes` lists them"));
+        }
+        let mut chosen = BTreeMap::new();
+        for claim in situation.wanted_claims() {
+            match situation.choose(claim) {
+                Ok(backup) => drop(chosen.insert(claim, backup)),
+                Err(SelectError::NoBackup(_) | SelectError::MissingClaim { .. }) => plan.leave_out(situation, claim),
+                Err(error) => return Err(selection_error(situation.what, &error, situation.namespace)),
+            }
+        }
+
+        let is_lost = |volume: &VolumeSummary| volume.volume.is_some() && !situation.is_on_ready_node(volume);
+        let has_lost_claim = chosen.keys().any(|claim| project.volume(claim).is_some_and(is_lost));
+        for (claim, backup) in chosen {
+            if let Some(volume) = project.volume(claim).filter(|volume| volume.copies > 0) {
+                // After the loss of a machine, the data on the others is newer than any backup.
+                if has_lost_claim && situation.is_on_ready_node(volume) {
+                    plan.warnings.push(format!("pvc/{claim} is on a node that is Ready, and keeps its data"));
+                    continue;
+                }
+                plan.replace(situation, volume)?;
+            }
+            plan.restores.entry(backup).or_default().push(claim.to_owned());
+        }
+        let creates_objects = situation.sources.objects.as_ref().is_some_and(|objects| !objects.created.is_empty());
+        if plan.restores.is_empty() && !creates_objects {
+            let hint = format!("`quorate volume snapshots -n {}` lists the backups", situation.namespace);
+            return Err(ApiError::new(Reason::NotFound, situation.what, "found no backup of its volumes").hint(hint));
+        }
+        Ok(plan)
+    }
+
+    /// Records what becomes of the data that a claim has, unless the restore must not give it up.
+    fn replace(&mut self, situation: &Situation<'_>, volume: &VolumeSummary) -> Result<(), ApiError> {
+        let (claim, Some(current)) = (&volume.claim, volume.node.as_deref()) else { return Ok(()) };
+        let (because, hint) = match (situation.is_ready(current), situation.node) {
+            (true, Some(node)) if node != current => (
+                format!("node/{current} has the data of pvc/{claim} and is Ready"),
+                format!("`quorate compose move {node}` moves the project, and loses nothing"),
+            ),
+            (false, None) => (
+                format!("node/{current} has the data of pvc/{claim} and is not Ready"),
+                "wait for it; or, if the machine is lost for good, name another one with `--node NODE`".to_owned(),
+            ),
+            (true, _) => {
+                self.replaced.insert(claim.clone());
+                return Ok(());
+            }
+            (false, Some(_)) => {
+                self.warnings
+                    .push(format!("the copy of pvc/{claim} on node/{current} is given up, even if it returns"));
+                return Ok(());
+            }
+        };
+        Err(ApiError::new(Reason::Conflict, situation.what, because).hint(hint))
+    }
+
+    /// Records a claim that has no backup.
+    fn leave_out(&mut self, situation: &Situation<'_>, claim: &str) {
+        let volume = situation.project.volume(claim);
+        if volume.is_some_and(|volume| volume.copies > 0 && situation.is_on_ready_node(volume)) {
+            self.warnings.push(format!("pvc/{claim} is not in the backup, and keeps its data"));
+            return;
+        }
+        let stored = situation.project.claims.iter().find(|stored| stored.name() == claim);
+        if stored.is_some_and(|stored| stored.as_claim().bound_volume().is_none() && !Hold::awaits_data(stored)) {
+            return; // It has never had data.
+        }
+        let error = ApiError::new(Reason::NotFound, format!("cannot restore pvc/{claim}"), "it is not in the backup");
+        let hint = "its services wait; to start with an empty volume, delete the claim and run `quorate compose up`";
+        self.unrestorable.push(error.hint(hint));
+    }
+}
+
+impl Situation<'_> {
+    /// For a user who may not list nodes, the cluster decides.
+    fn is_ready(&self, name: &str) -> bool {
+        self.nodes.is_empty() || self.nodes.iter().any(|node| node.name() == name && node.as_node().is_ready())
+    }
+
+    fn is_on_ready_node(&self, volume: &VolumeSummary) -> bool {
+        volume.node.as_deref().is_some_and(|node| self.is_ready(node))
+    }
+
+    /// Returns the project's claims, with those that only its backups still know.
+    fn wanted_claims(&self) -> BTreeSet<&str> {
+        let Sources { volumes: backups, named, objects, .. } = self.sources;
+        let mut wanted: BTreeSet<&str> = self.project.volumes.iter().map(|volume| volume.claim.as_str()).collect();
+        wanted.extend(objects.iter().flat_map(|objects| objects.claims.keys()).map(String::as_str));
+        if self.project.workloads.is_empty() && !self.is_point_in_time {
+            // A backup with the home claim has the whole project. Without one, each service was backed up apart.
+            let whole = backups.iter().rfind(|backup| selection::volume_of(backup, HOME_CLAIM).is_some());
+            let relevant = named.as_ref().or(whole).map_or(backups.as_slice(), std::slice::from_ref);
+            wanted.extend(relevant.iter().flat_map(|backup| &backup.volumes).map(|volume| volume.claim.as_str()));
+        }
+        // On another node, the services of a pin claim would start with empty directories.
+        wanted.remove(PIN_CLAIM);
+        for other in self.project.other_claims.iter().filter(|other| has_data(other) && !other.is_terminating()) {
+            wanted.remove(other.name());
+        }
+        wanted
+    }
+
+    /// Returns the ID of a claim's backup.
+    fn choose(&self, claim: &str) -> Result<String, SelectError> {
+        let Sources { volumes: backups, named, objects, .. } = self.sources;
+        let current = self.project.volume(claim).and_then(|volume| volume.volume.as_deref());
+        // The site backup tells which volume a deleted claim had.
+        if let Some(RestoredObjects { cluster, time, revision, claims, .. }) = objects
+            && let Some(earlier) = claims.get(claim)
+            && named.is_none()
+            && (current.is_none() || self.is_point_in_time)
+        {
+            let moment =
+                SiteMoment { cluster, time: *time, revision: *revision, is_point_in_time: self.is_point_in_time };
+            let wanted = WantedClaim { name: claim, volume: Some(earlier.as_str()) };
+            return selection::select_for_site(backups, wanted, moment, self.now).map(|backup| backup.id);
+        }
+        let wanted = [WantedClaim { name: claim, volume: current }];
+        let id = named.as_ref().map(|backup| backup.id.as_str());
+        selection::select(backups, &wanted, id, self.now).map(|backup| backup.id.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Plans the restore of claims that are on these nodes. Of `n1`, `n2` and `n3`, only `n1` is not Ready.
+    fn plan(placed: &[(&str, &str)], node: Option<&str>) -> Result<Plan, ApiError> {
+        let summary = |(claim, node): &(&str, &str)| VolumeSummary {
+            claim: (*claim).to_owned(),
+            volume: Some((*claim).to_owned()),
+            node: Some((*node).to_owned()),
+            copies: 1,
+            ..VolumeSummary::default()
+        };
+        let project = Project { volumes: placed.iter().map(summary).collect(), ..Project::default() };
+        let backup = |id: &str, claims: &[&str]| {
+            let volume = |claim: &&str| BackedUpVolume {
+                claim: (*claim).to_owned(),
+                directory: (*claim).to_owned(),
+                ..BackedUpVolume::default()
+            };
+            BackupSnapshot {
+                id: id.to_owned(),
+                volumes: claims.iter().map(volume).collect(),
+                ..BackupSnapshot::default()
+            }
+        };
+        let volumes = vec![backup("a", &[HOME_CLAIM, "db", "removed"]), backup("b", &[HOME_CLAIM, PIN_CLAIM, "db"])];
+        let sources = Sources { volumes, named: None, objects: None, is_tenant: false };
+        let nodes = [("n1", "Unknown"), ("n2", "True"), ("n3", "True")].map(|(name, ready)| {
+            let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+            Object::from_value(
+                json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": status}),
+            )
+            .unwrap()
+        });
+        Plan::new(&Situation {
+            project: &project,
+            sources: &sources,
+            nodes: &nodes,
+            node,
+            is_point_in_time: false,
+            namespace: "shop",
+            now: 0,
+            what: "failed",
+        })
+    }
+
+    #[test]
+    fn deleted_project_gets_the_claims_of_its_latest_backup() {
+        assert_eq!(json!(plan(&[], None).unwrap().restores), json!({"b": [HOME_CLAIM, "db"]}));
+    }
+
+    #[test]
+    fn only_a_named_node_gives_up_data_and_only_on_a_node_that_is_not_ready() {
+        let on = |node| [(HOME_CLAIM, node), ("db", node)];
+        assert!(plan(&on("n1"), None).unwrap_err().hint.unwrap().contains("--node"));
+        assert!(plan(&on("n3"), Some("n2")).unwrap_err().hint.unwrap().contains("compose move n2"));
+        assert_eq!(plan(&on("n2"), None).unwrap().replaced.len(), 2);
+
+        let lost = plan(&on("n1"), Some("n2")).unwrap();
+        assert_eq!((lost.restores["b"].len(), lost.replaced.len(), lost.warnings.len()), (2, 0, 2));
+        let spread = plan(&[(HOME_CLAIM, "n1"), ("db", "n3")], Some("n2")).unwrap();
+        assert_eq!(json!(spread.restores), json!({"b": [HOME_CLAIM]}));
+    }
+}

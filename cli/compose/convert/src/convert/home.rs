@@ -1,0 +1,304 @@
+//! The project's home: the one node of its data, and the claims that make that data a unit.
+//!
+//! A service with local data lists [`HOME_CLAIM`], and the claims in place of its bind mounts. These take the place of
+//! a node affinity, so the service follows when a move or a restore brings them to another node.
+//!
+//! Invariant: a service joins the home only if that cannot separate it from its data or from its constraints.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+};
+
+use quorate_storage::in_place::{InPlace, MAX_FILES_BYTES};
+use serde_json::json;
+
+use super::{
+    context::Context,
+    directories::{self, Local},
+    host_path::{self, PathClass},
+    mount_source::{Mount, Source},
+    path_choices::{Choice, PathChoices},
+    pinning::{Tie, Workload},
+};
+use crate::{
+    cluster::{Cluster, HOME_CLAIM, MountRecord, Pin, Place},
+    names::dns_label,
+    node::Node,
+};
+
+/// A claim that pods list without mounting it.
+#[derive(Debug, Clone)]
+pub(super) struct ListedClaim {
+    /// `None` for a home without files, or one whose node is left to the scheduler.
+    pub(super) place: Option<InPlace>,
+    pub(super) node: Option<String>,
+}
+
+/// The claims that hold a project together.
+#[derive(Debug, Default)]
+pub(super) struct Home {
+    /// By name.
+    pub(super) claims: BTreeMap<String, ListedClaim>,
+    /// The claims that each service lists.
+    pub(super) listed: BTreeMap<String, BTreeSet<String>>,
+    /// The services that these claims keep in place without a pin.
+    pub(super) unpinned: BTreeSet<String>,
+    /// See [`crate::ProjectStorage::released`].
+    pub(super) released: BTreeSet<String>,
+}
+
+/// A mount of a node's data.
+struct DataPath<'b> {
+    service: &'b str,
+    path: &'b str,
+    node: Option<&'b str>,
+}
+
+/// The decisions about mounts and pins from which the home follows.
+pub(super) struct Planner<'a, 'b> {
+    pub(super) cluster: &'b Cluster,
+    pub(super) workloads: &'b [Workload<'a>],
+    pub(super) ties: &'b BTreeMap<String, Tie<'a>>,
+    pub(super) choices: &'b PathChoices,
+    pub(super) record: &'b MountRecord,
+}
+
+impl Home {
+    /// Returns whether a path on `node` belongs to one of the claims.
+    pub(super) fn contains(&self, node: Option<&str>, path: &str) -> bool {
+        self.claim_of(node, path).is_some()
+    }
+
+    fn claim_of(&self, node: Option<&str>, path: &str) -> Option<&str> {
+        let (name, _) = self.claims.iter().find(|(_, claim)| {
+            let is_on_node = claim.node.as_deref().zip(node).is_none_or(|(own, node)| own == node);
+            is_on_node && claim.place.as_ref().is_some_and(|place| place.contains(path))
+        })?;
+        Some(name)
+    }
+}
+
+impl<'a, 'b> Planner<'a, 'b> {
+    pub(super) fn plan(&self, context: &mut Context<'_>) -> Home {
+        let mut home = Home::default();
+        let paths = self.data_paths();
+        self.place_directories(context, &paths, &mut home);
+
+        let node = self.home_node(context, &paths);
+        let members = self.members(context, node.as_deref(), &paths);
+        if !members.is_empty() {
+            let place = self.project_files(context, node.as_deref(), &paths, &home);
+            home.claims.insert(HOME_CLAIM.to_owned(), ListedClaim { place, node });
+        }
+        for DataPath { service, path, node } in &paths {
+            let claim = home.claim_of(*node, path).filter(|claim| *claim != HOME_CLAIM).map(str::to_owned);
+            home.listed.entry((*service).to_owned()).or_default().extend(claim);
+        }
+        for member in members {
+            home.listed.entry(member.to_owned()).or_default().insert(HOME_CLAIM.to_owned());
+            let mut own_paths = paths.iter().filter(|path| path.service == member);
+            if !self.ties[member].needs_machine && own_paths.all(|it| home.contains(it.node, it.path)) {
+                home.unpinned.insert(member.to_owned());
+            }
+        }
+        home
+    }
+
+    /// Returns the mounts of a node's data, a directory before its children.
+    fn data_paths(&self) -> Vec<DataPath<'b>> {
+        let mut paths = Vec::new();
+        for workload in self.workloads {
+            let service = workload.group.name();
+            let node = self.ties[service].node.as_deref();
+            paths.extend(workload.mounts.iter().filter_map(data_path).map(|path| DataPath { service, path, node }));
+        }
+        paths.sort_by_key(|mounted| Path::new(mounted.path));
+        paths
+    }
+
+    /// Adds a claim in place for each mounted directory that has one, or that belongs to the project.
+    fn place_directories(&self, context: &Context<'_>, paths: &[DataPath<'_>], home: &mut Home) {
+        let site = context.site;
+        for &DataPath { path, node, .. } in paths {
+            if home.contains(node, path) {
+                continue;
+            }
+            let choice = self.choices.of(Path::new(path));
+            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != HOME_CLAIM);
+            if let Some((name, claim)) = existing {
+                let is_exact = claim.in_place.as_ref().is_some_and(|place| place.directory == path);
+                if choice == Some(Choice::Host) && is_exact {
+                    home.released.insert(name.to_owned());
+                    continue;
+                }
+                let node = claim.node.clone().or_else(|| node.map(str::to_owned));
+                home.claims.insert(name.to_owned(), ListedClaim { place: claim.in_place.clone(), node });
+                continue;
+            }
+            let Some(node) = node.filter(|_| site.allows_paths_in_place()) else { continue };
+            let is_local = site.local_node.as_deref() == Some(node);
+            let is_wanted = match choice {
+                Some(choice) => choice == Choice::Volume,
+                None => is_local && Path::new(path).starts_with(context.directory),
+            };
+            let is_file = is_local && Local::inspect(context.files, Path::new(path)) == Local::File;
+            let Some(place) = InPlace::parse(path, None).ok().filter(|_| is_wanted && !is_file) else { continue };
+            let name = self.free_name(context, path, node, home);
+            home.claims.insert(name, ListedClaim { place: Some(place), node: Some(node.to_owned()) });
+        }
+    }
+
+    /// Returns the name for a new claim in place. It is that of an existing one whose directory has been renamed.
+    fn free_name(&self, context: &Context<'_>, path: &str, node: &str, home: &Home) -> String {
+        let is_recorded = |place: &InPlace| {
+            let mut places = self.record.directories.values().map(|directory| &directory.place);
+            places.any(|recorded| matches!(recorded, Place::Host { path, .. } if place.contains(path)))
+        };
+        let is_free = |name: &str| match self.cluster.claims.get(name) {
+            _ if home.claims.contains_key(name) || self.mounts_claim(name) => false,
+            Some(claim) => {
+                let is_abandoned = claim.in_place.as_ref().is_some_and(|place| !is_recorded(place));
+                claim.is_own && is_abandoned && claim.node.as_deref() == Some(node)
+            }
+            None => true,
+        };
+        let preferred = directories::claim_name(context, Path::new(path));
+        let mut name = preferred.clone();
+        let mut number = 1;
+        while !is_free(&name) {
+            number += 1;
+            name = dns_label(&format!("{preferred}-{number}"));
+        }
+        name
+    }
+
+    fn mounts_claim(&self, name: &str) -> bool {
+        let mut mounts = self.workloads.iter().flat_map(|workload| &workload.mounts);
+        mounts.any(|mount| matches!(&mount.source, Source::Claim(claim) if claim.name == name))
+    }
+
+    /// Returns the node of the home, unless it is unknown or left to the scheduler.
+    fn home_node(&self, context: &Context<'_>, paths: &[DataPath<'_>]) -> Option<String> {
+        if let Some(claim) = self.cluster.claims.get(HOME_CLAIM).filter(|claim| claim.is_bound) {
+            return claim.node.clone();
+        }
+        let own_claims = self.cluster.claims.values().filter(|it| it.is_own && it.replicated_class.is_none());
+        let of_claims = own_claims.filter_map(|claim| claim.node.as_deref());
+        let of_ties = self.ties.values().filter(|tie| tie.has_local_claim).filter_map(|tie| tie.node.as_deref());
+        let local = context.site.local_node.as_deref().filter(|node| !self.cluster.closed_nodes.contains(*node));
+        let mut candidates = paths.iter().filter_map(|path| path.node).chain(of_ties).chain(of_claims).chain(local);
+        let exists = |node: &&str| self.cluster.nodes.is_empty() || self.cluster.nodes.contains_key(*node);
+        candidates.find(exists).map(str::to_owned)
+    }
+
+    /// Returns the services that list the home. There are none if none of them would have data.
+    fn members(&self, context: &Context<'_>, node: Option<&str>, paths: &[DataPath<'_>]) -> Vec<&'b str> {
+        let exists = self.cluster.claims.contains_key(HOME_CLAIM);
+        if !exists && context.site.lacks_project_support {
+            return Vec::new();
+        }
+        let mut members = Vec::new();
+        let mut has_data = exists;
+        for (service, tie) in self.ties {
+            let is_keeper = tie.has_local_claim || paths.iter().any(|path| path.service == service);
+            if (is_keeper || tie.needs_company) && self.may_join(tie, node, paths) {
+                has_data |= is_keeper;
+                members.push(service.as_str());
+            }
+        }
+        if has_data { members } else { Vec::new() }
+    }
+
+    /// The answer must not change once the services have a node, or the second `up` would replace their pods.
+    fn may_join(&self, tie: &Tie<'_>, home_node: Option<&str>, paths: &[DataPath<'_>]) -> bool {
+        let is_member = |service: &str| tie.component.iter().any(|name| name == service);
+        let mut workloads = self.workloads.iter().filter(|workload| is_member(workload.group.name()));
+        let lists_home =
+            |name: &String| self.cluster.services.get(name).is_some_and(|it| it.claims.contains(HOME_CLAIM));
+        let has_joined = tie.component.iter().any(lists_home);
+        let has_paths = paths.iter().any(|path| is_member(path.service));
+        let has_affinity = tie.anchor.as_ref().is_some_and(|anchor| anchor.pin != Pin::Claim);
+        let runs_anywhere = !tie.needs_machine && workloads.all(|workload| self.runs_anywhere(workload));
+
+        if let Some((own, home_node)) = tie.node.as_deref().zip(home_node) {
+            return own == home_node && (has_joined || has_paths || has_affinity || runs_anywhere);
+        }
+        if has_joined {
+            // A user who may not read volumes learns no node from the claims of a project without pods.
+            return tie.is_bound || home_node.is_none() || runs_anywhere;
+        }
+        // Otherwise their node is settled or about to be, and nothing tells whether it is the home's.
+        let is_open = !tie.is_bound && tie.node.is_none() && !has_paths && !has_affinity;
+        is_open && runs_anywhere
+    }
+
+    /// Returns whether nothing in the file selects the nodes of a service.
+    fn runs_anywhere(&self, workload: &Workload<'a>) -> bool {
+        let architectures: BTreeSet<_> = self.cluster.nodes.values().map(|it| it.get("kubernetes.io/arch")).collect();
+        let is_selective = |service: &Node| {
+            let has_devices = service.get("gpus").or(service.at(&["deploy", "resources", "reservations", "devices"]));
+            has_devices.is_some() || service.get("platform").is_some() && architectures.len() != 1
+        };
+        let mounts_socket =
+            |mount: &Mount<'_>| matches!(&mount.source, Source::Host { path, .. } if host_path::is_docker_socket(path));
+        let has_selective_member = workload.group.members.iter().any(|member| is_selective(member.node));
+        workload.constraints.is_empty() && !has_selective_member && !workload.mounts.iter().any(mounts_socket)
+    }
+
+    /// Returns the files that the project needs on its node besides its directories. Only an `up` there knows them.
+    fn project_files(
+        &self,
+        context: &mut Context<'_>,
+        node: Option<&str>,
+        paths: &[DataPath<'_>],
+        home: &Home,
+    ) -> Option<InPlace> {
+        let site = context.site;
+        let existing = site.claim(HOME_CLAIM).and_then(|claim| claim.in_place.clone());
+        let is_present = |path: &Path| Local::inspect(context.files, path) != Local::Missing;
+        // Another directory may hold a second part of the project.
+        let belongs_to_other = existing.as_ref().is_some_and(|place| {
+            Path::new(&place.directory) != context.directory && place.paths().iter().any(|path| is_present(path))
+        });
+        if node.is_none() || site.local_node.as_deref() != node || belongs_to_other || !site.allows_paths_in_place() {
+            return existing;
+        }
+
+        // Mounted paths come first, because a service cannot start without them.
+        let mut wanted: Vec<PathBuf> = paths.iter().filter(|it| it.node == node).map(|it| it.path.into()).collect();
+        let mounts = self.workloads.iter().flat_map(|workload| &workload.mounts);
+        wanted.extend(mounts.filter_map(|mount| mount.options.copied_from.clone()));
+        wanted.extend(context.read_paths.borrow().iter().cloned());
+        // The services of other profiles need theirs too.
+        wanted.extend(existing.iter().flat_map(InPlace::paths).filter(|path| is_present(path)));
+        wanted.retain(|path| self.choices.of(path) != Some(Choice::Host));
+        wanted.retain(|path| !home.contains(node, &path.to_string_lossy()));
+
+        let mut files = BTreeSet::new();
+        for path in &wanted {
+            let has_listed_parent = wanted.iter().any(|other| other != path && path.starts_with(other));
+            let relative = path.strip_prefix(context.directory).ok().and_then(Path::to_str);
+            let Some(relative) = relative.filter(|relative| !relative.is_empty() && !has_listed_parent) else {
+                continue;
+            };
+            files.insert(relative);
+            if json!(files).to_string().len() > MAX_FILES_BYTES {
+                files.remove(relative);
+                let limit = format!("the names of the project's files exceed the limit of {MAX_FILES_BYTES} bytes");
+                let warning = context.root.report(format!("{limit}, so backups and moves leave out {relative}"));
+                context.warn(warning.hint("mount directories in place of single files"));
+            }
+        }
+        let directory = context.directory.to_str().filter(|_| !files.is_empty())?;
+        InPlace::parse(directory, Some(&json!(files).to_string())).ok()
+    }
+}
+
+/// Returns the path of a mount that holds data of one node.
+pub(super) fn data_path<'m>(mount: &'m Mount<'_>) -> Option<&'m str> {
+    match &mount.source {
+        Source::Host { path, node } if node.is_some() || host_path::classify(path) == PathClass::Data => Some(path),
+        _ => None,
+    }
+}

@@ -1,0 +1,134 @@
+//! Tests of a project's home and its volumes in place.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::HOME_CLAIM;
+
+fn world(files: &[&'static str]) -> World {
+    World { supports_projects: true, ..World::new(files) }
+}
+
+impl World {
+    fn move_all(&mut self, node: &str) {
+        for claim in self.cluster.claims.values_mut() {
+            claim.node = Some(node.to_owned());
+        }
+        for service in self.cluster.services.values_mut() {
+            service.node = Some(node.to_owned());
+        }
+        self.cluster.follow_moves();
+    }
+
+    fn files_of_home(&self) -> String {
+        let place = self.cluster.claims[HOME_CLAIM].in_place.as_ref();
+        place.and_then(|place| place.files.as_ref()).map(|files| files.join(" ")).unwrap_or_default()
+    }
+}
+
+#[test]
+fn claims_take_the_place_of_a_pin_unless_something_cannot_move() {
+    for (services, on_node, on_laptop) in [
+        (DATA, "/shop/data bind-data compose-home", "bind-data compose-home"),
+        ("a: <volumes: ['./conf:/c:ro']>", "/shop/conf bind-conf compose-home", "copy"),
+        ("a: <volumes: ['./conf/a:/a:ro']>", "copy", "copy"),
+        ("a: <volumes: ['./conf/a:/a:ro', 'x:/x']>", "/shop/conf/a x compose-home", "copy x compose-home"),
+        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home", "copy"),
+        ("a: <volumes: ['./conf/new:/n', './conf:/c']>", "/shop/conf /shop/conf/new bind-conf compose-home", ""),
+        ("a: <volumes: ['./a_b:/1', './a-b:/2']>", "/shop/a_b /shop/a-b bind-a-b bind-a-b-2 compose-home", ""),
+        ("a: <volumes: ['/srv/m:/m', 'x:/x']>", "/srv/m x compose-home @n1", ""),
+        ("a: <volumes: ['../m:/m']>", "/m compose-home @n1", ""),
+        ("a: <volumes: ['x:/x'], devices: [/dev/sda]>", "x /dev/sda compose-home @n1", ""),
+        (
+            "a: <ports: ['127.0.0.1:1:1']>, b: <volumes: ['x:/x']>",
+            "compose-home; x compose-home",
+            "compose-home; x compose-home",
+        ),
+        ("a: <ports: ['127.0.0.1:1:1']>, b: <ports: [1]>", "@n1; ", "compose-node; "),
+    ] {
+        for (machine, expected) in [("n1", on_node), ("laptop", on_laptop)] {
+            if expected.is_empty() {
+                continue;
+            }
+            let mut world = world(&["conf/a"]);
+            let sorted = |text: String| text.split("; ").map(|it| it.split(' ').map(str::to_owned).collect()).collect();
+            for _ in 0..2 {
+                let found: Vec<BTreeSet<String>> = sorted(world.storage(machine, services));
+                assert_eq!(found, sorted(expected.to_owned()), "{services} on {machine}");
+            }
+        }
+    }
+}
+
+#[test]
+fn new_volume_joins_the_others_unless_its_service_selects_a_node() {
+    let mut world = world(&[]);
+    world.add_old_claim("x", "n2");
+    let own = "c: <volumes: [/v], deploy: {placement: {constraints: [node.hostname == n3]}}>";
+    let project = world.up("n1", &format!("a: <volumes: ['x:/x']>, b: <volumes: ['db-data:/d']>, {own}")).unwrap();
+    assert_eq!(describe(&project), "x compose-home; db-data compose-home; c-v @n3");
+    assert_eq!(project.storage.placements, BTreeMap::from([(HOME_CLAIM.to_owned(), "n2".to_owned())]));
+    assert_eq!(world.files_of_home(), "", "the files are on another node");
+}
+
+#[test]
+fn project_that_is_spread_keeps_each_service_with_its_data() {
+    let mut world = world(&[]);
+    world.add_old_claim("x", "n2");
+    world.add_old_claim("db-data", "n3");
+    assert_eq!(world.storage("n1", "a: <volumes: ['x:/x']>, b: <volumes: ['db-data:/d']>"), "x compose-home; db-data");
+}
+
+#[test]
+fn moved_project_stays_moved_whichever_machine_runs_up() {
+    let services = "db: <volumes: ['./pg:/d'], env_file: db.env>, web: <ports: ['127.0.0.1:1:1']>";
+    let mut world = world(&["pg/rows", "unrelated"]);
+    world.files.extend([("db.env", "A=1".to_owned()), (".env", "B=1".to_owned())]);
+    let before = world.storage("n1", services);
+    assert_eq!(before, "/shop/pg bind-pg compose-home; compose-home");
+    world.move_all("n2");
+    for machine in ["n1", "laptop", "n2"] {
+        let project = world.up(machine, services).unwrap();
+        assert_eq!(describe(&project), before, "{machine}");
+        assert_eq!(project.services[0].storage.node.as_deref(), Some("n2"), "{machine}");
+        assert_eq!(has_warning(&project, "the files here are not used"), machine != "n2", "{machine}");
+        assert_eq!(world.files_of_home(), ".env compose.yaml db.env", "{machine}");
+    }
+}
+
+#[test]
+fn project_of_release_0_3_keeps_its_paths_and_its_copies() {
+    let services = "db: <volumes: ['./pg:/d', './conf/a:/a:ro']>, web: <volumes: ['./html:/h:ro']>";
+    let mut world = World::new(&["pg/rows", "conf/a", "html/index"]);
+    assert_eq!(world.storage("n1", services), "copy /shop/pg @n1; copy");
+    world.supports_projects = true;
+    let project = world.up("n1", services).unwrap();
+    assert_eq!(describe(&project), "/shop/conf/a /shop/pg bind-pg compose-home; copy");
+    assert!(has_warning(&project, "`./html` stays a copy"));
+    assert_eq!(world.files_of_home(), "compose.yaml conf/a html");
+
+    world.choices = "./html: volume";
+    assert!(world.storage("n1", services).ends_with("; /shop/html bind-html compose-home"));
+    world.choices = "./html: copy";
+    assert!(world.storage("n1", services).ends_with("; copy"));
+}
+
+#[test]
+fn file_includes_and_excludes_paths() {
+    let services = "a: <volumes: ['./cache:/c', '/srv/photos:/p']>";
+    let mut world = world(&[]);
+    assert_eq!(world.storage("n1", services), "/shop/cache /srv/photos bind-cache compose-home @n1");
+    world.choices = "./cache: host, /srv/photos: volume";
+    let project = world.up("n1", services).unwrap();
+    assert_eq!(describe(&project), "/shop/cache /srv/photos bind--srv-photos compose-home @n1");
+    assert_eq!(project.storage.released, BTreeSet::from(["bind-cache".to_owned()]));
+    let annotations = &workload(&project, "a")["metadata"]["annotations"];
+    assert_eq!(annotations["quorate.dev/backup-exclude-paths"], r#"["/shop/cache"]"#);
+
+    for (choices, expected) in [("./cache: copy", "cannot be the copy"), ("./cache: yes", "`volume`, `host` or `copy`")]
+    {
+        world.choices = choices;
+        let error = world.up("n1", services).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,83 @@
+//! Compose projects: volumes in place, the claims that stay together, and the restore after the loss of a machine.
+
+use quorate_objects::compose::{HOME_CLAIM, PROJECT_LABEL};
+use quorate_policy::pod_security::ENFORCE;
+use quorate_proto::rpc::volume::MAX_VOLUMES;
+use quorate_storage::{in_place::HOST_PATH, volume_operation::markers};
+
+use super::*;
+use crate::controllers::persistent_volume::SELECTED_NODE;
+
+/// Returns a cluster in which a project without pods has its home claim and `count` volumes in place on n1.
+fn project(count: usize) -> Cluster {
+    let mut cluster = empty_cluster();
+    for name in (0..count).map(|number| format!("bind-{number}")).chain([HOME_CLAIM.to_owned()]) {
+        let mut own = claim(&name);
+        own["metadata"]["labels"] = json!({PROJECT_LABEL: "shop"});
+        own["metadata"]["annotations"] = json!({SELECTED_NODE: "n1", HOST_PATH: format!("/srv/{name}")});
+        cluster.apply(own);
+    }
+    cluster.run();
+    cluster
+}
+
+fn plan_restore_on(cluster: &Cluster, node: &str) -> Result<Operation, CreateError> {
+    let claims = [RestoredClaim { claim: cluster.stored_claim(DATA), from: None }];
+    cluster.new_operation().restore(&cluster.objects, "default", &claims, BACKUP.to_owned(), Some(node), false)
+}
+
+#[test]
+fn stopped_project_moves_as_a_whole_with_its_paths() {
+    let mut cluster = project(2);
+    let id = cluster.start_operation(cluster.plan_move("bind-0", Some("n2")));
+    let volumes = cluster.operation(&id).volumes;
+    let paths: Vec<String> = volumes.into_iter().map(|volume| volume.in_place.unwrap().directory).collect();
+    assert_eq!(paths, ["/srv/bind-0", "/srv/bind-1", "/srv/compose-home"]);
+}
+
+#[test]
+fn project_beyond_the_limit_of_an_operation_is_backed_up_in_parts() {
+    let cluster = project(MAX_VOLUMES);
+    assert_eq!(cluster.plan_backup("bind-0", true).unwrap().volumes.len(), 1);
+    assert!(matches!(cluster.plan_move("bind-0", Some("n2")), Err(CreateError::TooManyVolumes)));
+}
+
+#[test]
+fn path_is_not_used_once_its_namespace_forbids_host_paths() {
+    let mut cluster = project(1);
+    let metadata = json!({"name": "default", "labels": {ENFORCE: "baseline"}});
+    cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}));
+    let id = cluster.start_operation(cluster.plan_restore("bind-0"));
+    assert!(cluster.operation_error(&id).contains("forbids host paths"));
+}
+
+#[test]
+fn restore_on_another_node_gives_up_only_the_copy_of_a_node_that_is_not_ready() {
+    let mut cluster = database();
+    assert!(matches!(plan_restore_on(&cluster, "n3"), Err(CreateError::DataElsewhere { .. })));
+
+    cluster.partitioned.extend(["n1".to_owned()]);
+    cluster.advance(60);
+    let id = cluster.start_operation(plan_restore_on(&cluster, "n3"));
+    cluster.complete_steps_until(&id, Phase::Stopping);
+    assert_eq!(cluster.volume_node(DATA), "n1");
+
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.show(), ["db n3 Ready"]);
+    assert!(markers::is_outdated(cluster.volume_of(DATA), None));
+}
+
+#[test]
+fn node_that_returns_during_the_download_keeps_its_data() {
+    let mut cluster = database();
+    cluster.partitioned.extend(["n1".to_owned()]);
+    cluster.advance(60);
+    let id = cluster.start_operation(plan_restore_on(&cluster, "n3"));
+    cluster.complete_steps_until(&id, Phase::Copying);
+
+    cluster.partitioned.clear();
+    cluster.advance(5);
+    assert!(cluster.operation_error(&id).contains("is Ready"));
+    assert_eq!(cluster.volume_node(DATA), "n1");
+    assert!(cluster.is_released(DATA));
+}

@@ -1,0 +1,47 @@
+//! Signals, and the second start of a container that was stopped on request.
+
+use bollard::{
+    models::{ContainerCreateBody, ContainerInspectResponse, ContainerStateStatusEnum},
+    query_parameters::KillContainerOptionsBuilder,
+};
+use quorate_runtime::{ContainerSpec, Role, RuntimeError};
+
+use super::convert;
+use crate::docker::{Docker, QUERY_TIMEOUT};
+
+impl Docker {
+    /// Returns the ID of a container to start. The engine cannot give a writable layer to another
+    /// container, so an exited one of this name is used again if `spec` keeps its files.
+    pub(crate) async fn resume_or_create(
+        &self,
+        name: &str,
+        body: ContainerCreateBody,
+        spec: &ContainerSpec,
+    ) -> Result<String, RuntimeError> {
+        let resumable = match spec.keeps_files {
+            true => match self.inspect(name).await {
+                Err(RuntimeError::NotFound(_)) => None,
+                inspected => self.resumable_id(&inspected?, spec),
+            },
+            false => None,
+        };
+        match resumable {
+            Some(id) => Ok(id),
+            None => Box::pin(self.create_or_replace(name, body)).await,
+        }
+    }
+
+    fn resumable_id(&self, inspected: &ContainerInspectResponse, spec: &ContainerSpec) -> Option<String> {
+        let has_exited = inspected.state.as_ref()?.status == Some(ContainerStateStatusEnum::EXITED);
+        let found = convert::from_inspect(inspected, &self.config.network)?;
+        // A container is tied to the sandbox that it was created in.
+        let role = Role::Container { name: spec.name.clone(), hash: spec.hash.clone(), sandbox: spec.sandbox.clone() };
+        (has_exited && found.role == role).then_some(found.id)
+    }
+
+    pub(crate) async fn send_signal(&self, id: &str, signal: &str) -> Result<(), RuntimeError> {
+        let options = || Some(KillContainerOptionsBuilder::new().signal(signal).build());
+        self.call("signalling a container", QUERY_TIMEOUT, async |client| client.kill_container(id, options()).await)
+            .await
+    }
+}

@@ -1,0 +1,382 @@
+//! The data of volumes in place, which is at a path of the user's and perhaps on another file system.
+//!
+//! New data is staged like that of any volume. It replaces the entries of the directory, and not the directory itself,
+//! which may be a mount point, or be mounted by the container of another project.
+//!
+//! Invariant: an entry is complete wherever it has its name, and the marker is written between the departure of the
+//! last old entry and the arrival of the first new one. Each function can therefore be repeated after a power cut.
+
+use std::{
+    ffi::OsString,
+    fs, io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use quorate_fs::{atomic_file, if_exists, mount_table};
+use quorate_storage::in_place::InPlace;
+
+use super::{DISPLACED, Fate, Layout, WorkDir, component, exists, write};
+use crate::{disk::Space, error::VolumeError, files, space};
+
+/// The directory beside an entry that holds it while it is copied from another file system, or deleted.
+const TRANSIT: &str = ".quorate-transit";
+
+/// The directory in a work directory with the copies of the claims that are a list of files.
+const GATHERED: &str = "gathered";
+
+impl Layout {
+    /// Returns the directory from which an operation reads a volume in place. That of a list of files is a copy,
+    /// which [`gather`] fills.
+    ///
+    /// # Errors
+    /// Fails if the directory is missing, or cannot be read as a whole.
+    pub async fn readable(&self, work: &WorkDir, name: &str, place: &InPlace) -> Result<PathBuf, VolumeError> {
+        let directory = self.resolve(place).await?;
+        match place.files {
+            Some(_) => Ok(work.path.join(GATHERED).join(component(name)?)),
+            None => Ok(directory),
+        }
+    }
+
+    /// Like [`Self::install`], for a volume in place. Its ordinary directory stays empty.
+    ///
+    /// # Errors
+    /// Fails if there is no staged copy, if a file system lacks the room, or if an entry cannot be moved.
+    pub async fn install_in_place(
+        &self,
+        work: &WorkDir,
+        name: &str,
+        place: &InPlace,
+        marker: &str,
+        fate: Fate,
+    ) -> Result<(), VolumeError> {
+        if self.is_installed(work, name, marker).await? {
+            return write(&self.made.join(name), "").await;
+        }
+        let staged = work.staged(name)?;
+        if !inspect(&staged).await?.is_some_and(|found| found.is_dir()) {
+            return Err(VolumeError::io("find the directory", &staged)(io::ErrorKind::NotFound.into()));
+        }
+        let is_new = !exists(Path::new(&place.directory)).await?;
+        create_directory(Path::new(&place.directory)).await?;
+        let directory = self.resolve(place).await?;
+        // A list of files does not own its directory, unless it has created it.
+        if is_new {
+            copy_attributes(work, &staged, &directory).await?;
+        }
+        if self.marker(name).await?.as_deref() != Some(marker) {
+            let displaced = match fate {
+                Fate::Delete => work.path.join(DISPLACED).join(name),
+                Fate::Keep => self.kept(name, &work.id).await?,
+            };
+            Box::pin(displace(work, place, &directory, &staged, &displaced)).await?;
+            if fate == Fate::Keep && exists(&displaced).await? {
+                let path = displaced.display();
+                tracing::warn!(directory = place.directory, %path, "kept old data; delete it if it is not needed");
+            }
+            self.mark(name, marker).await?;
+        }
+        for entry in entries(&staged, place).await? {
+            Box::pin(move_entry(work, &staged.join(&entry), &directory.join(&entry))).await?;
+        }
+        if place.files.is_none() {
+            copy_attributes(work, &staged, &directory).await?;
+        }
+        create_directory(&self.volume(name)?).await?;
+        files::sync(&directory).await?;
+        // One rename ends the installation, because a part of the staged copy would be installed again.
+        discard(&staged).await?;
+        write(&self.made.join(name), "").await
+    }
+
+    /// Returns the directory of a volume in place without symbolic links.
+    async fn resolve(&self, place: &InPlace) -> Result<PathBuf, VolumeError> {
+        let given = Path::new(&place.directory);
+        let found = files::blocking("inspect", given, |path| if_exists(path.canonicalize())).await?;
+        let directory = found.ok_or_else(|| VolumeError::Missing(given.to_owned()))?;
+        let own_paths = InPlace { directory: directory.display().to_string(), files: place.files.clone() }.paths();
+        let data_dir = files::blocking("inspect", &self.data_dir, Path::canonicalize).await?;
+        if own_paths.iter().any(|path| path.starts_with(&data_dir) || data_dir.starts_with(path)) {
+            return Err(VolumeError::OverlapsDataDirectory(directory));
+        }
+        let mounts = files::blocking("list the mounts in", &directory, |_| mount_table::read()).await?;
+        let is_inside = |point: &Path| point != directory && own_paths.iter().any(|path| point.starts_with(path));
+        match mounts.into_iter().find(|mount| is_inside(&mount.mount_point)) {
+            Some(mount) => Err(VolumeError::NestedMount(mount.mount_point)),
+            None => Ok(directory),
+        }
+    }
+}
+
+/// Makes `copy` a directory with the present state of a list of files, unless it already is. A file that is missing is
+/// left out, and a listed link is followed, as a bind mount follows it.
+///
+/// # Errors
+/// Fails if a file cannot be read, or the copy does not fit.
+pub async fn gather(work: &WorkDir, place: &InPlace, copy: &Path) -> Result<(), VolumeError> {
+    let Some(listed) = &place.files else { return Ok(()) };
+    let directory = Path::new(&place.directory);
+    let mut present = Vec::new();
+    for file in listed {
+        if exists(&directory.join(file)).await? {
+            present.push(Path::new(".").join(file));
+        }
+    }
+    let mut state = String::new();
+    if !present.is_empty() {
+        let find = work.program("find", &["-H"]).args(present.clone()).args(["-printf", "%i %C@ %s\n"]);
+        state = find.current_dir(directory).run().await?.stdout;
+    }
+    let mut state_file = copy.as_os_str().to_owned();
+    state_file.push(".state");
+    let state_file = PathBuf::from(state_file);
+    let copied = files::blocking("read", &state_file, |file| if_exists(fs::read_to_string(file))).await?;
+    if copied.as_ref() == Some(&state) && exists(copy).await? {
+        return Ok(());
+    }
+    super::remove_file(&state_file).await?;
+    files::remove(copy).await?;
+    create_directory(copy).await?;
+    copy_attributes(work, directory, copy).await?;
+    if !present.is_empty() {
+        let options = ["--archive", "-H", "--reflink=auto", "--parents", "--target-directory"];
+        let program = work.program("cp", &options).arg(copy).arg("--").args(present).current_dir(directory);
+        space::watch(work, async { program.run().await.map_err(VolumeError::from) }).await?;
+        files::sync(copy).await?;
+    }
+    write(&state_file, &state).await
+}
+
+/// Moves the old data in `directory` to `displaced`, once it is known that there is room for the exchange.
+async fn displace(
+    work: &WorkDir,
+    place: &InPlace,
+    directory: &Path,
+    staged: &Path,
+    displaced: &Path,
+) -> Result<(), VolumeError> {
+    let mut old = entries(directory, place).await?;
+    if place.files.is_some() {
+        // A file that the backup lacks has been added to the project since, and nothing would replace it.
+        let new = entries(staged, place).await?;
+        old.retain(|entry| new.contains(entry));
+    }
+    if device(directory).await? != device(staged).await? {
+        let mut old_bytes = 0_u64;
+        for entry in &old {
+            old_bytes = old_bytes.saturating_add(files::usage(&directory.join(entry)).await?);
+        }
+        space::check(work, old_bytes).await?;
+        let growth = files::usage(staged).await?.saturating_sub(old_bytes);
+        let free = Space::measure(directory).await?.free_bytes;
+        if growth > free {
+            return Err(VolumeError::NoRoomInPlace { directory: directory.to_owned(), free, needed: growth });
+        }
+    }
+    if old.is_empty() {
+        return Ok(());
+    }
+    create_directory(displaced).await?;
+    // An undo gives them back to the directory.
+    copy_attributes(work, directory, displaced).await?;
+    for entry in &old {
+        Box::pin(move_entry(work, &directory.join(entry), &displaced.join(entry))).await?;
+    }
+    Ok(())
+}
+
+/// Returns the relative paths in `root` that belong to a claim, and exist.
+async fn entries(root: &Path, place: &InPlace) -> Result<Vec<PathBuf>, VolumeError> {
+    let listed = place.files.clone();
+    files::blocking("list", root, move |root| {
+        let Some(listed) = listed else {
+            let names = fs::read_dir(root)?.map(|entry| Ok(entry?.file_name()));
+            let names = names.collect::<io::Result<Vec<OsString>>>()?;
+            return Ok(names.into_iter().filter(|name| name != TRANSIT).map(PathBuf::from).collect());
+        };
+        let mut present = Vec::new();
+        for file in listed {
+            if if_exists(fs::symlink_metadata(root.join(&file)))?.is_some() {
+                present.push(PathBuf::from(file));
+            }
+        }
+        Ok(present)
+    })
+    .await
+}
+
+/// Moves a file or a directory durably. What is at `to` is a copy of it from an interrupted attempt.
+async fn move_entry(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    let transit = to.with_file_name(TRANSIT);
+    create_directory(to.parent().unwrap_or(to)).await?;
+    discard(to).await?;
+    match rename_entry(from, to).await {
+        Err(VolumeError::Io { error, .. }) if error.kind() == io::ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+    create_directory(&transit).await?;
+    let copy = transit.join("entry");
+    let options = ["--archive", "--reflink=auto", "--no-target-directory", "--"];
+    work.program("cp", &options).arg(from).arg(&copy).run().await?;
+    files::sync(&transit).await?;
+    rename_entry(&copy, to).await?;
+    files::remove(&transit).await?;
+    discard(from).await
+}
+
+/// Deletes a file or a directory, which loses its name first. Also deletes what an interrupted attempt has left.
+async fn discard(path: &Path) -> Result<(), VolumeError> {
+    let transit = path.with_file_name(TRANSIT);
+    if exists(&transit).await? {
+        files::remove(&transit).await?;
+    }
+    if inspect(path).await?.is_none() {
+        return Ok(());
+    }
+    create_directory(&transit).await?;
+    rename_entry(path, &transit.join("entry")).await?;
+    files::remove(&transit).await
+}
+
+/// Unlike the rename of a volume, this does not open the entry, which can be a link or a pipe.
+async fn rename_entry(from: &Path, to: &Path) -> Result<(), VolumeError> {
+    let to = to.to_owned();
+    files::blocking("rename", from, move |from| {
+        fs::rename(from, &to)?;
+        atomic_file::sync_parent(&to)?;
+        atomic_file::sync_parent(from)
+    })
+    .await
+}
+
+/// Gives a directory the owner and the mode of another. PostgreSQL, for one, checks both.
+async fn copy_attributes(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    for program in ["chown", "chmod"] {
+        work.program(program, &["--reference"]).arg(from).arg("--").arg(to).run().await?;
+    }
+    Ok(())
+}
+
+async fn create_directory(path: &Path) -> Result<(), VolumeError> {
+    files::blocking("create", path, |path| atomic_file::create_directory(path, 0o755)).await
+}
+
+async fn inspect(path: &Path) -> Result<Option<fs::Metadata>, VolumeError> {
+    files::blocking("inspect", path, |path| if_exists(fs::symlink_metadata(path))).await
+}
+
+/// Returns the ID of the file system that has a path.
+pub(crate) async fn device(path: &Path) -> Result<u64, VolumeError> {
+    files::blocking("inspect", path, |path| Ok(fs::metadata(path)?.dev())).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn fill(directory: &Path, files: &[(&str, &str)]) {
+        for (path, text) in files {
+            let path = directory.join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+    }
+
+    /// Returns the files below a directory as `PATH=TEXT`.
+    fn contents(directory: &Path) -> Vec<String> {
+        let mut found = Vec::new();
+        for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+            let name = entry.file_name().into_string().unwrap();
+            match fs::read_to_string(entry.path()) {
+                Ok(text) => found.push(format!("{name}={text}")),
+                Err(_) => found.extend(contents(&entry.path()).iter().map(|inner| format!("{name}/{inner}"))),
+            }
+        }
+        found.sort();
+        found
+    }
+
+    fn place(directory: &Path, files: Option<&str>) -> InPlace {
+        InPlace::parse(directory.to_str().unwrap(), files).unwrap()
+    }
+
+    #[tokio::test]
+    async fn installation_rolls_forward_on_either_file_system_and_keeps_the_old_data() {
+        for other_root in [std::env::temp_dir(), PathBuf::from("/dev/shm")] {
+            for completed_steps in 0..=4 {
+                let (data_dir, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in(&other_root).unwrap());
+                let layout = Layout::new(data_dir.path());
+                let work = layout.open_work("op").await.unwrap();
+                let (staged, displaced) = (work.staged("a").unwrap(), work.path().join("displaced/a"));
+                let directory = home.path();
+                fill(directory, &[("base/1", "old"), ("log", "old")]);
+                fill(&staged, &[("base/2", "new"), ("wal", "new")]);
+                fs::set_permissions(&staged, fs::Permissions::from_mode(0o750)).unwrap();
+                let inode = fs::metadata(directory).unwrap().ino();
+                if completed_steps >= 1 {
+                    // The copy has its name, and the original has not lost its own.
+                    fill(&displaced, &[("base/1", "old"), (".quorate-transit/entry", "part")]);
+                }
+                if completed_steps >= 2 {
+                    for entry in ["base", "log"] {
+                        move_entry(&work, &directory.join(entry), &displaced.join(entry)).await.unwrap();
+                    }
+                }
+                if completed_steps >= 3 {
+                    layout.mark("a", "op-new").await.unwrap();
+                    move_entry(&work, &staged.join("base"), &directory.join("base")).await.unwrap();
+                }
+                if completed_steps >= 4 {
+                    fill(directory, &[("wal", "new"), (".quorate-transit/entry", "part")]);
+                }
+                for _ in 0..2 {
+                    layout.install_in_place(&work, "a", &place(directory, None), "op-new", Fate::Delete).await.unwrap();
+                    assert_eq!(contents(directory), ["base/2=new", "wal=new"], "after step {completed_steps}");
+                    assert_eq!(contents(&displaced), ["base/1=old", "log=old"], "after step {completed_steps}");
+                }
+                let metadata = fs::metadata(directory).unwrap();
+                assert_eq!((metadata.ino(), metadata.mode() & 0o777), (inode, 0o750));
+
+                layout.withdraw(&work, "a", "op-new", Fate::Delete).await.unwrap();
+                assert_eq!(contents(directory), ["base/2=new", "wal=new"], "a move leaves the original");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn list_of_files_is_read_and_replaced_without_its_neighbours() {
+        let (data_dir, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let layout = Layout::new(data_dir.path());
+        let work = layout.open_work("op").await.unwrap();
+        let place = place(home.path(), Some(r#"["-f", "conf/app", "later"]"#));
+        fill(home.path(), &[("-f", "1"), ("conf/app", "1"), ("conf/other", "1")]);
+        let copy = layout.readable(&work, "a", &place).await.unwrap();
+        gather(&work, &place, &copy).await.unwrap();
+        fill(home.path(), &[("-f", "22")]);
+        gather(&work, &place, &copy).await.unwrap();
+        assert_eq!(contents(&copy), ["-f=22", "conf/app=1"]);
+
+        fs::rename(&copy, work.staged("a").unwrap()).unwrap();
+        fill(home.path(), &[("conf/app", "3"), ("later", "3")]);
+        layout.install_in_place(&work, "a", &place, "op-new", Fate::Keep).await.unwrap();
+        assert_eq!(contents(home.path()), ["-f=22", "conf/app=1", "conf/other=1", "later=3"]);
+        assert_eq!(contents(&layout.volumes().join(".kept/a-op")), ["-f=22", "conf/app=3"]);
+    }
+
+    #[tokio::test]
+    async fn missing_directory_and_the_nodes_own_are_refused() {
+        let root = tempfile::tempdir().unwrap();
+        let layout = Layout::new(&root.path().join("node"));
+        let work = layout.open_work("op").await.unwrap();
+        let missing = layout.readable(&work, "a", &place(&root.path().join("data"), None)).await;
+        assert!(matches!(missing, Err(VolumeError::Missing(_))), "{missing:?}");
+        std::os::unix::fs::symlink(root.path().join("node/pods"), root.path().join("link")).unwrap();
+        for directory in [root.path(), &root.path().join("link")] {
+            let own = layout.readable(&work, "a", &place(directory, None)).await;
+            assert!(matches!(own, Err(VolumeError::OverlapsDataDirectory(_))), "{own:?}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The annotations that stop, pause and signal the containers of a pod that stays on its node, and the
+//! status with which the node confirms each. They need [`Capability::ComposeProjects`].
+//!
+//! [`Capability::ComposeProjects`]: crate::capability::Capability::ComposeProjects
+
+use crate::{accessors::ContainerStatus, object::Object};
+
+/// The annotation of a pod whose containers stay stopped. Its value limits their grace period, in seconds.
+/// On a workload, it passes to each new pod, so that a replacement is stopped too.
+pub const STOPPED: &str = "quorate.dev/stopped";
+
+/// The annotation of a pod whose processes stay frozen.
+pub const PAUSED: &str = "quorate.dev/paused";
+
+/// The annotation that asks for a signal, as `SIGNAL NONCE CONTAINER...`. Each value is sent at most once.
+pub const SIGNAL: &str = "quorate.dev/signal";
+
+/// The waiting reason of a container that [`STOPPED`] keeps from running.
+pub const STOPPED_REASON: &str = "Stopped";
+
+/// The condition of a pod whose running containers are all frozen because of [`PAUSED`].
+pub const PAUSED_CONDITION: &str = "ContainersPaused";
+
+/// The condition that answers [`SIGNAL`]. Its message is the annotation's value, and after a failure also
+/// a colon and the cause.
+pub const SIGNAL_CONDITION: &str = "SignalSent";
+
+/// Returns whether a container's node reports it as stopped on request.
+#[must_use]
+pub fn is_container_stopped(status: ContainerStatus<'_>) -> bool {
+    status.state().waiting().is_some_and(|waiting| waiting.reason() == Some(STOPPED_REASON))
+}
+
+/// Returns whether a pod is meant not to run. Its containers may still be stopping.
+#[must_use]
+pub fn is_stopped(pod: &Object) -> bool {
+    pod.annotation(STOPPED).is_some()
+}
+
+/// Returns whether a pod's node reports it as paused.
+#[must_use]
+pub fn is_paused(pod: &Object) -> bool {
+    pod.is_true(PAUSED_CONDITION)
+}

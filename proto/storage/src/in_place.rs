@@ -1,0 +1,145 @@
+//! Volumes in place: claims of the local class whose data is at a path of their node.
+//!
+//! Such a claim has an ordinary provisioned volume, which records its node. Operations read the path instead of that
+//! volume's directory, and a move or a restore puts the data at the same path of the new node. A pod mounts the claim,
+//! or mounts the path as a `hostPath` and lists the claim among its volumes, so that it follows the data.
+//!
+//! Invariant: neither the deletion of the claim nor a move deletes anything at the path.
+
+use std::path::{Path, PathBuf};
+
+use quorate_objects::object::Object;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+/// The annotation of a claim with the absolute path of its directory. Setting it needs the right to a `hostPath`.
+pub const HOST_PATH: &str = "quorate.dev/host-path";
+
+/// The annotation that limits a claim to some paths in its [`HOST_PATH`], as a JSON list.
+pub const HOST_FILES: &str = "quorate.dev/host-files";
+
+/// The annotation of a workload with the host paths that need no backup, as a JSON list.
+pub const EXCLUDED_PATHS: &str = "quorate.dev/backup-exclude-paths";
+
+/// Maximum length of a path in bytes.
+const MAX_PATH_BYTES: usize = 1024;
+
+/// Maximum length of [`HOST_FILES`] in bytes. A backup records 8 KiB of a claim's annotations.
+pub const MAX_FILES_BYTES: usize = 4096;
+
+/// The place of a claim's data on its node. Stored in operations, so fields can only be added.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InPlace {
+    /// The absolute path of the directory.
+    pub directory: String,
+    /// The relative paths of the files and directories that belong to the claim. `None` for the whole directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<String>>,
+}
+
+/// The reason why the annotations of a claim describe no place.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum InPlaceError {
+    /// [`HOST_PATH`] is invalid.
+    #[error("`{HOST_PATH}` must be an absolute path below `/` of at most {MAX_PATH_BYTES} bytes, without `.` or `..`")]
+    Directory,
+    /// [`HOST_FILES`] is invalid.
+    #[error(
+        "`{HOST_FILES}` must be a JSON list of at most {MAX_FILES_BYTES} bytes, with relative paths that have no `.` or \
+        `..` and do not contain each other"
+    )]
+    Files,
+    /// [`HOST_FILES`] stands alone.
+    #[error("`{HOST_FILES}` needs `{HOST_PATH}`")]
+    NoDirectory,
+}
+
+impl InPlace {
+    /// Returns the place of a claim, or `None` if it is an ordinary one.
+    ///
+    /// # Errors
+    /// Fails if an annotation is invalid.
+    pub fn of(claim: &Object) -> Result<Option<Self>, InPlaceError> {
+        match (claim.annotation(HOST_PATH), claim.annotation(HOST_FILES)) {
+            (Some(directory), files) => Self::parse(directory, files).map(Some),
+            (None, Some(_)) => Err(InPlaceError::NoDirectory),
+            (None, None) => Ok(None),
+        }
+    }
+
+    /// Parses the values of [`HOST_PATH`] and [`HOST_FILES`].
+    ///
+    /// # Errors
+    /// Fails if one is invalid.
+    pub fn parse(directory: &str, files: Option<&str>) -> Result<Self, InPlaceError> {
+        if !directory.strip_prefix('/').is_some_and(is_normal) {
+            return Err(InPlaceError::Directory);
+        }
+        Ok(Self { directory: directory.to_owned(), files: files.map(parse_files).transpose()? })
+    }
+
+    /// Returns the absolute paths that belong to the claim, each with everything below it.
+    #[must_use]
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let directory = Path::new(&self.directory);
+        match &self.files {
+            Some(files) => files.iter().map(|file| directory.join(file)).collect(),
+            None => vec![directory.to_owned()],
+        }
+    }
+
+    /// Returns whether an absolute path belongs to the claim.
+    #[must_use]
+    pub fn contains(&self, path: &str) -> bool {
+        self.paths().iter().any(|own| Path::new(path).starts_with(own))
+    }
+}
+
+fn parse_files(text: &str) -> Result<Vec<String>, InPlaceError> {
+    if text.len() > MAX_FILES_BYTES {
+        return Err(InPlaceError::Files);
+    }
+    let files: Vec<String> = serde_json::from_str(text).map_err(|_| InPlaceError::Files)?;
+    for file in &files {
+        let containing = files.iter().filter(|other| Path::new(file).starts_with(other)).count();
+        if !is_normal(file) || containing > 1 {
+            return Err(InPlaceError::Files);
+        }
+    }
+    Ok(files)
+}
+
+/// Returns whether a relative path has only names.
+fn is_normal(path: &str) -> bool {
+    let has_only_names = path.split('/').all(|name| !matches!(name, "" | "." | ".."));
+    has_only_names && path.len() < MAX_PATH_BYTES && !path.contains('\0')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_that_could_leave_their_directory_are_refused() {
+        for directory in ["", "/", "srv", "/srv/", "/srv//shop", "/srv/../etc", "/srv/./shop", "/srv/\0"] {
+            assert_eq!(InPlace::parse(directory, None), Err(InPlaceError::Directory), "{directory}");
+        }
+        for files in [".env", r#"["/etc"]"#, r#"["../x"]"#, r#"[""]"#, r#"["a", "a/b"]"#, r#"["a", "a"]"#] {
+            assert_eq!(InPlace::parse("/srv", Some(files)), Err(InPlaceError::Files), "{files}");
+        }
+    }
+
+    #[test]
+    fn list_of_files_limits_what_a_claim_contains() {
+        let whole = InPlace::parse("/srv/shop", None).unwrap();
+        let files = InPlace::parse("/srv/shop", Some(r#"[".env", "conf"]"#)).unwrap();
+        for (path, in_whole, in_files) in [
+            ("/srv/shop/.env", true, true),
+            ("/srv/shop/conf/a", true, true),
+            ("/srv/shop/config", true, false),
+            ("/srv/shop2", false, false),
+        ] {
+            assert_eq!((whole.contains(path), files.contains(path)), (in_whole, in_files), "{path}");
+        }
+    }
+}
