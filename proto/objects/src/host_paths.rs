@@ -12,6 +12,9 @@ const SYSTEM_TREES: &str = "/dev /etc/group /etc/hosts /etc/localtime /etc/machi
 /// Directories that only monitors and backup tools mount whole, but below which applications keep their data.
 const SYSTEM_DIRECTORIES: &str = "/ /etc /home /root /tmp /usr /var /var/lib /var/lib/docker /var/lib/docker/volumes";
 
+/// The directory in which udisks mounts disks, although it is below `/run`.
+pub const REMOVABLE_MEDIA: &str = "/run/media";
+
 /// A writable mount of a host path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WrittenPath {
@@ -50,7 +53,7 @@ pub fn share_data(one: &Path, other: &Path) -> bool {
 /// Returns whether a path may hold an application's data, as opposed to a part of the system.
 #[must_use]
 pub fn holds_data(path: &Path) -> bool {
-    let is_in_tree = SYSTEM_TREES.split(' ').any(|tree| path.starts_with(tree));
+    let is_in_tree = SYSTEM_TREES.split(' ').any(|tree| path.starts_with(tree)) && !path.starts_with(REMOVABLE_MEDIA);
     let is_directory = SYSTEM_DIRECTORIES.split(' ').any(|directory| path == Path::new(directory));
     path.is_absolute() && !is_in_tree && !is_directory
 }

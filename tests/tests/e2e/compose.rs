@@ -99,7 +99,7 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     let remaining = || cluster.run_ok("get deployments,pods,services,configmaps,pvc -n guestbook -o name");
     compose(&cluster, "down");
     let foreign = "configmap/foreign\nconfigmap/kube-root-ca.crt\n";
-    let claims = "persistentvolumeclaim/compose-home\npersistentvolumeclaim/data\n";
+    let claims = "persistentvolumeclaim/data\n";
     assert_eq!(remaining(), format!("configmap/compose-record-guestbook\n{foreign}{claims}"));
     compose(&cluster, "down -v");
     assert_eq!(remaining(), foreign);

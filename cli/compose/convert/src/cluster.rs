@@ -36,10 +36,11 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the project's claim in place that contains an absolute path, with its name.
+    /// Returns the project's innermost claim in place that contains an absolute path, with its name.
     pub(crate) fn claim_in_place(&self, path: &str) -> Option<(&str, &ExistingClaim)> {
-        let mut own = self.claims.iter().filter(|(_, claim)| claim.is_own);
-        let (name, claim) = own.find(|(_, claim)| claim.in_place.as_ref().is_some_and(|place| place.contains(path)))?;
+        let own = self.claims.iter().filter(|(_, claim)| claim.is_own);
+        let containing = own.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(|place| place.contains(path)));
+        let (name, claim) = containing.max_by_key(|(_, claim)| claim.in_place.as_ref().map(|it| it.directory.len()))?;
         Some((name.as_str(), claim))
     }
 

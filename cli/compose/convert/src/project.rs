@@ -231,6 +231,8 @@ pub struct ProjectStorage {
     pub volume_names: BTreeMap<String, String>,
     /// The claims that must get their volume on a certain node before a pod lists them, with that node.
     pub placements: BTreeMap<String, String>,
+    /// The directories of the claims in place on this machine, which must exist before a pod mounts them.
+    pub local_directories: BTreeSet<String>,
     /// The claims in place whose directories the file now excludes. Deleting them deletes no data.
     pub released: BTreeSet<String>,
 }

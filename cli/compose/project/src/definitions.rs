@@ -18,8 +18,10 @@ use quorate_commands::{
     },
     resource::compose::{self, LocalFiles},
 };
-use quorate_compose::{Dependency, Options, Project, ProjectId, Service, dns_label};
-use quorate_objects::kinds::PERSISTENTVOLUMECLAIMS;
+use quorate_compose::{
+    ClaimRole, Declarations, Dependency, Options, Project, ProjectId, ROLE_ANNOTATION, Service, dns_label,
+};
+use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 use serde::{Deserialize, Serialize};
 
@@ -31,12 +33,14 @@ pub(crate) const DEFINITIONS_KEY: &str = "definitions";
 
 /// Stored as JSON, so fields can only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(crate) struct Definitions {
     /// The project's name as Docker Compose normalises it.
     name: Option<String>,
     /// By the name of the workload.
     services: BTreeMap<String, Definition>,
+    /// The name in the file of each service, by its DNS label.
+    service_names: BTreeMap<String, String>,
     /// The name in the file of each named volume, by its claim.
     volumes: BTreeMap<String, String>,
 }
@@ -75,7 +79,9 @@ impl Definitions {
     ) -> Result<(), ApiError> {
         let files = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
         self.name = Some(project.id.engine_name.clone());
-        self.volumes.extend(project.storage.volume_names.clone());
+        let declared = quorate_compose::declarations(options, &LocalFiles).map_err(compose::load_error)?;
+        self.volumes.extend(declared.volume_names);
+        self.service_names.extend(declared.services);
         for Service { name, dependencies, .. } in services {
             self.services.insert(name.clone(), Definition { files: files.clone(), dependencies: dependencies.clone() });
         }
@@ -104,14 +110,30 @@ impl Definitions {
         (!are_foreign).then_some(files)
     }
 
-    /// Fails if a volume of the project would take the claim of one with another name.
-    pub(crate) fn check_volume_names(&self, project: &Project, options: &Options) -> Result<(), ApiError> {
-        let exists = |claim: &str| options.site.cluster.as_ref().is_some_and(|it| it.claims.contains_key(claim));
-        for (claim, name) in &project.storage.volume_names {
-            if let Some(other) = self.volumes.get(claim).filter(|other| *other != name && exists(claim)) {
+    /// Fails if the files have a volume or a service that would take the place of a deployed one with another name.
+    fn check_names(&self, declared: &Declarations, files: &[PathBuf], objects: &[Object]) -> Result<(), ApiError> {
+        let is_claim = |object: &&Object| object.kind() == PERSISTENTVOLUMECLAIMS.kind;
+        let has_claim = |claim: &str| objects.iter().filter(is_claim).any(|object| object.name() == claim);
+        for (claim, name) in &declared.volume_names {
+            if let Some(other) = self.volumes.get(claim).filter(|other| *other != name && has_claim(claim)) {
                 let because = format!("it and the deployed volume `{other}` both become the claim {claim}");
-                let error = ApiError::new(Reason::Conflict, format!("failed to create volume `{name}`"), because);
+                let error = ApiError::new(Reason::Conflict, format!("failed to select volume `{name}`"), because);
                 return Err(error.hint(format!("rename it; to use that data, give it `name: {other}`")));
+            }
+        }
+        // The anonymous volumes of a service outlive its workload.
+        let owner = |object: &Object| match object.annotation(ROLE_ANNOTATION).map(ClaimRole::parse) {
+            Some(ClaimRole::Anonymous { service, .. }) => Some(service),
+            _ => service_of(object).map(str::to_owned),
+        };
+        let deployed: BTreeSet<String> = objects.iter().filter_map(owner).collect();
+        for (label, name) in &declared.services {
+            let other = self.service_names.get(label).filter(|other| *other != name && deployed.contains(label));
+            // In its own files, the service has only been renamed.
+            if let Some(other) = other.filter(|_| !self.was_defined_by(label, files)) {
+                let because = format!("it and the service `{other}` of other files both become {label}");
+                let error = ApiError::new(Reason::Conflict, format!("failed to select service `{name}`"), because);
+                return Err(error.hint("rename it"));
             }
         }
         Ok(())
@@ -136,34 +158,40 @@ pub(crate) async fn services_with_objects(session: &Session<'_>, project: &str) 
     Ok(objects.iter().filter_map(service_of).map(str::to_owned).collect())
 }
 
-/// Fails if the objects with the label of `id` are those of a project with another name.
-pub(crate) async fn check_project_name(
-    session: &Session<'_>,
-    options: &Options,
-    id: &ProjectId,
-) -> Result<(), ApiError> {
-    let definitions = match Definitions::read(session, &id.name).await {
-        // Such a user can run only the commands that change nothing of the project.
-        Err(error) if error.reason == Reason::Forbidden => return Ok(()),
-        read => read?,
-    };
-    let files = quorate_compose::file_paths(options, &LocalFiles).unwrap_or_default();
-    let Some(other) = definitions.other_name(id, &files) else { return Ok(()) };
+/// Fails if a name of the project, of a service or of a volume would select something that has another name in Docker.
+pub(crate) async fn check_names(session: &Session<'_>, options: &Options, id: &ProjectId) -> Result<(), ApiError> {
     // The dashboard knows a project only by its label.
     if options.ignores_files {
         return Ok(());
     }
-    let objects = inventory::list(session, &id.name, &[WORKLOAD_KINDS, &[&PERSISTENTVOLUMECLAIMS]].concat()).await?;
-    if objects.is_empty() {
-        return Ok(());
+    let observed = async {
+        let definitions = Definitions::read(session, &id.name).await?;
+        let objects =
+            inventory::list(session, &id.name, &[WORKLOAD_KINDS, &[&PERSISTENTVOLUMECLAIMS]].concat()).await?;
+        Ok::<_, ApiError>((definitions, objects))
+    };
+    let (definitions, objects) = match observed.await {
+        // Such a user can run only the commands that change nothing of the project.
+        Err(error) if error.reason == Reason::Forbidden => return Ok(()),
+        observed => observed?,
+    };
+    let files = definitions.given_files(options).unwrap_or_default();
+    if let Some(other) = definitions.other_name(id, &files).filter(|_| !objects.is_empty()) {
+        let because = format!("it and the deployed project {other} both have the name {} in the cluster", id.name);
+        let error = ApiError::new(Reason::Conflict, format!("failed to select project {}", id.engine_name), because);
+        return Err(error.hint(format!("use `-p {other}` for that project, and another name or -n for this one")));
     }
-    let because = format!("it and the deployed project {other} both have the name {} in the cluster", id.name);
-    let error = ApiError::new(Reason::Conflict, format!("failed to select project {}", id.engine_name), because);
-    Err(error.hint(format!("use `-p {other}` for that project, and another name or -n for this one")))
+    match quorate_compose::declarations(options, &LocalFiles) {
+        Ok(declared) if !files.is_empty() => definitions.check_names(&declared, &files, &objects),
+        // Each command that needs the files reports why they cannot be read.
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn paths(files: &str) -> Vec<PathBuf> {
@@ -200,5 +228,24 @@ mod tests {
         definitions.name = Some("my_app".to_owned());
         assert_eq!(definitions.other_name(&id("my-app"), &own).as_deref(), Some("my_app"));
         assert_eq!(definitions.other_name(&id("my_app"), &other), None);
+    }
+
+    #[test]
+    fn other_spelling_does_not_select_a_deployed_service_or_volume() {
+        let names = |label: &str, name: &str| BTreeMap::from([(label.to_owned(), name.to_owned())]);
+        let mut definitions = deployed_from("/a/c.yaml");
+        definitions.service_names = names("web", "Web");
+        definitions.volumes = names("db-data", "db_data");
+        let metadata = json!({"name": "db-data", "annotations": {ROLE_ANNOTATION: "anonymous:web:/data"}});
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
+        let objects = [Object::from_value(claim).unwrap()];
+        let of_service = Declarations { services: names("web", "web"), ..Declarations::default() };
+        let of_volume = Declarations { volume_names: names("db-data", "db-data"), ..Declarations::default() };
+        for (declared, file, is_accepted) in
+            [(&of_service, "/a/c.yaml", true), (&of_service, "/a/two.yaml", false), (&of_volume, "/a/c.yaml", false)]
+        {
+            assert_eq!(definitions.check_names(declared, &paths(file), &objects).is_ok(), is_accepted, "{declared:?}");
+            assert!(definitions.check_names(declared, &paths(file), &[]).is_ok(), "nothing is deployed");
+        }
     }
 }

@@ -92,7 +92,7 @@ async fn route(
         identified => identified,
     }?;
     session.named_namespace = Some(id.namespace.clone());
-    Box::pin(definitions::check_project_name(session, &options, &id)).await?;
+    Box::pin(definitions::check_names(session, &options, &id)).await?;
     if let Some((services, settings)) = up::request_of(command) {
         options.services = services;
         return match arguments.dry_run {

@@ -94,7 +94,6 @@ pub(crate) async fn deploy(
     options.site.images = Resolver::open(session, &name, true).await?.resolved();
     let project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
     let definitions = Definitions::read(session, &name).await?;
-    definitions.check_volume_names(&project, &options)?;
     let orphans = Box::pin(up::orphans(session, &options, &project, &definitions, settings)).await?;
 
     let selected = prepare::selected(&project);

@@ -113,7 +113,10 @@ pub(crate) async fn start(
     let mut repeated = deployed.selected(&requested);
     repeated.retain(|service| is_finished_job(&service.workload));
     container_data::ensure_none(session, project, &repeated, "start").await?;
-    Box::pin(renew::copies(session, options, project, &selection)).await?;
+    // A container that keeps running would keep its old files.
+    let stopped = services.iter().filter(|service| is_stopped(&service.workload));
+    let stopped: Selection = stopped.map(|service| service.name.clone()).collect();
+    Box::pin(renew::copies(session, options, project, &stopped)).await?;
     let goal = if arguments.wait { Condition::Healthy } else { Condition::Started };
     start_services(session, project, &services, &requested, goal, arguments.wait_timeout).await
 }
@@ -146,16 +149,25 @@ fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedSer
     services.iter().copied().filter(|service| is_active(&service.workload)).collect()
 }
 
-/// Lets a stopped service run again. Does nothing if it is not stopped.
+/// Lets the new pods of a stopped workload run. Those that it has kept wait for [`start_pods`].
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
     let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": {(run_state::STOPPED): null}}}));
     for patch in [of_kept_pods, resume_patch(workload)].into_iter().flatten() {
         session.patch(kind_of(workload), workload.name(), &patch, false).await?;
     }
-    // An interrupted command may have left only the pods stopped.
+    Ok(())
+}
+
+/// Starts the stopped pods of a workload. Fails, as Docker does, if one is paused.
+pub(crate) async fn start_pods(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let (Some(project), Some(service)) = (workload.label(PROJECT_LABEL), service_of(workload)) else { return Ok(()) };
     let mut pods = replicas::of_workload(session, project, service).await?;
+    pods.retain(|pod| !pod.is_terminating());
+    if pods.iter().any(|pod| pod.annotation(run_state::PAUSED).is_some()) {
+        let error = ApiError::new(Reason::Conflict, format!("failed to start service {service}"), "it is paused");
+        return Err(error.hint("run `quorate compose unpause`"));
+    }
     pods.retain(run_state::is_stopped);
     Box::pin(in_place::start(session, &pods)).await
 }
@@ -427,13 +439,16 @@ async fn resume(
     deadline: Instant,
 ) -> Result<(), ApiError> {
     let workload = current_workload(session, service).await?;
+    // Listed first, because a pod that is started now may complete at once, and must not run twice.
+    let mut completed = replicas::of_workload(session, project, &service.name).await?;
+    completed.retain(|pod| has_completed(pod) && !run_state::is_stopped(pod));
     clear_stop(session, &workload).await?;
+    start_pods(session, &workload).await?;
     if !runs_again {
         return Ok(());
     }
     if !is_finished_job(&workload) {
-        let pods = replicas::of_workload(session, project, &service.name).await?;
-        for pod in pods.iter().filter(|pod| has_completed(pod)) {
+        for pod in &completed {
             Box::pin(run_again(session, pod, deadline)).await?;
         }
         return Ok(());
@@ -448,7 +463,8 @@ async fn resume(
     let (request, object) = (session.client.request_id(), Document(manifest.to_owned().into()));
     let written = session.write(Request::Apply { request, object, dry_run: false }).await?;
     // `create` writes its manifests as stopped.
-    clear_stop(session, &written.object).await
+    clear_stop(session, &written.object).await?;
+    start_pods(session, &written.object).await
 }
 
 /// Waits until a service satisfies a condition, and returns its phase.

@@ -5,10 +5,24 @@ use std::collections::BTreeSet;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{compose_state::inventory, resource::compose};
 use quorate_compose::{Options, PROJECT_LABEL};
-use quorate_objects::object::Object;
+use quorate_objects::{
+    json_list::items,
+    object::Object,
+    pod::container_options::{FileOwner, PodDefinition, PodOptions},
+};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{definitions::Definitions, deployed::Selection, prepare, write};
+
+/// The annotation of a pod with the versions of its inputs. On a renewed copy, it is the version that pods list.
+pub(crate) const INPUTS: &str = "quorate.dev/compose-inputs";
+
+/// Returns the version by which pods refer to a ConfigMap or a Secret. A renewal keeps it, because the containers then
+/// have the new files, and the next `up` need not replace them.
+pub(crate) fn input_version(stored: &Object) -> &str {
+    stored.annotation(INPUTS).or_else(|| stored.text(&["metadata", "resourceVersion"])).unwrap_or_default()
+}
 
 /// Rewrites the copies that the selected services mount. No other change of the files takes effect, as in Docker.
 pub(crate) async fn copies(
@@ -17,6 +31,9 @@ pub(crate) async fn copies(
     project: &str,
     selection: &Selection,
 ) -> Result<(), CliError> {
+    if selection.is_empty() {
+        return Ok(());
+    }
     let definitions = Definitions::read(session, project).await?;
     let Some(files) = definitions.given_files(options) else { return Ok(()) };
     let mut options = Box::pin(prepare::open(session, options)).await?;
@@ -30,19 +47,27 @@ pub(crate) async fn copies(
         Err(error) => return Ok(session.warn(&[format!("the copies of files are not renewed: {}", error.because)])?),
     };
     for service in converted.services.iter().filter(|service| selection.contains(&service.name)) {
+        let workload = compose::to_manifest(&service.workload, "apply")?.object;
+        let deployed = inventory::find(session, &workload).await?;
         for resource in &service.resources {
-            let manifest = compose::to_manifest(resource, "apply")?;
+            let mut manifest = compose::to_manifest(resource, "apply")?;
             let desired = &manifest.object;
             if !write::holds_data(desired) || !service.storage.copies.contains(desired.name()) {
                 continue;
             }
             let stored = inventory::find(session, desired).await?;
             let Some(stored) = stored.filter(|stored| stored.label(PROJECT_LABEL) == Some(project)) else { continue };
+            if deployed.as_ref().is_some_and(|it| access_to(it, desired.name()) != access_to(&workload, desired.name()))
+            {
+                let location = &resource.location;
+                session.warn(&[format!("{location}: only `quorate compose up` applies the new owner or mode")])?;
+            }
             if write::has_same_data(&stored, desired) {
                 continue;
             }
             // A pod lists each file of a copy, and another directory may have other files under the same names.
             if file_names(&stored) == file_names(desired) && definitions.was_defined_by(&service.name, &files) {
+                manifest.object.set(&["metadata", "annotations", INPUTS], input_version(&stored));
                 write::object(session, &manifest, Instant::now()).await?;
             } else {
                 let location = &resource.location;
@@ -51,6 +76,23 @@ pub(crate) async fn copies(
         }
     }
     Ok(())
+}
+
+/// The owner and the modes with which a pod mounts a copy.
+#[derive(PartialEq, Eq)]
+struct Access {
+    owner: Option<FileOwner>,
+    modes: Vec<Value>,
+}
+
+fn access_to(workload: &Object, copy: &str) -> Option<Access> {
+    let pod = PodDefinition::find(workload)?;
+    let source_of = |volume: &'_ Value| if volume["secret"].is_object() { "secret" } else { "configMap" };
+    let mut volumes = items(&pod.spec["volumes"]).iter();
+    let volume = volumes.find(|it| it["configMap"]["name"] == copy || it["secret"]["secretName"] == copy)?;
+    let modes = items(&volume[source_of(volume)]["items"]).iter().map(|item| item["mode"].clone()).collect();
+    let owner = PodOptions::parse(pod.annotation).ok()?.file_owners.remove(volume["name"].as_str()?);
+    Some(Access { owner, modes })
 }
 
 fn file_names(copy: &Object) -> BTreeSet<&str> {

@@ -3,6 +3,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
     time::Duration,
 };
 
@@ -65,6 +67,20 @@ fn lists_home(service: &Service) -> bool {
 fn listed_claims(service: &Service) -> impl Iterator<Item = &str> {
     let volumes = service.workload.object["spec"]["template"]["spec"]["volumes"].as_array().into_iter().flatten();
     volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Creates the missing directories of the claims in place on this machine, as Docker does for any bind mount.
+pub(crate) fn create_directories(project: &Project) -> Result<(), ApiError> {
+    for directory in &project.storage.local_directories {
+        // The node checks a directory that the user may not look at.
+        if matches!(Path::new(directory).try_exists(), Ok(false)) {
+            fs::create_dir_all(directory).map_err(|error| {
+                ApiError::new(Reason::BadRequest, format!("failed to create {directory}"), error.to_string())
+                    .hint("create it yourself, or mount its disk")
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Gives the claims that belong on a certain node their volumes, before a pod can draw them elsewhere.

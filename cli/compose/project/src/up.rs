@@ -44,7 +44,7 @@ use crate::{
     images::{self, BuildMode, Resolver},
     namesakes, prepare, ps,
     readiness::{self, Phase},
-    site, storage, takeover,
+    renew, site, storage, takeover,
     volume_fill::{self, FillSettings},
     write,
 };
@@ -190,7 +190,6 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     // The objects depend on the images, and only a conversion tells which images there are.
     let draft = adjust(prepare::draft(&options)?, &options, settings)?;
     let definitions = Definitions::read(session, &draft.id.name).await?;
-    definitions.check_volume_names(&draft, &options)?;
     let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
     Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
     write::create_namespace(session, &draft).await?;
@@ -220,6 +219,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     Box::pin(namesakes::warn(session, &project, &updated)).await?;
     write::preflight(session, &project, &updated).await?;
 
+    storage::create_directories(&project)?;
     Box::pin(storage::commit(session, &project, &orphans)).await?;
     Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
     // Pods that are not replaced still need the objects that the files no longer define.
@@ -377,7 +377,7 @@ async fn write_resources(
     for resource in services.iter().flat_map(|service| &service.resources) {
         let stored = write::object(session, &compose::to_manifest(resource, "apply")?, deadline).await?;
         if let Some(service) = service_of(&stored).filter(|_| write::holds_data(&stored)) {
-            let version = stored.text(&["metadata", "resourceVersion"]).unwrap_or_default();
+            let version = renew::input_version(&stored);
             versions.entry(service.to_owned()).or_default().push(format!("{}@{version}", object_name(&stored)));
         }
     }

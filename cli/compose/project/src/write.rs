@@ -22,7 +22,9 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, Propagation},
 };
-use quorate_storage::{persistent_volume::SIZE_NOT_ENFORCED, volume_operation::HOLD};
+use quorate_storage::{
+    persistent_volume::SIZE_NOT_ENFORCED, volume_backup::restores::RESTORES, volume_operation::HOLD,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -258,7 +260,9 @@ async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObj
     let WriteResult { change, object, warnings } =
         apply::write(session, Registry::builtin(), mode, manifest, false).await?;
     // A Compose file does not choose the size of a local claim.
-    for warning in warnings.iter().filter(|warning| !warning.ends_with(SIZE_NOT_ENFORCED)) {
+    // A claim that a restore has created has no earlier manifest, which the user can do nothing about.
+    let is_restored = object.annotation(RESTORED_FROM).is_some() || object.annotation(RESTORES).is_some();
+    for warning in warnings.iter().filter(|warning| !is_restored && !warning.ends_with(SIZE_NOT_ENFORCED)) {
         writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
     }
     if change != ChangeKind::Unchanged {

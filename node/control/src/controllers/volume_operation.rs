@@ -27,6 +27,7 @@ mod ending;
 mod history;
 mod limits;
 mod locks;
+mod paths;
 mod placement;
 mod replicas;
 mod running;

@@ -584,6 +584,12 @@ impl Runtime for Docker {
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
         let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
+        // The engine would send the stop signal first. The stop below reports any failure, and waits for the exit.
+        if grace.is_zero()
+            && let Err(error) = self.send_signal(id, "SIGKILL").await
+        {
+            tracing::debug!(id, %error, "failed to kill a container, which may have exited");
+        }
         let options = || Some(StopContainerOptionsBuilder::new().t(seconds).build());
         let stopped = self
             .call("stopping a container", grace + KILL_TIMEOUT, async |client| {

@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     process::{ExitStatus, Stdio},
     thread,
+    time::Duration,
 };
 
 use tokio::{
@@ -14,13 +15,20 @@ use tokio::{
     process::{ChildStdin, Command},
     runtime,
     sync::Notify,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::{error::ProgramError, group::ProcessGroup, program::Program, search_path::is_installed};
 
 /// Number of bytes that are kept of standard error.
 const MAX_STDERR: usize = 4096;
+
+/// Number of reads that do not fill the buffer, after which a stream is read in batches. rsync prints a line for each
+/// file, and waking up for each is a large part of what a copy costs this process.
+const PROMPT_READS: u32 = 64;
+
+/// The time for which such a stream fills its pipe between two reads.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 /// Consumes a piece of standard output, and returns whether it shows progress.
 type OnOutput<'a> = &'a mut (dyn FnMut(&[u8]) -> bool + Send);
@@ -188,10 +196,18 @@ async fn write_input(stdin: Option<ChildStdin>, input: &str) -> io::Result<()> {
 async fn read_all(stream: Option<impl AsyncRead + Unpin>, mut consume: impl FnMut(&[u8])) -> io::Result<()> {
     let Some(mut stream) = stream else { return Ok(()) };
     let mut buffer = vec![0; 16 << 10];
+    let mut short_reads = 0_u32;
     loop {
-        match stream.read(&mut buffer).await? {
-            0 => return Ok(()),
-            length => consume(&buffer[..length]),
+        let length = stream.read(&mut buffer).await?;
+        if length == 0 {
+            return Ok(());
+        }
+        consume(&buffer[..length]);
+        if length < buffer.len() {
+            short_reads = short_reads.saturating_add(1);
+            if short_reads > PROMPT_READS {
+                sleep(BATCH_DELAY).await;
+            }
         }
     }
 }

@@ -432,7 +432,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     },
     Entry {
         key: "quorate.dev/compose-inputs",
-        kinds: &[&PODS],
+        kinds: &[&PODS, &CONFIGMAPS, &SECRETS],
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "Replaces a service's pods when its loaded image or its configuration changes, or on request.",

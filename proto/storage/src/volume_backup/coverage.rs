@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use quorate_objects::{
     compose,
+    host_paths::REMOVABLE_MEDIA,
     json_list::items,
     kinds::{
         CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS,
@@ -166,7 +167,8 @@ fn written_storage(snapshot: &Snapshot, workload: &Object, spec: &Value) -> Vec<
     let describe = |volume: &Value| {
         if let Some(path) = volume["hostPath"]["path"].as_str() {
             let is_special = matches!(volume["hostPath"]["type"].as_str(), Some("Socket" | "CharDevice"));
-            let is_transient = TRANSIENT_PATHS.iter().any(|transient| Path::new(path).starts_with(transient));
+            let is_below = |tree: &str| Path::new(path).starts_with(tree);
+            let is_transient = TRANSIENT_PATHS.into_iter().any(is_below) && !is_below(REMOVABLE_MEDIA);
             let is_excluded = excluded.iter().any(|excluded| Path::new(path).starts_with(excluded));
             let is_covered = places.iter().any(|place| place.contains(path));
             let needs_no_warning = is_special || is_transient || is_excluded || is_covered;

@@ -21,8 +21,8 @@ use quorate_proto::{
 
 pub use self::{
     claims::{
-        ClaimData, backup_group, check_imports, check_in_place, check_node, check_not_terminating, check_target,
-        claim_data, common_node, live_node, remaining_data, serving_node, with_shared_claims,
+        ClaimData, MAX_MOVED_VOLUMES, backup_group, check_imports, check_in_place, check_node, check_not_terminating,
+        check_target, claim_data, common_node, live_node, remaining_data, serving_node, with_shared_claims,
     },
     error::CreateError,
     hold::{Hold, held_reason},
@@ -293,8 +293,9 @@ impl NewOperation {
         if let Some(member) = feature_gate::member_without(snapshot, Capability::VolumeOperations) {
             return Err(CreateError::OldNode { node: member.to_owned() });
         }
-        if volumes.len() > MAX_VOLUMES {
-            return Err(CreateError::TooManyVolumes);
+        let limit = if matches!(action, Action::Move { .. }) { MAX_MOVED_VOLUMES } else { MAX_VOLUMES };
+        if volumes.len() > limit {
+            return Err(CreateError::TooManyVolumes { limit });
         }
         let cluster = cluster_id(snapshot).ok_or(CreateError::NoCluster)?;
         let operation = Operation::new(self.id, cluster, namespace.map(str::to_owned), action, self.now);

@@ -2,6 +2,8 @@
 //!
 //! Invariant: the command says that the project is backed up only if it knows of nothing that is left out.
 
+use std::time::Duration;
+
 use quorate_args::compose::ComposeBackup;
 use quorate_client::{error::CliError, session::Session};
 use quorate_proto::{
@@ -18,6 +20,10 @@ use crate::volume::{
     site_backup::{api_errors, back_up_objects},
     start::{self, ClaimGroup},
 };
+
+/// The wait for another backup of the site, which ends after ten minutes.
+const SITE_RETRY_DELAY: Duration = Duration::from_secs(2);
+const MAX_SITE_RETRIES: u32 = 300;
 
 /// Backs up the claims of a project in the session's namespace, and the cluster's objects if the user may.
 ///
@@ -42,6 +48,14 @@ pub async fn back_up(session: &mut Session<'_>, name: &str, arguments: &ComposeB
     Box::pin(start::start_all(session, groups, &Intent::Backup, follower)).await?;
 
     let mut errors = api_errors(Box::pin(back_up_objects(session, arguments.wait, &mut [])).await)?;
+    // A backup of the site that is running may predate the project's last change, so it is no substitute.
+    for _ in 0..MAX_SITE_RETRIES {
+        if arguments.wait.no_wait || errors.iter().all(|error| error.reason != Reason::AlreadyExists) {
+            break;
+        }
+        tokio::time::sleep(SITE_RETRY_DELAY).await;
+        errors = api_errors(Box::pin(back_up_objects(session, arguments.wait, &mut [])).await)?;
+    }
     let has_objects = errors.is_empty();
     errors.retain(|error| error.reason != Reason::Forbidden);
     CliError::if_any(errors)?;

@@ -22,7 +22,7 @@ use crate::volume::{
     start::{self, ClaimGroup},
 };
 
-const OBSTACLE_HINT: &str = "set a host path to `volume` under `x-quorate.paths`, or remove the device or the \
+const OBSTACLE_HINT: &str = "set a host path outside the project to `volume` under `x-quorate.paths`, or remove the device or the \
     constraint; then run `quorate compose up` on the project's node, and move it again";
 
 /// Moves the claims of a project in the session's namespace to a node. Its services follow them.
@@ -54,10 +54,6 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
             let hint = format!("if that machine is lost for good, run `quorate compose restore --node {node}`");
             return Err(ApiError::new(Reason::Conflict, what, because).hint(hint).into());
         };
-        if claims.len() > MAX_VOLUMES {
-            let because = format!("its {} volumes exceed the limit of {MAX_VOLUMES} for one move", claims.len());
-            return Err(ApiError::new(Reason::Invalid, what, because).into());
-        }
         source_nodes.push(source);
     }
     let obstacles = find_obstacles(&project, &source_nodes, target);
@@ -72,7 +68,9 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
     }
 
     let namespace = session.namespace().to_owned();
-    let groups = sources.values().map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.clone() });
+    // A request names a limited number of claims. The cluster adds those that are tied to them.
+    let parts = sources.values().flat_map(|claims| claims.chunks(MAX_VOLUMES));
+    let groups = parts.map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.to_vec() });
     let intent = Intent::Move { node: Some(node.to_owned()), force: arguments.force };
     let follower = OperationFollower::new(Goal::Success, Wait::start(arguments.wait));
     Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;

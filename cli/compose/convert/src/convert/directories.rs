@@ -234,6 +234,11 @@ impl Directories {
         // Only `up` fills a claim. Objects that are applied without it need the files inside them.
         let is_offline = site.cluster.is_none() && site.local_node.is_none();
         if let Some(place) = self.inside_parent(usage).filter(|_| !is_offline) {
+            if matches!(&place, Place::Host { node, .. } if site.local_node.as_ref() != Some(node)) && local.has_files()
+            {
+                context
+                    .warn(usage.node.report(format!("`{}` is {place}, so the files here are not used", usage.given)));
+            }
             return Ok(place);
         }
         let may_be_copy = !usage.is_written && !prefers_real_path(context, usage, local);

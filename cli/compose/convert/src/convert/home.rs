@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, HOME_CLAIM, MountRecord, Pin, Place},
+    files::resolve,
     names::dns_label,
     node::Node,
 };
@@ -70,12 +71,19 @@ impl Home {
         self.claim_of(node, path).is_some()
     }
 
-    fn claim_of(&self, node: Option<&str>, path: &str) -> Option<&str> {
-        let (name, _) = self.claims.iter().find(|(_, claim)| {
+    /// Returns whether a path is the whole directory of one of the claims.
+    pub(super) fn is_root(&self, path: &str) -> bool {
+        let mut places = self.claims.values().filter_map(|claim| claim.place.as_ref());
+        places.any(|place| place.files.is_none() && place.directory == path)
+    }
+
+    /// Returns the innermost claim that contains a path on `node`, and its place.
+    fn claim_of(&self, node: Option<&str>, path: &str) -> Option<(&str, &InPlace)> {
+        let containing = self.claims.iter().filter_map(|(name, claim)| {
             let is_on_node = claim.node.as_deref().zip(node).is_none_or(|(own, node)| own == node);
-            is_on_node && claim.place.as_ref().is_some_and(|place| place.contains(path))
-        })?;
-        Some(name)
+            Some((name.as_str(), claim.place.as_ref().filter(|place| is_on_node && place.contains(path))?))
+        });
+        containing.max_by_key(|(_, place)| place.directory.len())
     }
 }
 
@@ -92,7 +100,7 @@ impl<'a, 'b> Planner<'a, 'b> {
             home.claims.insert(HOME_CLAIM.to_owned(), ListedClaim { place, node });
         }
         for DataPath { service, path, node } in &paths {
-            let claim = home.claim_of(*node, path).filter(|claim| *claim != HOME_CLAIM).map(str::to_owned);
+            let claim = home.claim_of(*node, path).map(|(name, _)| name.to_owned()).filter(|name| name != HOME_CLAIM);
             home.listed.entry((*service).to_owned()).or_default().extend(claim);
         }
         for member in members {
@@ -121,13 +129,21 @@ impl<'a, 'b> Planner<'a, 'b> {
     fn place_directories(&self, context: &Context<'_>, paths: &[DataPath<'_>], home: &mut Home) {
         let site = context.site;
         for &DataPath { path, node, .. } in paths {
-            if home.contains(node, path) {
+            let is_local = node.is_some() && site.local_node.as_deref() == node;
+            // A directory has only the link to what is behind one of its symbolic links.
+            let holds = |place: &InPlace| {
+                let mut between = Path::new(path).ancestors().take_while(|it| *it != Path::new(&place.directory));
+                !is_local || !between.any(|it| context.files.system.metadata(it).is_ok_and(|found| found.is_symlink))
+            };
+            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != HOME_CLAIM);
+            let existing = existing.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(holds));
+            let is_exact =
+                existing.and_then(|(_, claim)| claim.in_place.as_ref()).is_some_and(|it| it.directory == path);
+            if !is_exact && home.claim_of(node, path).is_some_and(|(_, place)| holds(place)) {
                 continue;
             }
             let choice = self.choices.of(Path::new(path));
-            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != HOME_CLAIM);
             if let Some((name, claim)) = existing {
-                let is_exact = claim.in_place.as_ref().is_some_and(|place| place.directory == path);
                 if choice == Some(Choice::Host) && is_exact {
                     home.released.insert(name.to_owned());
                     continue;
@@ -137,7 +153,6 @@ impl<'a, 'b> Planner<'a, 'b> {
                 continue;
             }
             let Some(node) = node.filter(|_| site.allows_paths_in_place()) else { continue };
-            let is_local = site.local_node.as_deref() == Some(node);
             let is_wanted = match choice {
                 Some(choice) => choice == Choice::Volume,
                 None => is_local && Path::new(path).starts_with(context.directory),
@@ -256,11 +271,19 @@ impl<'a, 'b> Planner<'a, 'b> {
     ) -> Option<InPlace> {
         let site = context.site;
         let existing = site.claim(HOME_CLAIM).and_then(|claim| claim.in_place.clone());
-        let is_present = |path: &Path| Local::inspect(context.files, path) != Local::Missing;
+        let local_files = context.files;
+        let is_present = |path: &Path| Local::inspect(local_files, path) != Local::Missing;
         // Another directory may hold a second part of the project.
         let belongs_to_other = existing.as_ref().is_some_and(|place| {
             Path::new(&place.directory) != context.directory && place.paths().iter().any(|path| is_present(path))
         });
+        if let Some((place, node)) =
+            existing.as_ref().zip(node).filter(|(_, it)| site.local_node.as_deref() != Some(it))
+        {
+            let message =
+                format!("the project's files are in {} on node {node}, and backups have those", place.directory);
+            context.warn(context.root.report(message).hint("this command uses the files here; keep both the same"));
+        }
         if node.is_none() || site.local_node.as_deref() != node || belongs_to_other || !site.allows_paths_in_place() {
             return existing;
         }
@@ -270,6 +293,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         let mounts = self.workloads.iter().flat_map(|workload| &workload.mounts);
         wanted.extend(mounts.filter_map(|mount| mount.options.copied_from.clone()));
         wanted.extend(context.read_paths.borrow().iter().cloned());
+        wanted.extend(env_files(context.root).into_iter().filter(|path| is_present(path)));
         // The services of other profiles need theirs too.
         wanted.extend(existing.iter().flat_map(InPlace::paths).filter(|path| is_present(path)));
         wanted.retain(|path| self.choices.of(path) != Some(Choice::Host));
@@ -293,6 +317,18 @@ impl<'a, 'b> Planner<'a, 'b> {
         let directory = context.directory.to_str().filter(|_| !files.is_empty())?;
         InPlace::parse(directory, Some(&json!(files).to_string())).ok()
     }
+}
+
+/// Returns the env files of all services, which the conversion has yet to read. It reports their mistakes then.
+fn env_files(root: &Node) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for (_, service) in root.entries_of("services").unwrap_or_default() {
+        for item in service.items_of("env_file").unwrap_or_default() {
+            let path = if item.is_map() { item.get("path") } else { Some(item) };
+            paths.extend(path.and_then(|path| Some(resolve(&path.directory, path.text().ok()?))));
+        }
+    }
+    paths
 }
 
 /// Returns the path of a mount that holds data of one node.

@@ -3,7 +3,7 @@
 //! An outline reads no mounted file and needs no [`crate::Site`], so it exists also for a project
 //! that converts only on a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     build,
@@ -73,9 +73,11 @@ pub fn outline(options: &Options, system: &dyn FileSystem) -> std::result::Resul
 /// The services in a project's files, and the claims that the enabled ones mount.
 #[derive(Debug, Clone, Default)]
 pub struct Declarations {
-    /// The names of all services, as DNS labels.
-    pub services: BTreeSet<String>,
-    /// Those that the active profiles enable.
+    /// The names of all services, by their DNS labels.
+    pub services: BTreeMap<String, String>,
+    /// The names of all volumes that the project creates, by their claims.
+    pub volume_names: BTreeMap<String, String>,
+    /// The labels of the services that the active profiles enable.
     pub enabled: BTreeSet<String>,
     /// The volumes under the top-level `volumes` that the project creates.
     pub named: BTreeSet<String>,
@@ -94,12 +96,16 @@ pub fn declarations(options: &Options, system: &dyn FileSystem) -> std::result::
     with_context(options, system, |mut context, _| {
         let root = context.root;
         let top_level = storage::declared_volumes(root)?;
-        let mut declared = Declarations { external: top_level.external_volumes, ..Declarations::default() };
+        let mut declared = Declarations {
+            external: top_level.external_volumes,
+            volume_names: top_level.volume_names,
+            ..Declarations::default()
+        };
         // Whatever is missing from the result is only kept.
         let disabled = graph::resolve(&mut context, options).ok().map(|graph| graph.disabled);
         for (name, service) in root.entries_of("services")? {
             let label = dns_label(name);
-            declared.services.insert(label.clone());
+            declared.services.insert(label.clone(), name.to_owned());
             if disabled.as_ref().map_or_else(|| service.get("profiles").is_some(), |it| it.contains(&label)) {
                 continue;
             }

@@ -5,7 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{context::Context, file_mount, known_keys};
+use super::{
+    context::Context,
+    file_mount, known_keys,
+    mount_syntax::{self, EntryKind},
+};
 use crate::diagnostic::Result;
 
 /// The treatment of a path, and of everything below it.
@@ -24,9 +28,11 @@ pub(super) enum Choice {
 pub(super) struct PathChoices(BTreeMap<PathBuf, Choice>);
 
 impl PathChoices {
-    pub(super) fn read(context: &Context<'_>) -> Result<Self> {
-        let Some(extension) = context.root.get("x-quorate") else { return Ok(Self::default()) };
+    pub(super) fn read(context: &mut Context<'_>) -> Result<Self> {
+        let root = context.root;
+        let Some(extension) = root.get("x-quorate") else { return Ok(Self::default()) };
         known_keys::check_map(extension, "paths")?;
+        let mounted = mounted_paths(context)?;
         let mut choices = BTreeMap::new();
         for (given, node) in extension.entries_of("paths")? {
             let choice = node.parse("`volume`, `host` or `copy`", |text| match text {
@@ -38,7 +44,11 @@ impl PathChoices {
             if choice == Choice::Copy && given.starts_with('/') {
                 return Err(node.report(format!("{given} is absolute, and only a relative path can be a copy")));
             }
-            choices.insert(file_mount::local_path(context, given, node)?, choice);
+            let path = file_mount::local_path(context, given, node)?;
+            if !mounted.iter().any(|mount| mount.starts_with(&path)) {
+                context.ignore(node, "no service mounts that path, or one below it");
+            }
+            choices.insert(path, choice);
         }
         Ok(Self(choices))
     }
@@ -47,6 +57,23 @@ impl PathChoices {
     pub(super) fn of(&self, path: &Path) -> Option<Choice> {
         path.ancestors().find_map(|path| self.0.get(path)).copied()
     }
+}
+
+/// Returns the sources of the bind mounts of all profiles.
+fn mounted_paths(context: &mut Context<'_>) -> Result<Vec<PathBuf>> {
+    let root = context.root;
+    let warning_count = context.warnings.len();
+    let mut paths = Vec::new();
+    for (_, service) in root.entries_of("services")? {
+        // The mistakes of an enabled service are reported when it is converted.
+        for entry in mount_syntax::entries(context, service).unwrap_or_default().into_values() {
+            if entry.kind == EntryKind::Bind {
+                paths.extend(file_mount::local_path(context, entry.source, entry.node).ok());
+            }
+        }
+    }
+    context.warnings.truncate(warning_count);
+    Ok(paths)
 }
 
 /// Returns the entry that makes a choice, for a hint.

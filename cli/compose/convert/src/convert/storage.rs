@@ -178,6 +178,9 @@ impl<'a> Storage<'a> {
                     // A node would create a directory in place of a missing one.
                     if host_path::is_docker_socket(path) {
                         source["hostPath"]["type"] = json!("Socket");
+                    } else if self.home.is_root(path) {
+                        // An empty one would take the place of a disk that has not been mounted. `up` creates it.
+                        source["hostPath"]["type"] = json!("Directory");
                     } else if options.copied_from.is_some() && options.is_file {
                         source["hostPath"]["type"] = json!("File");
                     }
@@ -251,6 +254,10 @@ impl<'a> Storage<'a> {
             let claim = &self.home.claims[name];
             self.claims.list(context, name, claim, group.node())?;
             pod.add_volume(name, json!({"persistentVolumeClaim": {"claimName": name}}));
+            let is_here = claim.node.is_some() && claim.node == context.site.local_node;
+            if let Some(place) = claim.place.as_ref().filter(|place| is_here && place.files.is_none()) {
+                self.project.local_directories.insert(place.directory.clone());
+            }
             let is_bound = context.site.claim(name).is_some_and(|existing| existing.is_bound);
             if let Some(node) = claim.node.as_ref().filter(|_| !is_bound) {
                 self.project.placements.insert(name.clone(), node.clone());
@@ -397,7 +404,7 @@ pub(super) fn declared_volumes(root: &Node) -> Result<ProjectStorage> {
         let claim = dns_label(name);
         // The services of two profiles would share it, although no conversion sees both.
         if let Some(other) = storage.volume_names.insert(claim.clone(), name.to_owned()).filter(|other| other != name) {
-            let error = definition.report(format!("`{name}` and `{other}` both become the volume `{claim}`"));
+            let error = definition.report(format!("`{other}` and `{name}` both become the volume `{claim}`"));
             return Err(error.hint("rename one of them"));
         }
         storage.named_volumes.insert(claim);

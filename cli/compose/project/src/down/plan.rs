@@ -93,7 +93,7 @@ impl Plan {
         plan.support = support.into_iter().filter(|object| plan.removes(object)).collect();
         plan.releases_record = arguments.volumes && staying.is_empty();
 
-        let is_defined = |name: &&str| scope.declared.as_ref().is_some_and(|it| it.services.contains(*name));
+        let is_defined = |name: &&str| scope.declared.as_ref().is_some_and(|it| it.services.contains_key(*name));
         let (inactive, orphans): (Vec<&str>, Vec<&str>) =
             staying.iter().map(|it| it.name.as_str()).partition(is_defined);
         prepare::warn_of_orphans(session, options, &orphans)?;
@@ -197,7 +197,7 @@ impl Scope {
                 return Ok(Self { selection, declared: None });
             }
         };
-        selection.retain(|name| match declared.services.contains(name) {
+        selection.retain(|name| match declared.services.contains_key(name) {
             true => declared.enabled.contains(name),
             false => removes_orphans || definitions.was_defined_by(name, &files),
         });
@@ -374,7 +374,7 @@ mod tests {
             (json!({"namespace": "shop", "name": "share", "uid": "2"}), false),
             (json!(null), false),
         ] {
-            let volume = json!({"kind": "PersistentVolume", "apiVersion": "v1", "spec": {"claimRef": reference}});
+            let volume = json!({"kind": "PersistentVolume", "apiVersion": "v1", "metadata": {"name": "shop.share"}, "spec": {"claimRef": reference}});
             assert_eq!(is_reserved_for(&Object::from_value(volume).unwrap(), &own), expected, "{reference}");
         }
     }

@@ -159,7 +159,10 @@ mod tests {
         let warnings = apply(&mut project, &options, "web", overlay.to_string(), "1a").unwrap();
         assert!(warnings.iter().any(|it| it.message.ends_with("into the volume `bind-data`, and never back")));
         assert_eq!(project.storage.record, plain.storage.record);
-        assert_eq!(project.volumes.iter().map(name_of).collect::<Vec<_>>(), ["bind-data-db", "bind-data"]);
+        assert_eq!(
+            project.volumes.iter().map(name_of).collect::<Vec<_>>(),
+            ["bind-data-db", "compose-home", "bind-data"]
+        );
         let service = &project.services[0];
         assert!(service.claims.iter().any(|mount| mount.path == "/db" && mount.claim == "bind-data-db"));
 
@@ -181,7 +184,7 @@ mod tests {
 
         let is_one_off = |claim: &Resource| claim.object["metadata"]["labels"][ONE_OFF_LABEL].is_string();
         let claims: Vec<_> = project.volumes.iter().map(|claim| (name_of(claim), is_one_off(claim))).collect();
-        assert_eq!(claims, [("web-data", false), ("web-scratch-run-1a", true)]);
+        assert_eq!(claims, [("compose-home", false), ("web-data", false), ("web-scratch-run-1a", true)]);
         let service = &project.services[0];
         assert_eq!(service.claims[1].claim, "web-scratch-run-1a");
         let volumes = &service.workload.object["spec"]["template"]["spec"]["volumes"];

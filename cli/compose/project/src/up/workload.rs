@@ -14,12 +14,12 @@ use quorate_policy::workload::rollout::RESTART_ON_CONFIG_CHANGE;
 use quorate_proto::rpc::Propagation;
 use tokio::time::Instant;
 
-use crate::{lifecycle, readiness, write};
+use crate::{lifecycle, readiness, renew, write};
 
 /// The path of the pod annotation that lists the inputs from outside the template: versions of
 /// ConfigMaps and Secrets, IDs of loaded images, addresses of dependencies, and the last forced
 /// replacement. A change replaces the pods.
-const INPUTS: &[&str] = &["spec", "template", "metadata", "annotations", "quorate.dev/compose-inputs"];
+const INPUTS: &[&str] = &["spec", "template", "metadata", "annotations", renew::INPUTS];
 
 const HOST_NAME: &[&str] = &["spec", "template", "spec", "hostname"];
 
@@ -72,6 +72,12 @@ pub(super) async fn apply(
     if let Some(name) = default_host_name(&manifest.object, stored, pods.clone()) {
         manifest.object.set(HOST_NAME, name);
     }
+    let had_host_name = stored.is_some_and(|stored| stored.text(HOST_NAME).is_some());
+    let is_scaled_up = manifest.object.as_workload().replicas().is_some_and(|replicas| replicas > 1);
+    if had_host_name && is_scaled_up && manifest.object.text(HOST_NAME).is_none() {
+        let loss = "its container is replaced, and loses its host name and its files outside volumes";
+        writeln!(session.console.err, "warning: {} gets several replicas, so {loss}", service.name)?;
+    }
 
     if update.stays_stopped {
         manifest.object.set(&["metadata", "annotations", run_state::STOPPED], "0");
@@ -83,13 +89,17 @@ pub(super) async fn apply(
 
     let template = ["spec", "template"];
     let is_unchanged = stored.is_some_and(|stored| stored.at(&template) == workload.at(&template));
+    // Only now, because the pods of an earlier definition must not open the data again.
+    if is_unchanged {
+        lifecycle::start_pods(session, &workload).await?;
+    }
     // A Job would count a deleted pod as a failure.
     if !is_unchanged || workload.kind() == JOBS.kind {
         return Ok(Written { workload, earlier_pods: pods.map(|pod| pod.uid().to_owned()).collect() });
     }
     // As in Docker Compose, a finished service runs again. One that waits in a back-off gets a new
     // attempt now, because the user may have removed the cause.
-    for pod in pods {
+    for pod in pods.filter(|pod| !run_state::is_stopped(pod)) {
         if has_completed(pod) {
             Box::pin(lifecycle::run_again(session, pod, deadline)).await?;
         } else if readiness::obstacle(pod).is_some() {
@@ -120,7 +130,7 @@ fn default_host_name<'a>(
 ) -> Option<String> {
     // The converter chooses this strategy if two pods never run at once.
     let is_single =
-        desired.text(&["spec", "strategy", "type"]) == Some("Recreate") && desired.as_workload().replicas() == Some(1);
+        desired.as_workload().strategy_type() == Some("Recreate") && desired.as_workload().replicas() == Some(1);
     let has_name_of_node = desired.at(&["spec", "template", "spec", "hostNetwork"]).is_some_and(|flag| *flag == true);
     if !is_single || has_name_of_node || desired.text(HOST_NAME).is_some() {
         return None;

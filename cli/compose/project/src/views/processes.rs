@@ -50,6 +50,9 @@ pub(crate) async fn run(
     arguments: &ComposeTop,
 ) -> Result<(), CliError> {
     let mut entries = ps::list(session, options, project, &arguments.services).await?;
+    for entry in entries.iter().filter(|entry| entry.state == ContainerState::Paused) {
+        writeln!(session.console.err, "note: {} is paused, so its processes cannot be listed", entry.service)?;
+    }
     entries.retain(|entry| entry.state == ContainerState::Running && !entry.is_one_off);
     let mut rows = Vec::new();
     // One container without a shell must not hide the processes of the others.

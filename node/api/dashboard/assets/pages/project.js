@@ -83,7 +83,7 @@ function dataCard({ namespace, name }, claims) {
       title: "Volume", style: "name", value: ({ metadata }) => metadata.name,
       cell: ({ kind, metadata }) => [objectLink({ kind, ...metadata }), h("div.path", null, findVolume(metadata)?.hostPath)],
     },
-    { title: "Size", style: "number", cell: ({ spec, status }) => (status?.capacity ?? spec.resources?.requests)?.storage },
+    { title: "Size", style: "number", cell: ({ metadata, spec, status }) => (findVolume(metadata)?.hostPath ? "–" : (status?.capacity ?? spec.resources?.requests)?.storage) },
     ...volumeColumns(namespace),
   ];
   if (!name) columns.push({ title: "Actions", style: "minor", cell: ({ metadata }) => h("div.tools", null, volumeButtons(findVolume(metadata), "small")) });

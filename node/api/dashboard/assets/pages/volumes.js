@@ -23,8 +23,10 @@ function interval(seconds) {
 const nodeOf = ({ node }) => node && objectLink({ kind: "Node", name: node });
 
 /** @param {Volume} volume @returns {Child} */
-function usageOf({ usedBytes, requestedBytes }) {
+function usageOf({ usedBytes, requestedBytes, hostPath }) {
   if (usedBytes === null) return "–";
+  // The request of a volume in place is nominal.
+  if (hostPath) return bytes(usedBytes);
   const fraction = Math.min(1, usedBytes / Math.max(1, requestedBytes));
   return h("span.ratio", { title: `${bytes(usedBytes)} used, ${bytes(requestedBytes)} requested` }, usageMeter(fraction), bytes(usedBytes));
 }

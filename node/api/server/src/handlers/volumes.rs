@@ -381,7 +381,11 @@ fn check_claims(claims: &[String]) -> Result<(), ApiError> {
     if claims.len() <= MAX_VOLUMES {
         return Ok(());
     }
-    Err(ApiError::new(Reason::Invalid, "failed to handle the request", CreateError::TooManyVolumes.to_string()))
+    Err(ApiError::new(
+        Reason::Invalid,
+        "failed to handle the request",
+        CreateError::TooManyVolumes { limit: MAX_VOLUMES }.to_string(),
+    ))
 }
 
 fn check_backup_id(what: &str, id: &str) -> Result<(), ApiError> {

@@ -5,12 +5,10 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_objects::{compose, kinds::NODES, object::Object, snapshot::Stored};
-use quorate_policy::{admission::PlaceError, security_settings};
+use quorate_objects::{compose, kinds::NODES, snapshot::Stored};
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     backup_target::BackupTarget,
-    in_place::InPlace,
     persistent_volume,
     replicated_volume::Slot,
     volume_operation::{
@@ -22,7 +20,7 @@ use quorate_storage::{
 use super::{
     backups,
     change::{CANCELLED, Change, Obstacle, objects_of},
-    commit, ending, limits, placement,
+    commit, ending, limits, paths, placement,
     replicas::{self, Replication},
     running::{NODE_TIMEOUT, refuse_adopted_data},
 };
@@ -276,25 +274,6 @@ fn take_turn(
     limits::check_turn(&change.operation, all)
 }
 
-/// Returns the place of a claim that is a volume in place, if the operation may use it on its nodes.
-///
-/// Reading needs the right to host paths too. A backup or a clone can be read from an ordinary claim, and earlier
-/// releases let any editor store the annotation.
-fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Result<Option<InPlace>, Obstacle> {
-    let place = InPlace::of(claim).map_err(|error| Obstacle::Fail(format!("claim {}: {error}", claim.name())))?;
-    if place.is_none() {
-        return Ok(None);
-    }
-    if !security_settings::allows_host_paths(change.objects, claim) {
-        return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
-    }
-    create::check_in_place(change.objects, &[claim], node)?;
-    if let Some(target) = change.operation.target() {
-        create::check_in_place(change.objects, &[claim], &change.node(Some(target))?.object)?;
-    }
-    Ok(place)
-}
-
 /// Locks the claims, creates the volumes and the copies that they lack, and starts the first phase.
 fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
     // Nothing is edited before the last check, because a failure commits the edits too.
@@ -302,7 +281,7 @@ fn lock(change: &mut Change<'_>, node: &Stored, phase: Phase, reserved: &mut BTr
     let mut claims = Vec::new();
     for claim in change.required_claims()? {
         let replication = replicas::plan(change, &mut placer, &claim.object, &node.object)?;
-        let place = place_of(change, &claim.object, &node.object)?;
+        let place = paths::place_of(change, &claim.object, &node.object)?;
         if place.is_some() && !matches!(replication, Replication::Absent) {
             return Err(CreateError::NotReplicable { claim: claim.object.name().to_owned() }.into());
         }

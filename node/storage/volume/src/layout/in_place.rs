@@ -7,7 +7,8 @@
 //! last old entry and the arrival of the first new one. Each function can therefore be repeated after a power cut.
 
 use std::{
-    ffi::OsString,
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
     fs, io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -17,10 +18,16 @@ use quorate_fs::{atomic_file, if_exists, mount_table};
 use quorate_storage::in_place::InPlace;
 
 use super::{DISPLACED, Fate, Layout, WorkDir, component, exists, write};
-use crate::{disk::Space, error::VolumeError, files, space};
+use crate::{disk::Space, error::VolumeError, files};
 
 /// The directory beside an entry that holds it while it is copied from another file system, or deleted.
 const TRANSIT: &str = ".quorate-transit";
+
+/// The size of the blocks that `find` counts.
+const BLOCK_SIZE: u64 = 512;
+
+/// Maximum length of a chain of symbolic links, as in Linux.
+const MAX_LINKS: usize = 40;
 
 /// The directory in a work directory with the copies of the claims that are a list of files.
 const GATHERED: &str = "gathered";
@@ -58,8 +65,10 @@ impl Layout {
         if !inspect(&staged).await?.is_some_and(|found| found.is_dir()) {
             return Err(VolumeError::io("find the directory", &staged)(io::ErrorKind::NotFound.into()));
         }
-        let is_new = !exists(Path::new(&place.directory)).await?;
-        create_directory(Path::new(&place.directory)).await?;
+        // The volume of a parent directory may have brought a link to it.
+        let target = follow_links(Path::new(&place.directory)).await?;
+        let is_new = !exists(&target).await?;
+        create_directory(&target).await?;
         let directory = self.resolve(place).await?;
         // A list of files does not own its directory, unless it has created it.
         if is_new {
@@ -77,10 +86,12 @@ impl Layout {
             }
             self.mark(name, marker).await?;
         }
-        for entry in entries(&staged, place).await? {
-            Box::pin(move_entry(work, &staged.join(&entry), &directory.join(&entry))).await?;
-        }
-        if place.files.is_none() {
+        if let Some(listed) = &place.files {
+            for file in listed {
+                Box::pin(move_file(work, &staged.join(file), &follow_links(&directory.join(file)).await?)).await?;
+            }
+        } else {
+            Box::pin(move_contents(work, &staged, &directory)).await?;
             copy_attributes(work, &staged, &directory).await?;
         }
         create_directory(&self.volume(name)?).await?;
@@ -125,7 +136,7 @@ pub async fn gather(work: &WorkDir, place: &InPlace, copy: &Path) -> Result<(), 
     }
     let mut state = String::new();
     if !present.is_empty() {
-        let find = work.program("find", &["-H"]).args(present.clone()).args(["-printf", "%i %C@ %s\n"]);
+        let find = work.program("find", &["-H"]).args(present.clone()).args(["-printf", "%b %i %C@ %s\n"]);
         state = find.current_dir(directory).run().await?.stdout;
     }
     let mut state_file = copy.as_os_str().to_owned();
@@ -140,9 +151,11 @@ pub async fn gather(work: &WorkDir, place: &InPlace, copy: &Path) -> Result<(), 
     create_directory(copy).await?;
     copy_attributes(work, directory, copy).await?;
     if !present.is_empty() {
+        let blocks = state.lines().filter_map(|line| line.split(' ').next()?.parse::<u64>().ok());
+        Space::measure(copy).await?.admit(blocks.fold(0, u64::saturating_add).saturating_mul(BLOCK_SIZE))?;
         let options = ["--archive", "-H", "--reflink=auto", "--parents", "--target-directory"];
         let program = work.program("cp", &options).arg(copy).arg("--").args(present).current_dir(directory);
-        space::watch(work, async { program.run().await.map_err(VolumeError::from) }).await?;
+        program.run().await?;
         files::sync(copy).await?;
     }
     write(&state_file, &state).await
@@ -156,73 +169,130 @@ async fn displace(
     staged: &Path,
     displaced: &Path,
 ) -> Result<(), VolumeError> {
-    let mut old = entries(directory, place).await?;
-    if place.files.is_some() {
+    // The old paths, each with the place that it gets.
+    let mut old = Vec::new();
+    for file in place.files.iter().flatten() {
+        let path = follow_links(&directory.join(file)).await?;
         // A file that the backup lacks has been added to the project since, and nothing would replace it.
-        let new = entries(staged, place).await?;
-        old.retain(|entry| new.contains(entry));
+        if inspect(&staged.join(file)).await?.is_some() && inspect(&path).await?.is_some() {
+            old.push((path, displaced.join(file)));
+        }
+    }
+    if place.files.is_none() && !names_in(directory).await?.is_empty() {
+        old.push((directory.to_owned(), displaced.to_owned()));
     }
     if device(directory).await? != device(staged).await? {
         let mut old_bytes = 0_u64;
-        for entry in &old {
-            old_bytes = old_bytes.saturating_add(files::usage(&directory.join(entry)).await?);
+        for (path, _) in &old {
+            old_bytes = old_bytes.saturating_add(files::usage(path).await?);
         }
-        space::check(work, old_bytes).await?;
+        Space::measure(work.path()).await?.admit(old_bytes)?;
         let growth = files::usage(staged).await?.saturating_sub(old_bytes);
         let free = Space::measure(directory).await?.free_bytes;
         if growth > free {
             return Err(VolumeError::NoRoomInPlace { directory: directory.to_owned(), free, needed: growth });
         }
     }
-    if old.is_empty() {
-        return Ok(());
-    }
-    create_directory(displaced).await?;
-    // An undo gives them back to the directory.
-    copy_attributes(work, directory, displaced).await?;
-    for entry in &old {
-        Box::pin(move_entry(work, &directory.join(entry), &displaced.join(entry))).await?;
+    for (from, to) in &old {
+        create_directory(displaced).await?;
+        // An undo gives them back to the directory.
+        copy_attributes(work, directory, displaced).await?;
+        match place.files {
+            Some(_) => Box::pin(move_file(work, from, to)).await?,
+            None => Box::pin(move_contents(work, from, to)).await?,
+        }
     }
     Ok(())
 }
 
-/// Returns the relative paths in `root` that belong to a claim, and exist.
-async fn entries(root: &Path, place: &InPlace) -> Result<Vec<PathBuf>, VolumeError> {
-    let listed = place.files.clone();
-    files::blocking("list", root, move |root| {
-        let Some(listed) = listed else {
-            let names = fs::read_dir(root)?.map(|entry| Ok(entry?.file_name()));
-            let names = names.collect::<io::Result<Vec<OsString>>>()?;
-            return Ok(names.into_iter().filter(|name| name != TRANSIT).map(PathBuf::from).collect());
-        };
-        let mut present = Vec::new();
-        for file in listed {
-            if if_exists(fs::symlink_metadata(root.join(&file)))?.is_some() {
-                present.push(PathBuf::from(file));
-            }
-        }
-        Ok(present)
-    })
-    .await
+/// Moves the entries of one directory into another durably. An entry that both have is complete in both, and is left by
+/// an interrupted attempt.
+async fn move_contents(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    let (leaving, arriving) = (from.join(TRANSIT), to.join(TRANSIT));
+    files::remove(&leaving).await?;
+    files::remove(&arriving).await?;
+    let names = names_in(from).await?;
+    let mut repeated = names_in(to).await?;
+    repeated.retain(|name| names.contains(name));
+    rename_all(to, &arriving, &repeated).await?;
+    files::remove(&arriving).await?;
+    match rename_all(from, to, &names).await {
+        Err(VolumeError::Io { error, .. }) if error.kind() == io::ErrorKind::CrossesDevices => {}
+        renamed => return renamed,
+    }
+    // One copy of the whole tree keeps the hard links between its entries.
+    copy(work, from, &arriving).await?;
+    rename_all(&arriving, to, &names).await?;
+    rename_all(from, &leaving, &names).await?;
+    files::remove(&arriving).await?;
+    files::remove(&leaving).await
 }
 
-/// Moves a file or a directory durably. What is at `to` is a copy of it from an interrupted attempt.
-async fn move_entry(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
-    let transit = to.with_file_name(TRANSIT);
+/// Like [`move_contents`], for one file or directory, which need not exist.
+async fn move_file(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    if inspect(from).await?.is_none() {
+        return discard(from).await;
+    }
     create_directory(to.parent().unwrap_or(to)).await?;
     discard(to).await?;
     match rename_entry(from, to).await {
         Err(VolumeError::Io { error, .. }) if error.kind() == io::ErrorKind::CrossesDevices => {}
         renamed => return renamed,
     }
+    let transit = to.with_file_name(TRANSIT);
     create_directory(&transit).await?;
-    let copy = transit.join("entry");
-    let options = ["--archive", "--reflink=auto", "--no-target-directory", "--"];
-    work.program("cp", &options).arg(from).arg(&copy).run().await?;
-    files::sync(&transit).await?;
-    rename_entry(&copy, to).await?;
+    copy(work, from, &transit.join("entry")).await?;
+    rename_entry(&transit.join("entry"), to).await?;
     files::remove(&transit).await?;
     discard(from).await
+}
+
+/// Copies a file or a directory to a new path durably.
+async fn copy(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    let options = ["--archive", "--reflink=auto", "--no-target-directory", "--"];
+    work.program("cp", &options).arg(from).arg(to).run().await?;
+    files::sync(to.parent().unwrap_or(to)).await
+}
+
+/// Returns the entries of a directory besides [`TRANSIT`].
+async fn names_in(directory: &Path) -> Result<BTreeSet<OsString>, VolumeError> {
+    files::blocking("list", directory, |directory| {
+        let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
+        let mut names = names.collect::<io::Result<BTreeSet<OsString>>>()?;
+        names.remove(OsStr::new(TRANSIT));
+        Ok(names)
+    })
+    .await
+}
+
+/// Renames entries of one directory into another, which is created if necessary, and syncs both.
+async fn rename_all(from: &Path, to: &Path, names: &BTreeSet<OsString>) -> Result<(), VolumeError> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    create_directory(to).await?;
+    let (to, names) = (to.to_owned(), names.clone());
+    files::blocking("rename the entries of", from, move |from| {
+        names.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+        fs::File::open(to)?.sync_all()?;
+        fs::File::open(from)?.sync_all()
+    })
+    .await
+}
+
+/// Returns the path to which a chain of symbolic links leads, whether or not that exists. A bind mount follows them too.
+async fn follow_links(path: &Path) -> Result<PathBuf, VolumeError> {
+    files::blocking("follow", path, |path| {
+        let mut path = path.to_owned();
+        for _ in 0..MAX_LINKS {
+            if !path.is_symlink() {
+                return Ok(path);
+            }
+            path = path.parent().unwrap_or(&path).join(fs::read_link(&path)?);
+        }
+        Err(io::Error::other(format!("it leads through more than {MAX_LINKS} symbolic links")))
+    })
+    .await
 }
 
 /// Deletes a file or a directory, which loses its name first. Also deletes what an interrupted attempt has left.
@@ -321,13 +391,11 @@ mod tests {
                     fill(&displaced, &[("base/1", "old"), (".quorate-transit/entry", "part")]);
                 }
                 if completed_steps >= 2 {
-                    for entry in ["base", "log"] {
-                        move_entry(&work, &directory.join(entry), &displaced.join(entry)).await.unwrap();
-                    }
+                    move_contents(&work, directory, &displaced).await.unwrap();
                 }
                 if completed_steps >= 3 {
                     layout.mark("a", "op-new").await.unwrap();
-                    move_entry(&work, &staged.join("base"), &directory.join("base")).await.unwrap();
+                    move_file(&work, &staged.join("base"), &directory.join("base")).await.unwrap();
                 }
                 if completed_steps >= 4 {
                     fill(directory, &[("wal", "new"), (".quorate-transit/entry", "part")]);
@@ -364,6 +432,28 @@ mod tests {
         layout.install_in_place(&work, "a", &place, "op-new", Fate::Keep).await.unwrap();
         assert_eq!(contents(home.path()), ["-f=22", "conf/app=1", "conf/other=1", "later=3"]);
         assert_eq!(contents(&layout.volumes().join(".kept/a-op")), ["-f=22", "conf/app=3"]);
+    }
+
+    #[tokio::test]
+    async fn hard_links_and_the_links_of_the_user_survive_another_file_system() {
+        let (data_dir, home) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+        let layout = Layout::new(data_dir.path());
+        let work = layout.open_work("op").await.unwrap();
+        let staged = work.staged("a").unwrap();
+        fill(&staged, &[("downloads/film", "new"), ("movies/other", "new")]);
+        fs::hard_link(staged.join("downloads/film"), staged.join("movies/film")).unwrap();
+        fill(&work.staged("b").unwrap(), &[(".env", "new")]);
+        fill(home.path(), &[("disk/env", "old")]);
+        for (link, target) in [("data", "disk/data"), (".env", "disk/env")] {
+            std::os::unix::fs::symlink(target, home.path().join(link)).unwrap();
+        }
+        let (data, files) = (place(&home.path().join("data"), None), place(home.path(), Some(r#"[".env"]"#)));
+        for (name, place) in [("a", data), ("b", files)] {
+            layout.install_in_place(&work, name, &place, "op-new", Fate::Delete).await.unwrap();
+        }
+        assert_eq!(fs::metadata(home.path().join("disk/data/movies/film")).unwrap().nlink(), 2);
+        assert_eq!(fs::read_to_string(home.path().join("disk/env")).unwrap(), "new");
+        assert!(home.path().join(".env").is_symlink() && home.path().join("data").is_symlink());
     }
 
     #[tokio::test]

@@ -18,6 +18,10 @@ use crate::{
     volume_operation::NodeRef,
 };
 
+/// Maximum number of volumes in a move. Unlike a backup, it has no format that limits it to [`MAX_VOLUMES`], and a
+/// Compose project cannot move in parts.
+pub const MAX_MOVED_VOLUMES: usize = 64;
+
 /// The data of a claim of the built-in provisioner.
 #[derive(Debug, Clone, Copy)]
 pub enum ClaimData<'a> {
@@ -165,13 +169,13 @@ fn data_node<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<&'a Stored, C
 /// others, by name. Ephemeral volumes are not added, because they end with their pod.
 ///
 /// # Errors
-/// Fails if there are more than [`MAX_VOLUMES`].
+/// Fails if there are more than [`MAX_MOVED_VOLUMES`].
 pub fn with_shared_claims<'a>(
     snapshot: &'a Snapshot,
     claims: &[&'a Object],
     node: &Object,
 ) -> Result<Vec<&'a Object>, CreateError> {
-    follow_ties(snapshot, claims, node, |_| true)
+    follow_ties(snapshot, claims, node, |_| true, MAX_MOVED_VOLUMES)
 }
 
 /// Like [`with_shared_claims`], for a backup. A project with more claims than one operation takes is backed up in parts.
@@ -183,8 +187,10 @@ pub fn backup_group<'a>(
     claims: &[&'a Object],
     node: &Object,
 ) -> Result<Vec<&'a Object>, CreateError> {
-    match with_shared_claims(snapshot, claims, node) {
-        Err(CreateError::TooManyVolumes) => follow_ties(snapshot, claims, node, |claim| !compose::is_home_claim(claim)),
+    match follow_ties(snapshot, claims, node, |_| true, MAX_VOLUMES) {
+        Err(CreateError::TooManyVolumes { .. }) => {
+            follow_ties(snapshot, claims, node, |claim| !compose::is_home_claim(claim), MAX_VOLUMES)
+        }
         whole => whole,
     }
 }
@@ -195,13 +201,14 @@ fn follow_ties<'a>(
     claims: &[&'a Object],
     node: &Object,
     can_tie: fn(&Object) -> bool,
+    limit: usize,
 ) -> Result<Vec<&'a Object>, CreateError> {
     let mut group = claims.to_vec();
     let mut visited = 0;
     while let Some(claim) = group.get(visited).copied() {
         visited += 1;
-        if visited > MAX_VOLUMES {
-            return Err(CreateError::TooManyVolumes);
+        if visited > limit {
+            return Err(CreateError::TooManyVolumes { limit });
         }
         for other in tied_claims(snapshot, claim) {
             if !can_tie(claim) || !can_tie(other) || group.iter().any(|known| known.name() == other.name()) {

@@ -1,7 +1,7 @@
 //! The reasons why an operation cannot be created or continued.
 
 use quorate_objects::record::RecordError;
-use quorate_proto::{error::Reason, kv::key::KeyError, rpc::volume::MAX_VOLUMES};
+use quorate_proto::{error::Reason, kv::key::KeyError};
 use thiserror::Error;
 
 use crate::volume_backup::AnnotationError;
@@ -282,8 +282,11 @@ pub enum CreateError {
     #[error("the cluster has no backup target: an administrator must set one")]
     NoBackupTarget,
     /// The operation has too many volumes.
-    #[error("the claims, with those that share a pod with them, exceed the limit of {MAX_VOLUMES} for one operation")]
-    TooManyVolumes,
+    #[error("the claims, with those that share a pod with them, exceed the limit of {limit} for one operation")]
+    TooManyVolumes {
+        /// The limit.
+        limit: usize,
+    },
     /// The namespace has too many unfinished operations.
     #[error(
         "the namespace has reached the limit of {limit} unfinished volume operations: wait for some, or cancel them"

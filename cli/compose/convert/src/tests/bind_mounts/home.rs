@@ -38,7 +38,7 @@ fn claims_take_the_place_of_a_pin_unless_something_cannot_move() {
         ("a: <volumes: ['./a_b:/1', './a-b:/2']>", "/shop/a_b /shop/a-b bind-a-b bind-a-b-2 compose-home", ""),
         ("a: <volumes: ['/srv/m:/m', 'x:/x']>", "/srv/m x compose-home @n1", ""),
         ("a: <volumes: ['../m:/m']>", "/m compose-home @n1", ""),
-        ("a: <volumes: ['x:/x'], devices: [/dev/sda]>", "x /dev/sda compose-home @n1", ""),
+        ("a: <volumes: ['x:/x'], devices: [/dev/sda]>", "x compose-home @n1", ""),
         (
             "a: <ports: ['127.0.0.1:1:1']>, b: <volumes: ['x:/x']>",
             "compose-home; x compose-home",

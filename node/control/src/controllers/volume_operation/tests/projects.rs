@@ -3,7 +3,10 @@
 use quorate_objects::compose::{HOME_CLAIM, PROJECT_LABEL};
 use quorate_policy::pod_security::ENFORCE;
 use quorate_proto::rpc::volume::MAX_VOLUMES;
-use quorate_storage::{in_place::HOST_PATH, volume_operation::markers};
+use quorate_storage::{
+    in_place::HOST_PATH,
+    volume_operation::{create::MAX_MOVED_VOLUMES, markers},
+};
 
 use super::*;
 use crate::controllers::persistent_volume::SELECTED_NODE;
@@ -36,10 +39,36 @@ fn stopped_project_moves_as_a_whole_with_its_paths() {
 }
 
 #[test]
+fn move_does_not_replace_the_data_of_another_project() {
+    for (path, is_refused) in
+        [("/srv/bind-0", true), ("/srv", true), ("/srv/bind-0/logs", true), ("/srv/bind-00", false)]
+    {
+        let mut cluster = project(1);
+        let mut other = claim("other");
+        other["metadata"]["annotations"] = json!({SELECTED_NODE: "n2", HOST_PATH: path});
+        cluster.apply(other);
+        cluster.run();
+        let id = cluster.start_operation(cluster.plan_move("bind-0", Some("n2")));
+        let error = cluster.operation(&id).error;
+        assert_eq!(error.is_some_and(|error| error.contains("its data would be replaced")), is_refused, "{path}");
+    }
+}
+
+#[test]
 fn project_beyond_the_limit_of_an_operation_is_backed_up_in_parts() {
     let cluster = project(MAX_VOLUMES);
     assert_eq!(cluster.plan_backup("bind-0", true).unwrap().volumes.len(), 1);
-    assert!(matches!(cluster.plan_move("bind-0", Some("n2")), Err(CreateError::TooManyVolumes)));
+}
+
+#[test]
+fn largest_project_moves_in_one_operation() {
+    let mut cluster = project(MAX_MOVED_VOLUMES - 1);
+    let id = cluster.start_operation(cluster.plan_move("bind-0", Some("n2")));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.operation(&id).volumes.len(), MAX_MOVED_VOLUMES);
+    assert_eq!(cluster.volume_node("bind-62"), "n2");
+    let refusal = project(MAX_MOVED_VOLUMES).plan_move("bind-0", Some("n2"));
+    assert!(matches!(refusal, Err(CreateError::TooManyVolumes { limit: MAX_MOVED_VOLUMES })));
 }
 
 #[test]
