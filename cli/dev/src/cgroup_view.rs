@@ -7,7 +7,7 @@ use std::{fs, io, os::unix::fs::symlink, path::Path};
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::leftovers::CGROUP_ROOT;
+use crate::topology::CGROUP_ROOT;
 
 /// The directory on which a machine with both versions mounts version 2.
 const UNIFIED: &str = "unified";

@@ -12,11 +12,8 @@ use quorate_fs::if_exists;
 
 use crate::{
     network, processes,
-    topology::{CONTROL_GROUP, LINK_PREFIX, NAMESPACE_PREFIX, parse_host_name},
+    topology::{CGROUP_ROOT, CONTROL_GROUP, LINK_PREFIX, NAMESPACE_PREFIX, parse_host_name},
 };
-
-/// The cgroup mount point. It holds several hierarchies in cgroup v1 and one in v2.
-pub(crate) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 /// All dev cluster resources found on this machine.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -9,17 +9,18 @@
 //!
 //! Invariant: a process in this machine's own network namespace is never attributed to a real host.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
+use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use nix::{
     errno::Errno,
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
+use quorate_fs::if_exists;
 use quorate_proto::error::{ApiError, Reason};
 use tokio::time::{Instant, sleep};
 
-use crate::topology::{Host, parse_host_name};
+use crate::topology::{CGROUP_ROOT, CONTROL_GROUP, Host, parse_host_name};
 
 /// Time for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -158,6 +159,18 @@ pub(crate) fn hosts() -> Vec<String> {
         .collect()
 }
 
+/// Thaws the paused containers of a host. In cgroup v1, a frozen process does not die when it is killed.
+fn thaw_containers(host: &Host) -> io::Result<()> {
+    let parent = Path::new(CGROUP_ROOT).join("freezer").join(CONTROL_GROUP).join(&host.name);
+    for entry in if_exists(fs::read_dir(parent))?.into_iter().flatten() {
+        let group = entry?.path();
+        if group.is_dir() {
+            if_exists(fs::write(group.join("freezer.state"), "THAWED"))?;
+        }
+    }
+    Ok(())
+}
+
 /// Kills all processes of a host at once, as in a power failure, and waits for them to exit.
 pub(crate) async fn kill_host(host: &Host, simulated: bool) -> Result<(), ApiError> {
     let failed = |because: String| ApiError::new(Reason::Internal, format!("failed to kill {}", host.name), because);
@@ -178,6 +191,9 @@ pub(crate) async fn kill_host(host: &Host, simulated: bool) -> Result<(), ApiErr
                 Ok(()) | Err(Errno::ESRCH) => {}
                 Err(error) => return Err(failed(format!("failed to kill process {}: {error}", process.pid))),
             }
+        }
+        if !simulated {
+            thaw_containers(host).map_err(|error| failed(format!("failed to thaw a container: {error}")))?;
         }
         if Instant::now() >= deadline {
             let left: Vec<_> = found.all.iter().map(|process| process.pid.to_string()).collect();

@@ -24,6 +24,9 @@ pub(crate) const CONTEXT: &str = "dev";
 /// The context name of the simulated cluster.
 pub(crate) const SIMULATED_CONTEXT: &str = "dev-simulated";
 
+/// The cgroup mount point. It holds several hierarchies in cgroup v1 and one in v2.
+pub(crate) const CGROUP_ROOT: &str = "/sys/fs/cgroup";
+
 /// The parent cgroup of the hosts in each hierarchy.
 pub(crate) const CONTROL_GROUP: &str = "quorate-dev";
 

@@ -76,6 +76,19 @@ const NEEDS_EXITED: &str = "
       setup: {condition: service_healthy}
 ";
 
+/// Each start of a service adds a line to its file.
+const COUNTED: &str = r#"
+services:
+  db:
+    <<: *base
+    command: [sh, -c, 'echo ${VERSION} >>/out/db; trap exit TERM; sleep 9999 & wait']
+    volumes: ["./out:/out"]
+  once:
+    image: shop/hello:1
+    command: [sh, -c, 'echo run >>/out/once']
+    volumes: ["./out:/out"]
+"#;
+
 fn single_node() -> DevCluster {
     let cluster = DevCluster::single_node();
     cluster.load_images();
@@ -104,6 +117,26 @@ fn containers_keep_their_names_and_files_through_the_commands_of_docker() {
 
     let _ = shop.compose_ok("scale worker=2");
     assert_eq!(shop.compose_ok("ps --status running --format {{.Service}}"), "queue\nworker\nworker\n");
+    check_single_starts(&cluster);
+}
+
+/// Each command starts a service once, and never with a definition that has been replaced.
+fn check_single_starts(cluster: &DevCluster) {
+    let project = ProjectDirectory::create(cluster, "n1", "counted");
+    project.write("compose.yaml", &format!("{BASE}{COUNTED}"));
+    for (runs, version, command, expected) in [(1, 1, "up", "1"), (2, 2, "up", "1 2"), (3, 2, "start", "1 2 2")] {
+        project.write(".env", &format!("VERSION={version}\n"));
+        let _ = project.compose_ok(command);
+        wait_for_text("the end of the task", "once\n", || project.compose_ok("ps --status exited --services"));
+        let _ = project.compose_ok("stop");
+        assert_eq!(project.shell("xargs <out/db").trim(), expected);
+        assert_eq!(project.shell("wc -l <out/once").trim(), runs.to_string());
+    }
+
+    let _ = project.compose_ok("start db");
+    let _ = project.compose_ok("pause db");
+    let refused = project.compose("up db");
+    assert!(refused.code == Some(1) && refused.stderr.contains("it is paused"), "{refused}");
 }
 
 fn check_create(cluster: &DevCluster, shop: &ProjectDirectory<'_>) {

@@ -59,7 +59,7 @@ impl DeployedProject {
             match full_outline(options) {
                 Ok(full) => outline = full.services,
                 Err(error) => {
-                    writeln!(session.console.err, "note: following the last `up` in place of the files: {error}")?
+                    writeln!(session.console.err, "note: following the last `up` in place of the files: {error}")?;
                 }
             }
             enabled = quorate_compose::declarations(options, &LocalFiles).ok().map(|declared| declared.enabled);

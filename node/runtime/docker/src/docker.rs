@@ -25,7 +25,7 @@ use bollard::{
     models::{ContainerCreateBody, ContainerInspectResponse, ContainerSummary},
     query_parameters::{
         CreateContainerOptionsBuilder, InspectImageOptions, ListContainersOptionsBuilder, LogsOptionsBuilder,
-        RemoveContainerOptionsBuilder, StopContainerOptionsBuilder, WaitContainerOptionsBuilder,
+        RemoveContainerOptionsBuilder, WaitContainerOptionsBuilder,
     },
 };
 use bytes::Bytes;
@@ -65,8 +65,6 @@ mod user_namespace;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for creating, starting or removing a container.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
-/// Time allowed for a stop beyond the grace period.
-const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The engine's socket and the host resources that the runtime may use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -583,21 +581,7 @@ impl Runtime for Docker {
     }
 
     async fn stop(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
-        let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
-        // The engine would send the stop signal first. The stop below reports any failure, and waits for the exit.
-        if grace.is_zero()
-            && let Err(error) = self.send_signal(id, "SIGKILL").await
-        {
-            tracing::debug!(id, %error, "failed to kill a container, which may have exited");
-        }
-        let options = || Some(StopContainerOptionsBuilder::new().t(seconds).build());
-        let stopped = self
-            .call("stopping a container", grace + KILL_TIMEOUT, async |client| {
-                client.stop_container(id, options()).await
-            })
-            .await;
-        self.cache.lock().invalidate(id);
-        ignore_not_found(stopped.map(drop))
+        self.stop_within(id, grace).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {

@@ -66,7 +66,7 @@ fn largest_project_moves_in_one_operation() {
     let id = cluster.start_operation(cluster.plan_move("bind-0", Some("n2")));
     cluster.complete_steps_until(&id, Phase::Succeeded);
     assert_eq!(cluster.operation(&id).volumes.len(), MAX_MOVED_VOLUMES);
-    assert_eq!(cluster.volume_node("bind-62"), "n2");
+    assert_eq!(cluster.volume_node("bind-18"), "n2");
     let refusal = project(MAX_MOVED_VOLUMES).plan_move("bind-0", Some("n2"));
     assert!(matches!(refusal, Err(CreateError::TooManyVolumes { limit: MAX_MOVED_VOLUMES })));
 }

@@ -1,13 +1,18 @@
-//! Signals, and the second start of a container that was stopped on request.
+//! Signals, stops, and the second start of a container that was stopped on request.
+
+use std::time::Duration;
 
 use bollard::{
     models::{ContainerCreateBody, ContainerInspectResponse, ContainerStateStatusEnum},
-    query_parameters::KillContainerOptionsBuilder,
+    query_parameters::{KillContainerOptionsBuilder, StopContainerOptionsBuilder},
 };
 use quorate_runtime::{ContainerSpec, Role, RuntimeError};
 
 use super::convert;
-use crate::docker::{Docker, QUERY_TIMEOUT};
+use crate::docker::{Docker, QUERY_TIMEOUT, ignore_not_found};
+
+/// Time allowed for a stop beyond the grace period.
+const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Docker {
     /// Returns the ID of a container to start. The engine cannot give a writable layer to another
@@ -37,6 +42,25 @@ impl Docker {
         // A container is tied to the sandbox that it was created in.
         let role = Role::Container { name: spec.name.clone(), hash: spec.hash.clone(), sandbox: spec.sandbox.clone() };
         (has_exited && found.role == role).then_some(found.id)
+    }
+
+    /// Stops a container, and kills it after `grace`.
+    pub(crate) async fn stop_within(&self, id: &str, grace: Duration) -> Result<(), RuntimeError> {
+        let seconds = i32::try_from(grace.as_secs()).unwrap_or(i32::MAX);
+        // The engine would send the stop signal first. The stop below reports any failure, and waits for the exit.
+        if grace.is_zero()
+            && let Err(error) = self.send_signal(id, "SIGKILL").await
+        {
+            tracing::debug!(id, %error, "failed to kill a container, which may have exited");
+        }
+        let options = || Some(StopContainerOptionsBuilder::new().t(seconds).build());
+        let stopped = self
+            .call("stopping a container", grace + KILL_TIMEOUT, async |client| {
+                client.stop_container(id, options()).await
+            })
+            .await;
+        self.cache.lock().invalidate(id);
+        ignore_not_found(stopped.map(drop))
     }
 
     pub(crate) async fn send_signal(&self, id: &str, signal: &str) -> Result<(), RuntimeError> {
