@@ -139,7 +139,10 @@ async fn client_verb(global: Global, verb: Verb, mut console: Console<'_>) -> Re
         }
         Verb::Kinds => return kinds::run(&mut console),
         Verb::Context(arguments) => return context::run(&global, &path, arguments, &mut console).await,
-        Verb::Kubeconfig => {
+        Verb::Kubeconfig { merge: true } => {
+            return Box::pin(kubeconfig::merge::run(&global, &path, &up::local_socket(), &mut console)).await;
+        }
+        Verb::Kubeconfig { merge: false } => {
             return kubeconfig::run(&global, &path, &up::local_socket(), &io::stdout(), &mut console).await;
         }
         Verb::Dev(arguments) => {

@@ -152,6 +152,18 @@ impl Settings {
         Self { dual_stack, ..self }
     }
 
+    /// Returns whether `name` is the full name of a Service or pod with a search domain appended, such as
+    /// `db.shop.svc.cluster.local.lan`. With `ndots:5`, a resolver tries those before the name itself.
+    pub(crate) fn is_search_expansion(&self, name: &Name) -> bool {
+        let labels: Vec<&[u8]> = name.iter().collect();
+        // A search domain has at least one label.
+        let Some((_, leading)) = labels.split_last() else { return false };
+        leading.windows(1 + self.origin.iter().len()).any(|window| {
+            let is_subzone = window[0].eq_ignore_ascii_case(b"svc") || window[0].eq_ignore_ascii_case(b"pod");
+            is_subzone && window[1..].iter().zip(self.origin.iter()).all(|(label, own)| label.eq_ignore_ascii_case(own))
+        })
+    }
+
     /// Returns the apex of the authoritative zone that contains `name`, or `None` for an external
     /// name.
     #[must_use]

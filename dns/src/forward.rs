@@ -17,10 +17,14 @@ mod special_use;
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
+use arc_swap::ArcSwapOption;
 use hickory_net::NetError;
 use hickory_proto::{
     op::{Message, ResponseCode},
@@ -43,6 +47,15 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of seconds for which a server is skipped after it fails to respond.
 const SKIP_SECONDS: u64 = 15;
 
+/// What has happened to forwarded queries in some period.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Activity {
+    /// Whether a server has sent a response other than SERVFAIL. Cache hits do not count.
+    pub(crate) has_answered: bool,
+    /// Whether a client's query has timed out or failed on every server.
+    pub(crate) has_failed: bool,
+}
+
 /// One upstream DNS server.
 struct UpstreamServer {
     address: SocketAddr,
@@ -51,12 +64,38 @@ struct UpstreamServer {
     responses: AtomicU64,
     /// Time until which the server is skipped, in seconds since the [`Forwarder`] was created.
     skip_until: AtomicU64,
+    /// See [`Activity::has_answered`].
+    has_answered: AtomicBool,
+    /// The latest query that got a response other than SERVFAIL.
+    last_answered: ArcSwapOption<UpstreamQuery>,
 }
 
 impl UpstreamServer {
     fn new(address: SocketAddr, limits: Limits) -> Self {
-        let cache = ResponseCache::new(limits.cache);
-        Self { address, cache, responses: AtomicU64::new(0), skip_until: AtomicU64::new(0) }
+        Self {
+            address,
+            cache: ResponseCache::new(limits.cache),
+            responses: AtomicU64::new(0),
+            skip_until: AtomicU64::new(0),
+            has_answered: AtomicBool::new(false),
+            last_answered: ArcSwapOption::empty(),
+        }
+    }
+
+    /// Returns whether the server answers a query for the root zone, or the last query that it has
+    /// answered. A server without access to the Internet knows only its own names.
+    async fn probe(&self) -> bool {
+        let root = UpstreamQuery { name: Name::root().into(), kind: RecordType::NS, flags: DnssecFlags::default() };
+        let last_answered = self.last_answered.load_full();
+        let (answers_root, answers_last) =
+            tokio::join!(self.answers(&root), self.answers(last_answered.as_deref().unwrap_or(&root)));
+        answers_root || answers_last
+    }
+
+    /// Returns whether the server sends a response other than SERVFAIL. Bypasses the cache.
+    async fn answers(&self, query: &UpstreamQuery) -> bool {
+        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(exchange(self.address, query))).await;
+        matches!(result, Ok(Ok(response)) if response.response_code != ResponseCode::ServFail)
     }
 
     /// Queries this server or its cache. `now` is in seconds since the forwarder was created.
@@ -66,6 +105,10 @@ impl UpstreamServer {
             // Boxed, so that queries for cluster names do not carry this large future.
             let result = timeout(time_limit, Box::pin(exchange(self.address, query))).await;
             let result = result.unwrap_or(Err(NetError::Timeout));
+            if result.as_ref().is_ok_and(|response| response.response_code != ResponseCode::ServFail) {
+                self.has_answered.store(true, Ordering::Relaxed);
+                self.last_answered.store(Some(Arc::new(query.clone())));
+            }
             if result.is_ok() {
                 self.responses.fetch_add(1, Ordering::Relaxed);
             } else if self.responses.load(Ordering::Relaxed) == responses_before {
@@ -84,6 +127,8 @@ pub(crate) struct Forwarder {
     /// Servers in the order of the host's configuration.
     servers: Vec<UpstreamServer>,
     in_flight: Budget<IpAddr>,
+    /// See [`Activity::has_failed`].
+    has_failed: AtomicBool,
     /// Rate limit for the overload warning.
     throttle: Throttle,
     /// Time origin for `throttle`.
@@ -99,7 +144,26 @@ impl Forwarder {
         let servers = resolvers.iter().map(|at| UpstreamServer::new(*at, limits)).collect();
         let in_flight = limits.forward_budget();
         let (throttle, started_at) = (Throttle::default(), time::Instant::now());
-        Some(Self { servers, in_flight, throttle, started_at })
+        Some(Self { servers, in_flight, has_failed: AtomicBool::new(false), throttle, started_at })
+    }
+
+    /// Returns the activity since the previous call.
+    pub(crate) fn take_activity(&self) -> Activity {
+        let mut has_answered = false;
+        for server in &self.servers {
+            has_answered |= server.has_answered.swap(false, Ordering::Relaxed);
+        }
+        Activity { has_answered, has_failed: self.has_failed.swap(false, Ordering::Relaxed) }
+    }
+
+    /// Returns whether any server answers now.
+    pub(crate) async fn probe(&self) -> bool {
+        for server in &self.servers {
+            if server.probe().await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Resolves records of one type on behalf of the client at `source`.
@@ -122,7 +186,7 @@ impl Forwarder {
             return ResponseSections::empty(ResponseCode::ServFail);
         };
         let query = UpstreamQuery { name: name.clone().into(), kind, flags };
-        match timeout(QUERY_TIMEOUT, self.lookup(&query)).await {
+        let sections = match timeout(QUERY_TIMEOUT, self.lookup(&query)).await {
             // An extended response code refers to the EDNS exchange with the upstream server.
             Ok(Ok(response)) if response.metadata.response_code.high() > 0 => {
                 tracing::debug!(%name, %kind, code = %response.metadata.response_code, "upstream DNS query failed");
@@ -144,7 +208,11 @@ impl Forwarder {
                 tracing::debug!(%name, %kind, "upstream DNS query timed out after {QUERY_TIMEOUT:?}");
                 ResponseSections::empty(ResponseCode::ServFail)
             }
+        };
+        if sections.code == ResponseCode::ServFail {
+            self.has_failed.store(true, Ordering::Relaxed);
         }
+        sections
     }
 
     /// Returns the response of the first server that neither times out nor fails. If all fail,

@@ -24,10 +24,12 @@ mod responder;
 mod sections;
 pub mod server;
 mod shuffle;
+mod upstream_monitor;
 
 pub use config::{Config, Limits, Settings, SettingsError};
 pub use error::BindError;
 pub use message::Transport;
 pub use metrics::register_metrics;
 pub use responder::Responder;
+pub use upstream_monitor::UpstreamMonitor;
 pub use zone::{PodAddresses, Sources, Zone};

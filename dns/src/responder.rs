@@ -84,6 +84,11 @@ impl Responder {
         self.inner.upstream.store(self.new_forwarder(resolvers));
     }
 
+    /// Returns the forwarder to the host's upstream servers, if there are any.
+    pub(crate) fn upstream(&self) -> Option<Arc<Forwarder>> {
+        self.inner.upstream.load_full()
+    }
+
     /// Applies the static hosts, the stub domains and the clients of DNS over QUIC. A stub domain
     /// keeps its cache unless its name servers change.
     pub fn configure(&self, settings: &NetworkSettings) {
@@ -189,7 +194,7 @@ impl Responder {
         flags: DnssecFlags,
         source: IpAddr,
     ) -> Option<ResponseSections> {
-        let Inner { zone, upstream, overrides, hosts_file, .. } = &*self.inner;
+        let Inner { settings, zone, upstream, overrides, hosts_file, .. } = &*self.inner;
         let overrides = overrides.load_full();
         let local = overrides
             .hosts
@@ -202,6 +207,11 @@ impl Responder {
                 answers,
                 ..ResponseSections::empty(ResponseCode::NoError)
             });
+        }
+        // Forwarding it would make a cluster name depend on the uplink: musl gives up at the first search
+        // domain that fails, and glibc waits for it.
+        if settings.is_search_expansion(name) {
+            return Some(ResponseSections::empty(ResponseCode::NXDomain));
         }
         let forwarder = match self.pod_forwarder(source) {
             Some(own) => own,

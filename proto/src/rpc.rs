@@ -15,6 +15,7 @@ pub mod image_config;
 pub mod kv;
 pub mod login;
 pub mod metrics;
+pub mod node_loss;
 pub mod nodes;
 pub mod problem;
 mod status_update;
@@ -265,6 +266,12 @@ pub enum Request {
     /// Lists, moves, backs up or restores volumes. Releases before 0.3 cannot decode it. Response:
     /// `Volume`.
     Volume(VolumeRequest),
+    /// Predicts what the loss of a node would cost. Releases before 0.4 cannot decode it. Response:
+    /// `Overview`, with a [`node_loss::NodeLoss`].
+    NodeLoss {
+        /// The node's name. `None` requests the [`node_loss::LossSummary`] of all nodes instead.
+        node: Option<String>,
+    },
 }
 
 /// The part of a list that [`Request::ListPage`] returns.
@@ -320,6 +327,7 @@ impl Request {
             | Self::Usage { .. }
             | Self::Reasons { .. }
             | Self::Problems { .. }
+            | Self::NodeLoss { .. }
             | Self::Certify { .. } => false,
         }
     }

@@ -40,6 +40,8 @@ pub enum Fault {
         own: String,
         /// The vote and log position that it had acknowledged.
         promised: String,
+        /// The log index that a copy of the store must have reached to be the one that the peers remember.
+        required_index: u64,
     },
     /// The cluster was recovered without this node and is now in the given epoch.
     #[error("the cluster was recovered without this node and is now in epoch {0}")]

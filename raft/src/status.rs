@@ -207,7 +207,8 @@ impl StatusTracker {
         let leading =
             fault.is_none() && metrics.state == ServerState::Leader && expires_at.is_none_or(|at| at > Instant::now());
         // The time until which another node counts as leader, based on its last contact.
-        let other = metrics.current_leader.filter(|leader| *leader != self.node);
+        // The status of a store with a fault is final, so it must name no leader.
+        let other = metrics.current_leader.filter(|leader| *leader != self.node && fault.is_none());
         let trusted = other.and_then(|leader| self.leader_contact.valid_until(leader));
         let leader = if leading { Some(self.node) } else { other.filter(|_| trusted.is_some()) };
         let membership = metrics.membership_config.membership();

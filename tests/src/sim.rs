@@ -30,6 +30,7 @@ mod render;
 pub mod replication;
 pub mod scenario;
 pub mod volumes;
+mod wake_ups;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

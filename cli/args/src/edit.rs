@@ -16,6 +16,7 @@ pub struct Edit {
 pub enum PatchType {
     Strategic,
     Merge,
+    Json,
 }
 
 #[derive(Debug, Args)]
@@ -26,7 +27,7 @@ pub struct Patch {
     /// Fields to change, as YAML or JSON; null removes a field
     #[arg(short, long, value_name = "PATCH")]
     pub patch: String,
-    /// Patch type: strategic merges lists such as containers by name, merge replaces them
+    /// Patch type: strategic merges lists such as containers by name, merge replaces them, json takes a list of operations (RFC 6902)
     #[arg(long = "type", value_name = "TYPE", value_enum, default_value_t = PatchType::Strategic)]
     pub patch_type: PatchType,
     #[command(flatten)]

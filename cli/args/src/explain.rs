@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::value_error::ValueError;
+use crate::{output::StatusOutput, value_error::ValueError};
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -24,6 +24,15 @@ pub enum ExplainCommand {
         /// Check whether NetworkPolicies allow this pod to connect to the Service or pod
         #[arg(long, value_name = "[NAMESPACE/]POD", value_parser = client_pod)]
         from: Option<ClientPod>,
+    },
+    /// Predict which workloads would move or stop if a node were lost, and which data is only there
+    Loss {
+        /// Node whose loss to predict: node/n2
+        #[arg(required = true, value_name = "WHAT")]
+        what: Vec<String>,
+        /// Set the output format
+        #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
+        output: StatusOutput,
     },
 }
 

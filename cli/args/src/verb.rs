@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Additional help text for `quorate kubeconfig`.
-const KUBECONFIG: &str = "To configure kubectl for this cluster only:\n\n  mkdir -p ~/.kube\n  quorate kubeconfig > ~/.kube/config\n\nThe kubeconfig contains a private key: anyone who can read it has your permissions in the cluster. After quorate login, it contains no secret and calls quorate for a token instead.";
+const KUBECONFIG: &str = "--merge writes to $KUBECONFIG or ~/.kube/config, and keeps the other entries and the current context. Under sudo, it writes to the file of the user who ran sudo.\n\nThe kubeconfig contains a private key: anyone who can read it has your permissions in the cluster. After quorate login, it contains no secret and calls quorate for a token instead.";
 
 /// Additional help text for the commands that have a part of the backups.
 const BACKUP_HELP: &str = "`quorate backup setup` sets up scheduled, verified backups of all volumes, objects and \
@@ -228,7 +228,11 @@ pub enum Verb {
     Context(Context),
     /// Print a kubeconfig that connects kubectl to any node
     #[command(after_help = KUBECONFIG)]
-    Kubeconfig,
+    Kubeconfig {
+        /// Add the cluster to your kubeconfig instead of printing it
+        #[arg(long)]
+        merge: bool,
+    },
     /// Print the version of this binary and of the connected node
     Version {
         /// Do not contact the cluster

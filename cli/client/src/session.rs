@@ -227,6 +227,19 @@ impl Session<'_> {
         self.write(Request::Patch { request, object: self.reference(kind, name), patch, dry_run }).await
     }
 
+    /// Applies a JSON patch (RFC 6902) to one object.
+    pub async fn json_patch(
+        &self,
+        kind: &Kind,
+        name: &str,
+        operations: &Value,
+        dry_run: bool,
+    ) -> Result<WriteResult, ApiError> {
+        let body = Document(Bytes::from(operations.to_string()));
+        let operation = WriteOperation::Patch(self.reference(kind, name), Patch::new(PatchType::Json, body));
+        self.write(Request::Write(WriteRequest::new(self.client.request_id(), operation, dry_run))).await
+    }
+
     /// Applies a strategic merge patch to one object.
     pub async fn strategic_patch(
         &self,

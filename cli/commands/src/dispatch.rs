@@ -103,7 +103,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Check(_)
         | Verb::Kinds
         | Verb::Context(_)
-        | Verb::Kubeconfig
+        | Verb::Kubeconfig { .. }
         | Verb::Login(_)
         | Verb::Logout
         | Verb::Credential

@@ -30,6 +30,7 @@ mod label;
 mod leave;
 pub mod logs;
 mod node;
+pub mod node_loss;
 mod patch;
 mod port_forward;
 pub mod problems;

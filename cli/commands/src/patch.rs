@@ -1,4 +1,4 @@
-//! `quorate patch`: update individual fields with a strategic or JSON merge patch.
+//! `quorate patch`: update individual fields with a strategic merge patch, a JSON merge patch or a JSON patch.
 //!
 //! Fields that the patch does not name are unchanged. A strategic patch also preserves other list
 //! items.
@@ -18,8 +18,13 @@ use crate::resource::targets;
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(), CliError> {
     let patch = manifest::parse_value(&arguments.patch, "the patch")
         .map_err(|error| ApiError { what: "invalid patch".to_owned(), ..error.to_api_error("apply") })?;
-    if !patch.is_object() {
-        let hint = r#"use an object such as {"spec": {"replicas": 3}}"#;
+    let is_json_patch = arguments.patch_type == PatchType::Json;
+    if is_json_patch && !patch.is_array() {
+        let hint = r#"use a list such as [{"op": "replace", "path": "/spec/replicas", "value": 3}]"#;
+        return Err(CliError::usage("invalid patch", "a JSON patch is a list of operations", hint));
+    }
+    if !is_json_patch && !patch.is_object() {
+        let hint = r#"use an object such as {"spec": {"replicas": 3}}, or --type json for a list of operations"#;
         return Err(CliError::usage("invalid patch", "the patch is not an object", hint));
     }
     let dry_run = arguments.trial.dry_run;
@@ -27,6 +32,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Patch) -> Result<(
         PatchType::Strategic if kind.is_builtin() => session.strategic_patch(kind, name, &patch, dry_run).await,
         // A custom resource has no merge keys.
         PatchType::Strategic | PatchType::Merge => session.patch(kind, name, &patch, dry_run).await,
+        PatchType::Json => session.json_patch(kind, name, &patch, dry_run).await,
     };
     write_each(session, &arguments.what, "patch", ["patched", "patched (no change)"], &arguments.trial, patched).await
 }
@@ -108,6 +114,25 @@ mod tests {
         };
         assert_eq!(strategic.patch_type, write::PatchType::Strategic);
         assert_eq!([&strategic.body.0, &merge.0], [image; 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn json_patch_is_a_list_of_operations() {
+        let operations = r#"[{"op":"remove","path":"/spec/paused"}]"#;
+        let transport = MockTransport::new([changed(ChangeKind::Configured, &web())]);
+        run_with_transport(&transport, &format!("quorate patch deploy/web --type json -p {operations}"), "").await;
+        let [Request::Write(WriteRequest { operation: WriteOperation::Patch(_, sent), .. })] =
+            &transport.requests()[..]
+        else {
+            panic!("unexpected requests")
+        };
+        assert_eq!(sent.patch_type, write::PatchType::Json);
+        assert_eq!(sent.body.0, operations);
+
+        let object = run_command("quorate patch deploy/web --type json -p {}", "", Vec::new()).await;
+        assert!(object.contains("because: a JSON patch is a list of operations"), "{object}");
+        let list = run_command(&format!("quorate patch deploy/web -p {operations}"), "", Vec::new()).await;
+        assert!(list.contains("or --type json"), "{list}");
     }
 
     #[tokio::test(start_paused = true)]

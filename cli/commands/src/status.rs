@@ -2,53 +2,88 @@
 //!
 //! The request works without a quorum, so that it can report quorum loss. The table shows only the
 //! background tasks that are failing, and the JSON output has all of them. Both include the
-//! list of `quorate problems`.
+//! list of `quorate problems`, and the verdict of `quorate explain loss` on all nodes.
 
 use std::{
     io::{self, Write},
     time::Duration,
 };
 
+use futures_util::future::{join, maybe_done};
 use quorate_args::StatusOutput;
-use quorate_client::{client::unexpected, error::CliError, output, session::Session};
+use quorate_client::{
+    client::{Client, unexpected},
+    error::CliError,
+    output,
+    session::Session,
+};
 use quorate_objects::meta::age::human_duration;
 use quorate_proto::{
     error::{ApiError, Reason},
+    kv::txn::Document,
     rpc::{
         Request, Response,
         cluster_status::{
             ClusterHealth, ElectionTiming, EncryptionState, MemberHealth, MemberState, TaskStatus, WorkerCounts,
         },
+        node_loss::LossSummary,
         problem::{Problem, ProblemList, select_fairly},
     },
 };
 use tokio::time::timeout;
 
-use crate::{ca, problems};
+use crate::{ca, node_loss, problems};
 
 /// Maximum number of problems in the table. `quorate problems` lists the rest.
 const MAX_PROBLEMS_SHOWN: usize = 5;
 
-/// Longest wait for the problems once the summary has arrived. A worker that is cut off has only the
-/// summary.
-const PROBLEMS_DELAY: Duration = Duration::from_secs(1);
+/// Longest wait for the problems and the prediction once the summary has arrived. A worker that is cut
+/// off has only the summary.
+const DETAILS_DELAY: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) -> Result<(), CliError> {
+/// The responses that make up the status.
+struct StatusParts {
+    /// A [`ClusterHealth`].
+    document: Document,
+    listed: Result<ProblemList, ApiError>,
+    /// `None` if the node has no prediction for this user.
+    loss: Option<LossSummary>,
+}
+
+async fn fetch(client: &Client) -> Result<StatusParts, ApiError> {
     let request = Request::Overview { forwarded: false };
-    // Without a quorum, each of the two waits for the leader, so they run concurrently.
-    let mut summary = Box::pin(session.client.request(request.clone()));
-    let mut listing = Box::pin(problems::fetch(&session.client, None));
-    let (response, listed) = tokio::select! {
+    // Without a quorum, each of the requests waits for the leader, so they run concurrently.
+    let mut summary = Box::pin(client.request(request.clone()));
+    let mut listing = Box::pin(maybe_done(problems::fetch(client, None)));
+    let mut prediction = Box::pin(maybe_done(node_loss::fetch_summary(client)));
+    let mut details = Box::pin(join(listing.as_mut(), prediction.as_mut()));
+    let response = tokio::select! {
         biased;
-        response = &mut summary => (response?, timeout(PROBLEMS_DELAY, &mut listing).await.unwrap_or_else(|_| Err(late()))),
-        listed = &mut listing => ((&mut summary).await?, listed),
+        response = &mut summary => {
+            let response = response?;
+            // A detail that is late has no output below.
+            _ = timeout(DETAILS_DELAY, &mut details).await;
+            response
+        }
+        _ = &mut details => (&mut summary).await?,
     };
-    drop(summary);
-    drop(listing);
+    drop(details);
     let document = match response {
         Response::Overview(document) => document,
-        response => return Err(unexpected(&request, &response).into()),
+        response => return Err(unexpected(&request, &response)),
     };
+    let unknown = |because: &str| Some(LossSummary { survives: None, message: format!("not predicted: {because}") });
+    let loss = match prediction.as_mut().take_output() {
+        Some(Ok(loss)) => loss,
+        Some(Err(error)) => unknown(&error.because),
+        None => unknown("the result did not arrive in time; run `quorate explain loss node/NAME`"),
+    };
+    let listed = listing.as_mut().take_output().unwrap_or_else(|| Err(late()));
+    Ok(StatusParts { document, listed, loss })
+}
+
+pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) -> Result<(), CliError> {
+    let StatusParts { document, listed, loss } = fetch(&session.client).await?;
     if output_format == StatusOutput::Json {
         let mut value: serde_json::Value = output::decode_json(&document)?;
         // An unknown value is absent, as in the rest of the document.
@@ -56,6 +91,10 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
             let problems =
                 serde_json::to_value(&list.problems).map_err(|error| output::decode_error(error.to_string()))?;
             fields.insert("problems".to_owned(), problems);
+        }
+        if let (Some(fields), Some(loss)) = (value.as_object_mut(), &loss) {
+            let loss = serde_json::to_value(loss).map_err(|error| output::decode_error(error.to_string()))?;
+            fields.insert("nodeLoss".to_owned(), loss);
         }
         return output::json(&value, session.console.out);
     }
@@ -79,6 +118,9 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     }
     if let Some(tolerance) = &overview.tolerance {
         writeln!(out, "Tolerates:  {tolerance}")?;
+    }
+    if let Some(loss) = &loss {
+        writeln!(out, "Node loss:  {}", loss.message)?;
     }
     if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections {
         writeln!(out, "Elections:  timeout {shortest} to {longest} ms, heartbeat every {heartbeat} ms")?;
@@ -123,10 +165,12 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"];
     output::table(&headings, overview.members.iter().map(row), out)?;
     if overview.standing == MemberState::Removed {
-        let because = "the node was deleted while it was running, and its peers now reject it";
+        let because = "the node was deleted, or a copy of its disk has replaced it, and its peers now reject it";
         let api_error =
             ApiError::new(Reason::Conflict, format!("{} is not a cluster member", overview.answered), because);
-        return Err(api_error.hint("stop its daemon, then run `quorate join TOKEN --fresh` on it").into());
+        let hint = "stop its daemon, then run `quorate join TOKEN --fresh` on it, which keeps its volumes; if a copy \
+            with older data has its name, first stop that machine and delete its node";
+        return Err(api_error.hint(hint).into());
     }
     Ok(())
 }

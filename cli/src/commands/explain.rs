@@ -18,7 +18,7 @@ mod workload;
 
 use quorate_args::{Explain, ExplainCommand};
 use quorate_client::{error::CliError, output, session::Session};
-use quorate_commands::{problems, resource::targets};
+use quorate_commands::{node_loss, problems, resource::targets};
 use quorate_objects::{
     kinds::{INGRESSES, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
     object::Object,
@@ -30,6 +30,9 @@ use self::context::ExplainContext;
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result<(), CliError> {
     let (what, from) = match arguments {
         Explain { story: Some(ExplainCommand::Why { what, from }), .. } => (what, from),
+        Explain { story: Some(ExplainCommand::Loss { what, output: format }), .. } => {
+            return Box::pin(node_loss::run(session, &what, format)).await;
+        }
         Explain { field, .. } => return field::run(&field.unwrap_or_default(), &mut session.console),
     };
     let mut named = Vec::new();

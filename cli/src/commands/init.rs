@@ -57,7 +57,7 @@ const NEXT_STEPS: &str = "\
 Next steps:
   quorate status                         show the members and the fault tolerance
   quorate apply -f FILE                  run a workload
-  quorate kubeconfig > ~/.kube/config    connect kubectl
+  quorate kubeconfig --merge             connect kubectl
   quorate doctor                         check this machine";
 
 const NON_MEMBER_NEXT_STEPS: &str = "\

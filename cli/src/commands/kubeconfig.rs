@@ -11,6 +11,8 @@
 //!
 //! Invariant: if stdout is a file, it is made private to its owner before the key is written.
 
+pub(crate) mod merge;
+
 use std::{
     fs::{File, Permissions},
     io,
@@ -57,23 +59,18 @@ pub(crate) async fn run(
     output: &impl AsFd,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
-    let HttpsAccess { name, context, credential, nodes } = https_access(global, path, socket, EXPORT_FAILED).await?;
-    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
-    let namespace = global.namespace.as_deref().or(context.namespace.as_deref());
-    let Credential::Certificate(user) = credential else {
-        let plugin = credential_plugin(&name, path)?;
-        let text =
-            render(&name, &nodes, namespace, &KubeconfigUser { name: "login", ca: &context.identity, fields: &plugin });
-        return Ok(console.out.write_all(text.as_bytes())?);
-    };
-    restrict_to_owner(output)?;
-    console.out.write_all(kubeconfig(&name, &nodes, namespace, &user).as_bytes())?;
-    writeln!(
-        console.err,
-        "note: the credentials expire at {}; generate a new kubeconfig before then",
-        user.credentials.not_after
-    )?;
-    Ok(())
+    let access = https_access(global, path, socket, EXPORT_FAILED).await?;
+    if matches!(access.credential, Credential::Certificate(_)) {
+        restrict_to_owner(output)?;
+    }
+    console.out.write_all(access.render(&access.name, global, path)?.as_bytes())?;
+    Ok(note_expiry(&access.credential, console)?)
+}
+
+fn note_expiry(credential: &Credential, console: &mut Console<'_>) -> io::Result<()> {
+    let Credential::Certificate(user) = credential else { return Ok(()) };
+    let expiry = user.credentials.not_after;
+    writeln!(console.err, "note: the credentials expire at {expiry}; generate a new kubeconfig before then")
 }
 
 /// The credentials and addresses with which an HTTPS client reaches the cluster.
@@ -84,6 +81,20 @@ pub(super) struct HttpsAccess {
     pub(super) credential: Credential,
     /// The nodes as `host:port`, at least one.
     pub(super) nodes: Vec<String>,
+}
+
+impl HttpsAccess {
+    /// Renders a kubeconfig whose entries are named after `name`. `path` is the file of the contexts.
+    fn render(&self, name: &str, global: &Global, path: &Path) -> io::Result<String> {
+        let nodes: Vec<&str> = self.nodes.iter().map(String::as_str).collect();
+        let namespace = global.namespace.as_deref().or(self.context.namespace.as_deref());
+        if let Credential::Certificate(user) = &self.credential {
+            return Ok(kubeconfig(name, &nodes, namespace, user));
+        }
+        let plugin = credential_plugin(&self.name, path)?;
+        let user = KubeconfigUser { name: "login", ca: &self.context.identity, fields: &plugin };
+        Ok(render(name, &nodes, namespace, &user))
+    }
 }
 
 /// Selects the context for an HTTPS client. `what` is the summary line of errors.

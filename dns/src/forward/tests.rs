@@ -332,3 +332,42 @@ async fn special_use_names_are_not_forwarded() {
     }
     assert_eq!(upstream.queries(), []);
 }
+
+#[tokio::test]
+async fn cluster_name_with_a_search_domain_is_not_forwarded() {
+    let upstream = MockUpstream::start(|_| {}).await;
+    for upstreams in [vec![upstream.address], Vec::new()] {
+        let (responder, _guard) = start_with_zone(&upstreams);
+        for name in ["web.shop.svc.cluster.local.lan.", "10-214-0-2.shop.POD.Cluster.local.corp.example."] {
+            let response = over_udp(&responder, &build_query(name)).await;
+            assert_eq!(response.metadata.response_code, ResponseCode::NXDomain, "{name}");
+        }
+    }
+    assert!(upstream.queries().is_empty());
+    let (responder, _guard) = start_with_zone(&[upstream.address]);
+    for name in ["cluster.local.example.com.", "web.svc.cluster.example.com."] {
+        let response = over_udp(&responder, &build_query(name)).await;
+        assert_eq!(response.metadata.response_code, ResponseCode::NoError, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn probe_tells_a_failing_name_from_a_failing_server() {
+    let upstream = MockUpstream::start(|response| {
+        if response.queries[0].name != name("nas") {
+            response.metadata.response_code = ResponseCode::ServFail;
+        }
+    })
+    .await;
+    let (responder, _guard) = start_with_zone(&[upstream.address]);
+    let forwarder = responder.upstream().unwrap();
+    over_udp(&responder, &query("web", RecordType::A)).await;
+    let activity = forwarder.take_activity();
+    assert!(activity.has_failed && !activity.has_answered);
+    assert!(!forwarder.probe().await);
+
+    over_udp(&responder, &query("nas", RecordType::A)).await;
+    let activity = forwarder.take_activity();
+    assert!(activity.has_answered && !activity.has_failed);
+    assert!(forwarder.probe().await);
+}

@@ -238,8 +238,8 @@ impl Agent {
         };
         let reports = Arc::clone(&outbox).run(reporter, task_registry.register("pod_status"));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(reports));
-        for (resource, name) in [(Resource::Memory, "memory_eviction"), (Resource::Disk, "disk_eviction")] {
-            let task = task_registry.register(name);
+        for resource in [Resource::Memory, Resource::Disk, Resource::Inodes] {
+            let task = task_registry.register(resource.task_name());
             let (node, runtime, reclaim_images) = (config.node.clone(), Arc::clone(&runtime), Arc::clone(&full));
             let evictor = Evictor { resource, node, runtime, snapshots: snapshots.clone(), reclaim_images, task };
             tasks.spawn(shutdown.clone().run_until_cancelled_owned(evictor.run(samples.subscribe(), messages.clone())));

@@ -8,6 +8,7 @@
 //!
 //! `controllers` has one module per controller. `scheduler` filters, scores and preempts, and allocates
 //! devices in the transaction that binds a pod. `rebalance` is the only part that runs periodically.
+//! `node_loss` predicts the loss of a node on request.
 //!
 //! The crate has no I/O, async code or clock.
 //!
@@ -19,6 +20,7 @@ mod admission;
 mod controller_manager;
 mod controllers;
 mod decision;
+pub mod node_loss;
 mod object;
 pub mod rebalance;
 mod scheduler;

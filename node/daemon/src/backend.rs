@@ -6,6 +6,7 @@ pub(crate) mod cluster_status;
 pub(crate) mod egress;
 pub(crate) mod images;
 pub(crate) mod kv;
+pub(crate) mod node_loss;
 pub(crate) mod objects;
 pub(crate) mod problem_cache;
 pub(crate) mod task_status;

@@ -164,6 +164,9 @@ pub(crate) struct FenceRecord {
     /// Whether the node requests the new node ID because it is promoted or demoted.
     #[serde(rename = "promotion", default, skip_serializing_if = "std::ops::Not::not")]
     pub role_change: bool,
+    /// Set if the directory is an older copy: the Raft log index that the newer one has reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required_index: Option<u64>,
 }
 
 /// A locked data directory.
@@ -436,6 +439,12 @@ impl DataDir {
             file.sync_all()
         };
         probe().map_err(|source| DataDirError::File { path: self.path.clone(), doing: "write", source })
+    }
+
+    /// Opens a file for writing, and writes nothing. That fails on a file system that has shut down or
+    /// turned read-only, even if its mount flags do not show it, as with ext4 in recent kernels.
+    pub(crate) fn check_write_access(&self) -> io::Result<()> {
+        OpenOptions::new().write(true).open(self.path.join("node.json")).map(drop)
     }
 
     /// Saves the node's record atomically.

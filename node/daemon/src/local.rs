@@ -5,6 +5,7 @@ pub mod docker_writers;
 pub(crate) mod endpoint_drain;
 pub mod faults;
 pub(crate) mod heartbeat;
+pub(crate) mod host_path_space;
 pub mod ingress;
 pub mod kubelet_port;
 pub mod network;

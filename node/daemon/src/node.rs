@@ -34,6 +34,7 @@ use crate::{
     backend::{
         cluster::NodeClusterBackend,
         kv::{KvBackend, frame_cache::FrameCache},
+        node_loss::LossPredictor,
         objects::RaftObjectStore,
         problem_cache::ProblemCache,
         volumes::NodeVolumeBackend,
@@ -224,6 +225,8 @@ impl Node {
             reports: reports.clone(),
             reasons: Arc::clone(&reasons),
             problem_cache: ProblemCache::default(),
+            loss_predictor: LossPredictor::default(),
+            faults: deps.faults.clone(),
             volumes: NodeVolumeBackend {
                 data_dir: deps.data_dir.clone(),
                 #[cfg(feature = "simulation")]

@@ -22,7 +22,7 @@ use quorate_problems::{
 use quorate_proto::{
     clock::Timestamp,
     rpc::{
-        cluster_status::{ClusterHealth, TaskStatus},
+        cluster_status::{ClusterHealth, NodeAlarm, TaskStatus},
         problem::{Problem, Subject},
     },
 };
@@ -48,15 +48,31 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
         found.push(finding.into_problem(node_subject(node)));
     }
     for alarm in &health.node_alarms {
-        let problem = Finding::warning("Alarm", &alarm.message).into_problem(node_subject(&alarm.node));
-        found.push(Problem { reason: alarm.reason.clone(), ..problem });
+        let subject = node_subject(&alarm.node);
+        let finding = if alarm.reason == NodeFault::DiskFailed.condition_type() {
+            // The node has just responded, so its missing heartbeats are not due to power or the network.
+            let is_replaced = |reason: &str| reason == "NodeNotReady" || reason == alarm.reason;
+            found.retain(|problem| problem.object != subject || !is_replaced(&problem.reason));
+            Finding::error("Alarm", &alarm.message).hint(NodeFault::DiskFailed.hint())
+        } else {
+            Finding::warning("Alarm", &alarm.message)
+        };
+        found.push(Problem { reason: alarm.reason.clone(), ..finding.into_problem(subject) });
     }
     // Heartbeats go to the leader, so their failure would only repeat a lost quorum.
     let has_quorum = check_quorum(health).is_none();
     let tasks = health.tasks.iter().filter(|task| has_quorum || task.name != HEARTBEAT_TASK);
+    // Every task that writes would repeat a disk failure.
+    let tasks = tasks.filter(|task| disk_failure(health, &task.node).is_none());
     found.extend(tasks.filter_map(check_task));
     quorate_problems::sort(&mut found);
     found
+}
+
+/// Returns the alarm that the disk of `node` has failed, if there is one.
+pub(crate) fn disk_failure<'a>(health: &'a ClusterHealth, node: &str) -> Option<&'a NodeAlarm> {
+    let reason = NodeFault::DiskFailed.condition_type();
+    health.node_alarms.iter().find(|alarm| alarm.node == node && alarm.reason == reason)
 }
 
 fn check_objects(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
@@ -104,7 +120,11 @@ fn check_quorum(health: &ClusterHealth) -> Option<Finding> {
         None if is_deserted_leader => "the leader cannot reach a majority of the voters",
         None => return None,
     };
-    let hint = format!("{} cannot confirm the cluster's state: start or reconnect the other members", health.answered);
+    let remedy = match disk_failure(health, &health.answered) {
+        Some(_) => "repair its disk, or ask another member",
+        None => "start or reconnect the other members",
+    };
+    let hint = format!("{} cannot confirm the cluster's state: {remedy}", health.answered);
     Some(Finding::error(NO_QUORUM, cause).hint(hint))
 }
 
@@ -165,6 +185,16 @@ mod tests {
         });
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "data": data});
         assert!(read_certificate(&Object::from_value(secret).unwrap()).unwrap().hosts.is_empty());
+    }
+
+    #[test]
+    fn disk_failure_replaces_the_failures_of_the_nodes_tasks() {
+        let fields = json!({
+            "nodeAlarms": [{"node": "n2", "reason": "DiskFailed", "message": "n2: the disk has turned read-only"}],
+            "tasks": [{"node": "n2", "name": "heartbeat", "running": true, "errors": 60, "failingSeconds": 60,
+                "lastError": "this node knows no leader"}],
+        });
+        assert_eq!(reasons(&fields), ["Node DiskFailed"]);
     }
 
     #[test]

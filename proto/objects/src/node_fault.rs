@@ -30,11 +30,17 @@ pub enum NodeFault {
     IngressDegraded,
     /// A container of Docker can write to a host path that a Compose service writes to.
     HostPathConflict,
+    /// The file system of a host path that a pod writes to has no space or no inodes left.
+    HostPathFull,
+    /// The disk of the data directory is read-only, or fails with I/O errors.
+    DiskFailed,
+    /// Queries for names outside the cluster keep failing, and none of the machine's name servers answers.
+    UpstreamDnsUnavailable,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -43,6 +49,9 @@ impl NodeFault {
         Self::ObjectsSkipped,
         Self::IngressDegraded,
         Self::HostPathConflict,
+        Self::HostPathFull,
+        Self::DiskFailed,
+        Self::UpstreamDnsUnavailable,
     ];
 
     /// Returns the type of the fault's condition, which is also its reason.
@@ -57,13 +66,16 @@ impl NodeFault {
             Self::ObjectsSkipped => "ObjectsSkipped",
             Self::IngressDegraded => "IngressDegraded",
             Self::HostPathConflict => "HostPathConflict",
+            Self::HostPathFull => "HostPathFull",
+            Self::DiskFailed => "DiskFailed",
+            Self::UpstreamDnsUnavailable => "UpstreamDnsUnavailable",
         }
     }
 
     /// Returns whether a node with this fault is not Ready.
     #[must_use]
     pub const fn prevents_readiness(self) -> bool {
-        matches!(self, Self::HostUnfit | Self::SafeMode)
+        matches!(self, Self::HostUnfit | Self::DiskFailed | Self::SafeMode)
     }
 
     /// Returns what an operator can do about this fault.
@@ -76,6 +88,15 @@ impl NodeFault {
             Self::SafeMode => "this is a bug: delete the objects that were applied last, and report the daemon's log",
             Self::ObjectsSkipped | Self::IngressDegraded => {
                 "this is a bug: change or delete the object, and report the daemon's log"
+            }
+            Self::UpstreamDnsUnavailable => {
+                "check the site's router and uplink; if the site has no name server, remove the `nameserver` lines \
+                 from the machine's /etc/resolv.conf"
+            }
+            Self::HostPathFull => "delete files on that file system, or enlarge it; `df -h` and `df -i` show its usage",
+            Self::DiskFailed => {
+                "see `dmesg` on the machine, and repair or replace the disk; running pods keep their DNS and traffic, \
+                 but the daemon cannot start again on a read-only disk"
             }
             Self::HostPathConflict => {
                 "run `docker update --restart=no CONTAINER` and `docker stop CONTAINER` on the machine, or mount the \

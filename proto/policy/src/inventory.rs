@@ -7,14 +7,16 @@
 //! may patch Nodes, and must not be able to give a worker the cluster's keys.
 
 mod enforcement;
+mod ineffective_keys;
 mod kubernetes_entries;
 mod own_entries;
 mod volume_entries;
 
 use quorate_objects::kinds::Kind;
 
-pub use self::enforcement::{
-    RequiredPermission, enforce, is_exempt_from_collection, remove_protected, required_permissions,
+pub use self::{
+    enforcement::{RequiredPermission, enforce, is_exempt_from_collection, remove_protected, required_permissions},
+    ineffective_keys::ineffective_key_warnings,
 };
 
 /// The domain of Quorate's keys, which is also the API group of every [`Permission`].

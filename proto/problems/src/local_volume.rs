@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use quorate_objects::{
     compose::{self, FILL_SOURCE},
     diagnosis::{Finding, Inspector},
-    kinds::PERSISTENTVOLUMECLAIMS,
+    kinds::{NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
 };
 use quorate_proto::{clock::Timestamp, rpc::volume::Phase};
 use quorate_storage::{
+    disk_rollback::{self, OUTDATED_VOLUMES},
     replicated_volume::Slot,
     volume_backup,
     volume_operation::{
@@ -51,6 +52,24 @@ pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut
         report.add(&claim, check_usage(inspector, &claim));
         report.add(&claim, check_measurement(inspector, warnings, &claim));
     }
+    for stored in snapshot.list(&NODES) {
+        let node = stored.object.unparsed();
+        report.add(&node, check_disk_rollback(&node));
+    }
+}
+
+fn check_disk_rollback(node: &Object) -> Option<Finding> {
+    if !disk_rollback::is_held(node) {
+        return None;
+    }
+    let cause = "it has started from an older copy of its disk, such as a clone or a snapshot, so its local volumes \
+        may be outdated and their pods wait";
+    let hint = format!(
+        "start the machine with the newer disk, which takes over by itself; only if that disk is gone, accept the old \
+         data with `quorate annotate node {} {OUTDATED_VOLUMES}-`",
+        node.name()
+    );
+    Some(Finding::error("VolumesOutdated", cause).hint(hint))
 }
 
 /// Returns the reason of the problem that an operation has failed. Backups have checks of their own.

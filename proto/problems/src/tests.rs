@@ -219,6 +219,24 @@ fn cron_job_is_judged_by_its_last_run() {
 }
 
 #[test]
+fn hung_job_that_blocks_its_cron_job_is_reported() {
+    let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": "Forbid"});
+    let cron_job = object("cronjob", "sync", &json!({"spec": spec, "status": {"lastScheduleTime": ago(900)}}));
+    let created = |age: i64| json!({"metadata": {"creationTimestamp": ago(age)}});
+    let running = |age: i64| owned(object("job", "2", &created(age)), &cron_job);
+    let took = |seconds: i64| owned(object("job", "1", &conditions("Complete", "True", "", 3600 - seconds)), &cron_job);
+    let blocked = "Warning CronJob ScheduleBlocked";
+    assert_eq!(summary(&[cron_job.clone(), took(10), running(900)]), blocked);
+    assert_eq!(summary(&[cron_job.clone(), took(600), running(900)]), "");
+    assert_eq!(summary(&[cron_job.clone(), running(900)]), "");
+    assert_eq!(summary(&[cron_job.clone(), running(3600)]), blocked);
+    let bounded = with(running(3600), &json!({"spec": {"activeDeadlineSeconds": 7200}}));
+    assert_eq!(summary(&[cron_job.clone(), bounded]), "");
+    let concurrent = with(cron_job.clone(), &json!({"spec": {"concurrencyPolicy": "Allow"}}));
+    assert_eq!(summary(&[concurrent, running(3600)]), "");
+}
+
+#[test]
 fn conditions_are_problems_unless_they_are_intended() {
     let cases = [
         ("persistentvolumeclaim", "Bound", "False", "WaitForFirstConsumer", ""),

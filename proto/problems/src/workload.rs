@@ -12,10 +12,13 @@ use quorate_objects::{
     },
     object::Object,
     pod::run_state,
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Stored},
 };
 use quorate_policy::workload::cron_schedule::Schedule;
-use quorate_proto::rpc::problem::{Severity, Subject};
+use quorate_proto::{
+    clock::Timestamp,
+    rpc::problem::{Severity, Subject},
+};
 
 use crate::{
     Warnings, pod,
@@ -28,6 +31,9 @@ pub static CONTROLLERS: [&Kind; 7] =
 
 /// Seconds for which an autoscaler may lack metrics, and by which a CronJob may be late.
 const CONTROLLER_GRACE: i64 = 300;
+
+/// Seconds for which a CronJob's Job may run if no completed one shows what is usual.
+const FIRST_RUN_GRACE: i64 = 3600;
 
 /// The pods of one top-level controller, or a pod without one.
 struct PodGroup<'a> {
@@ -235,10 +241,6 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
             return Some(finding);
         }
     }
-    // A Job that still runs may delay the next one on purpose.
-    if jobs.iter().any(|job| !is_finished(&job.object)) {
-        return None;
-    }
     let origin = cron_job.creation_time()?;
     // Validation has accepted the schedule.
     let schedule = Schedule::parse(cron_job.as_cron_job().schedule()?, cron_job.as_cron_job().time_zone()).ok()?;
@@ -247,8 +249,40 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
     if seconds_between(due, inspector.now) < CONTROLLER_GRACE {
         return None;
     }
+    if jobs.iter().any(|job| !is_finished(&job.object)) {
+        return check_blocking_job(cron_job, &jobs, due, inspector.now);
+    }
     let finding = Finding::warning("ScheduleMissed", format!("the Job that was due at {due} has not been started"));
     Some(finding.hint(format!("run `{}`", explain_command(cron_job))).since(Some(due), 0))
+}
+
+/// Finds a hung Job that keeps the one that was due at `due` from starting. A Job may delay the next
+/// one on purpose, so it counts as hung only after twice the time of the longest completed one.
+fn check_blocking_job(cron_job: &Object, jobs: &[&Stored], due: Timestamp, now: Timestamp) -> Option<Finding> {
+    if cron_job.as_cron_job().concurrency_policy() != Some("Forbid") {
+        return None;
+    }
+    let running = &jobs.iter().filter(|job| !is_finished(&job.object)).min_by_key(|job| job.created)?.object;
+    // Its author has said how long it may take, and it fails after that.
+    if running.as_job().active_deadline_seconds().is_some() {
+        return None;
+    }
+    let durations = jobs.iter().filter_map(|job| {
+        let complete = condition(&job.object, "Complete").filter(|complete| complete.is_true())?;
+        Some(seconds_between(job.object.creation_time()?, changed(complete)?))
+    });
+    let allowed = durations.max().map_or(FIRST_RUN_GRACE, |longest| (2 * longest).max(CONTROLLER_GRACE));
+    let started = running.creation_time()?;
+    if seconds_between(started, now) < allowed {
+        return None;
+    }
+    let (name, namespace) = (running.name(), running.namespace().unwrap_or("default"));
+    let cause = format!("job {name} has not finished since {started}, and blocks the Job that was due at {due}");
+    let hint = format!(
+        "if it hangs, run `quorate delete job {name} -n {namespace}`; `activeDeadlineSeconds` in the job template \
+         ends such runs"
+    );
+    Some(Finding::warning("ScheduleBlocked", cause).hint(hint).since(Some(due), 0))
 }
 
 /// Checks that an autoscaler has a target and metrics.

@@ -8,6 +8,7 @@
 
 pub mod backup_target;
 pub mod csi;
+pub mod disk_rollback;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod in_place;

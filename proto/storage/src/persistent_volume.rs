@@ -53,10 +53,6 @@ pub const COPY_FAILED: &str = "quorate.dev/copy-failed";
 /// Maximum number of [`STALE_COPIES`]. Only the entries of deleted nodes stay for good.
 const MAX_STALE_COPIES: usize = 64;
 
-/// The end of the warning about the size of a claim that the built-in provisioner serves.
-pub const SIZE_NOT_ENFORCED: &str = "is stored but not honoured: the size is recorded and displayed but not \
-    enforced, because a volume is a directory on its node";
-
 /// Returns the built-in StorageClass object.
 #[must_use]
 pub fn class() -> Value {

@@ -35,6 +35,11 @@ impl AckedState {
     pub(crate) fn with_entry(self, entry: Option<LogId>) -> Self {
         Self { last: self.last.max(entry), ..self }
     }
+
+    /// Returns the index of the last entry, or 0 if there is none.
+    pub(crate) fn last_index(self) -> u64 {
+        self.last.map_or(0, |last| last.index)
+    }
 }
 
 impl fmt::Display for AckedState {

@@ -27,7 +27,7 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver};
 use quorate_proto::{ids::NodeId, task_health::TaskHandle};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::{Inner, RETRY_DELAY};
+use super::{Inner, RETRY_DELAY, Store};
 use crate::{
     config::Timing,
     fault::Fault,
@@ -77,6 +77,14 @@ pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
         if inner.shutdown.run_until_cancelled(next).await != Some(true) {
             return;
         }
+    }
+}
+
+impl Store {
+    /// Returns the index of the last durable log entry. See [`Fault::Outdated`].
+    #[must_use]
+    pub fn last_durable_index(&self) -> u64 {
+        self.inner.acked_state().last_index()
     }
 }
 
@@ -185,7 +193,10 @@ impl Inner {
         let promised = self.ack_history.get(self.node);
         let own = self.acked_state();
         if promised > own && !mutants::is(Mutant::OlderCopyTrusted) {
-            self.fence.raise(Fault::Outdated { own: own.to_string(), promised: promised.to_string() });
+            // If only the vote is behind, a twin of this copy must still not qualify.
+            let required_index = promised.last_index().max(own.last_index().saturating_add(1));
+            let (own, promised) = (own.to_string(), promised.to_string());
+            self.fence.raise(Fault::Outdated { own, promised, required_index });
         }
     }
 

@@ -135,7 +135,7 @@ impl Sim {
 
     /// Returns the revision shared by all reachable hosts, provided that there is a leader and that
     /// each of them is ready and has no terminating pod.
-    fn common_revision(&self) -> Option<Revision> {
+    pub(super) fn common_revision(&self) -> Option<Revision> {
         let leader = self.host(&self.leader()?).snapshot();
         let is_current = |host: &Host| match leader.find(&NODES, None, host.name()) {
             // The revision of a worker's view advances only with the objects in it.

@@ -83,7 +83,9 @@ pub async fn run_generated(seed: u64, workers: usize, sim: Sim, transcript: &Mut
     generator.finish().await;
     let violations = generator.sim.violations();
     assert!(violations.is_empty(), "invariants violated:\n{}", violations.join("\n"));
-    generator.sim.coverage()
+    let coverage = generator.sim.coverage();
+    generator.sim.check_wake_ups().await;
+    coverage
 }
 
 impl Generator<'_> {

@@ -43,6 +43,9 @@ use super::{Sim, manifest};
 /// Separates the commands from the expected output.
 const SEPARATOR: &str = "----";
 
+/// Prefix of a comment that turns off the check for missed wake-ups. The reason follows it.
+const NO_WAKE_UP_CHECK: &str = "# No wake-up check:";
+
 /// Prefix of the lines that form a command's stdin.
 const STDIN_PREFIX: &str = "  ";
 
@@ -96,6 +99,9 @@ pub async fn run_scenario(text: &str, mut sim: Sim) -> String {
     }
     let violations = sim.violations();
     assert!(violations.is_empty(), "invariants violated:\n{}", violations.join("\n"));
+    if !text.lines().any(|line| line.starts_with(NO_WAKE_UP_CHECK)) {
+        sim.check_wake_ups().await;
+    }
     transcript
 }
 
@@ -167,7 +173,7 @@ pub(super) async fn execute(sim: &mut Sim, command: &str, last_target: &mut Stri
             sim.host(name).runtime().set_devices(gpus);
         }
         ["disk", name, "has", free, "GiB"] => {
-            let disk = DiskSpace { size: 100 << 30, free: (parse_number(free) as u64) << 30 };
+            let disk = DiskSpace { size: 100 << 30, free: (parse_number(free) as u64) << 30, ..DiskSpace::default() };
             let disks = [("/data".to_owned(), disk)].into();
             sim.host(name).runtime().set_available_resources(AvailableResources { disks, ..Default::default() });
         }

@@ -150,7 +150,7 @@ fn promotion_of_a_locked_worker_completes_after_a_lost_response() {
     let (old, request) = (machines.identity("w1"), RequestId(7));
     record_pending_promotion(&machines, "w1", &request.to_string());
     let members = [machines.address("n1").parse().unwrap()];
-    let attempt = join::replace(&old, request, &members, Vec::new(), "test", Arc::new(SystemClock::start()));
+    let attempt = join::replace(&old, request, None, &members, Vec::new(), "test", Arc::new(SystemClock::start()));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let lost = runtime.block_on(attempt).unwrap();
 

@@ -2,6 +2,7 @@
 
 mod backups;
 mod membership;
+mod node_loss;
 mod randomized;
 mod replicated;
 mod roles;

@@ -11,7 +11,7 @@ use quorate_proto::{
 
 use super::*;
 use crate::{
-    status::tests::{health_response, no_problems, overview},
+    status::tests::{health_response, no_prediction, no_problems, overview},
     tests::{run_command, run_with_transport},
 };
 
@@ -105,13 +105,18 @@ async fn status_shows_workers_keys_advice_and_witnesses() {
         ..overview()
     };
     health.members[2].witness = true;
-    let printed = run_command("quorate status", "", vec![health_response(&health), no_problems()]).await;
+    let printed =
+        run_command("quorate status", "", vec![health_response(&health), no_problems(), no_prediction()]).await;
     for part in
         ["Workers:    12 (11 ready)", "Secrets:    being", "Rotation:   2 of 3", "Advice:     add", "voter,witness"]
     {
         assert!(printed.contains(part), "{printed}");
     }
-    assert!(!run_command("quorate status", "", vec![settled("new"), no_problems()]).await.contains("Secrets:"));
+    assert!(
+        !run_command("quorate status", "", vec![settled("new"), no_problems(), no_prediction()])
+            .await
+            .contains("Secrets:")
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -74,6 +74,11 @@ pub(crate) fn no_problems() -> Result<Vec<Response>, ApiError> {
     problems_response(&ProblemList::default())
 }
 
+/// The response of a node before release 0.4 to the request for the prediction of a node's loss.
+pub(crate) fn no_prediction() -> Result<Vec<Response>, ApiError> {
+    Ok(vec![Response::Error(ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed"))])
+}
+
 fn degraded() -> ClusterHealth {
     let mut health = overview();
     health.members[2] = MemberHealth {
@@ -113,11 +118,23 @@ async fn status_shows_voters_and_fault_tolerance() {
     let removed = ClusterHealth { standing: MemberState::Removed, ..alone.clone() };
     insta::assert_snapshot!(
         [
-            run_command("quorate cluster status", "", vec![health_response(&overview()), no_problems()]).await,
-            run_command("quorate status", "", vec![health_response(&degraded()), no_problems()]).await,
-            run_command("quorate cluster status", "", vec![health_response(&alone), no_problems()]).await,
-            run_command("quorate cluster status", "", vec![health_response(&removed), no_problems()]).await,
-            run_command("quorate cluster status -o json", "", vec![health_response(&overview()), no_problems()]).await,
+            run_command(
+                "quorate cluster status",
+                "",
+                vec![health_response(&overview()), no_problems(), no_prediction()]
+            )
+            .await,
+            run_command("quorate status", "", vec![health_response(&degraded()), no_problems(), no_prediction()]).await,
+            run_command("quorate cluster status", "", vec![health_response(&alone), no_problems(), no_prediction()])
+                .await,
+            run_command("quorate cluster status", "", vec![health_response(&removed), no_problems(), no_prediction()])
+                .await,
+            run_command(
+                "quorate cluster status -o json",
+                "",
+                vec![health_response(&overview()), no_problems(), no_prediction()]
+            )
+            .await,
         ]
         .join("\n")
     );
@@ -136,8 +153,12 @@ async fn status_shows_only_tasks_that_keep_failing() {
         last_error_time: None,
     };
     let status = async |tasks| {
-        run_command("quorate status", "", vec![health_response(&ClusterHealth { tasks, ..overview() }), no_problems()])
-            .await
+        run_command(
+            "quorate status",
+            "",
+            vec![health_response(&ClusterHealth { tasks, ..overview() }), no_problems(), no_prediction()],
+        )
+        .await
     };
     let without_tasks = status(Vec::new()).await;
     assert_eq!(status(vec![task("recovered", None), task("heartbeat", Some(9))]).await, without_tasks);
@@ -195,7 +216,9 @@ async fn status_and_problems_show_the_same_list() {
         unchecked: vec!["the rest".to_owned()],
     };
 
-    let status = run_command("quorate status", "", vec![health_response(&health), problems_response(&list)]).await;
+    let status =
+        run_command("quorate status", "", vec![health_response(&health), problems_response(&list), no_prediction()])
+            .await;
     assert!(status.contains("Problems:   deployment/web in shop: it crashes\n            and 3 more"), "{status}");
     assert_eq!(status.matches(&health.alarms[0]).count(), 1, "{status}");
 
@@ -208,10 +231,26 @@ async fn status_and_problems_show_the_same_list() {
 #[tokio::test(start_paused = true)]
 async fn status_works_with_a_node_that_cannot_list_problems() {
     let undecodable = ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed");
-    let responses = vec![health_response(&overview()), Ok(vec![Response::Error(undecodable)])];
+    let responses = vec![health_response(&overview()), Ok(vec![Response::Error(undecodable)]), no_prediction()];
     let status = run_command("quorate status", "", responses).await;
     assert!(status.contains("not listed: the responding node runs a release before 0.3"), "{status}");
     assert!(status.contains("NAME") && !status.contains("error:"), "{status}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_shows_the_prediction_only_to_those_who_may_read_it() {
+    let status = async |line: &str, prediction: Response| {
+        run_command(line, "", vec![health_response(&overview()), no_problems(), Ok(vec![prediction])]).await
+    };
+    let summary = json!({"survives": false, "message": "losing n2 would stop 1 workload"});
+    let prediction = || Response::Overview(Document(summary.to_string().into()));
+    let line = "Node loss:  losing n2 would stop 1 workload\n";
+    let shown = status("quorate status", prediction()).await;
+    assert!(shown.contains(line), "{shown}");
+    assert!(status("quorate status -o json", prediction()).await.contains("nodeLoss"));
+
+    let forbidden = Response::Error(ApiError::new(Reason::Forbidden, "failed to list pods", "no role allows it"));
+    assert_eq!(status("quorate status", forbidden).await, shown.replace(line, ""));
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,9 +22,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, Propagation},
 };
-use quorate_storage::{
-    persistent_volume::SIZE_NOT_ENFORCED, volume_backup::restores::RESTORES, volume_operation::HOLD,
-};
+use quorate_storage::{volume_backup::restores::RESTORES, volume_operation::HOLD};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -259,11 +257,12 @@ async fn must_recreate(session: &Session<'_>, stored: &Object, manifest: &Manife
 async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObject) -> Result<Object, CliError> {
     let WriteResult { change, object, warnings } =
         apply::write(session, Registry::builtin(), mode, manifest, false).await?;
-    // A Compose file does not choose the size of a local claim.
     // A claim that a restore has created has no earlier manifest, which the user can do nothing about.
     let is_restored = object.annotation(RESTORED_FROM).is_some() || object.annotation(RESTORES).is_some();
-    for warning in warnings.iter().filter(|warning| !is_restored && !warning.ends_with(SIZE_NOT_ENFORCED)) {
-        writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
+    if !is_restored {
+        for warning in &warnings {
+            writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
+        }
     }
     if change != ChangeKind::Unchanged {
         writeln!(session.console.out, "{} {}", object_name(&object), apply::change_label(change))?;

@@ -49,13 +49,14 @@ impl Evictor {
         let signal = match self.resource {
             Resource::Memory => "memory.available",
             Resource::Disk => "nodefs.available",
+            Resource::Inodes => "nodefs.inodesFree",
         };
         record_evictions(signal, 0);
         while samples.changed().await.is_ok() {
             let sample = samples.borrow_and_update().clone();
             let shortages = thresholds.observe(self.resource, &sample);
             let holds_images = |shortage: &Shortage| sample.volume_disk.as_ref() != Some(&shortage.disk);
-            let may_reclaim = self.resource == Resource::Disk && shortages.iter().any(holds_images);
+            let may_reclaim = self.resource.is_on_disk() && shortages.iter().any(holds_images);
             let is_onset = may_reclaim && !has_reclaimed;
             has_reclaimed = may_reclaim;
             if is_onset {
@@ -111,7 +112,7 @@ impl Evictor {
             running.entry(container.pod).or_default().extend(ids);
         }
         // A pod in `CrashLoopBackOff` has only a sandbox. It holds data but no memory.
-        running.retain(|_, ids| self.resource == Resource::Disk || !ids.is_empty());
+        running.retain(|_, ids| self.resource.is_on_disk() || !ids.is_empty());
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let mut measurements = Vec::new();
         for (reference, ids) in running {
@@ -122,7 +123,7 @@ impl Evictor {
             measurements.push(async move {
                 let usage = match self.resource {
                     Resource::Memory => self.memory_usage(&ids).await,
-                    Resource::Disk => self.disk_usage(&reference, &shortage.disk, sample).await,
+                    Resource::Disk | Resource::Inodes => self.disk_usage(&reference, &shortage.disk, sample).await,
                 };
                 let log =
                     |error: &RuntimeError| tracing::debug!(pod = %reference.name, %error, "failed to measure pod");
@@ -145,13 +146,18 @@ impl Evictor {
         Ok(total)
     }
 
-    /// Returns the part of a pod's ephemeral storage that is on `disk`.
+    /// Returns the bytes or the inodes of a pod's ephemeral storage that are on `disk`.
     async fn disk_usage(&self, pod: &PodRef, disk: &str, sample: &AvailableResources) -> Result<u64, RuntimeError> {
         let usage = self.runtime.usage(pod).await?;
+        let (of_volumes, of_containers) = if self.resource == Resource::Inodes {
+            (usage.volume_inodes, usage.container_inodes)
+        } else {
+            (usage.on_volume_disk(), usage.on_container_disk())
+        };
         Ok(match sample.volume_disk.as_deref() {
-            None => usage.total(),
-            Some(volume_disk) if volume_disk == disk => usage.on_volume_disk(),
-            Some(_) => usage.on_container_disk(),
+            None => of_volumes + of_containers,
+            Some(volume_disk) if volume_disk == disk => of_volumes,
+            Some(_) => of_containers,
         })
     }
 
@@ -163,7 +169,7 @@ impl Evictor {
     }
 
     async fn holds_resource(&self, uid: &str) -> Result<bool, RuntimeError> {
-        let holds = |container: &Container| self.resource == Resource::Disk || container.is_running();
+        let holds = |container: &Container| self.resource.is_on_disk() || container.is_running();
         let in_container =
             self.runtime.list().await?.iter().any(|container| container.pod.uid == uid && holds(container));
         // A volume holds memory too if it is a tmpfs.

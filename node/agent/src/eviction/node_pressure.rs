@@ -3,7 +3,7 @@
 //! A node under pressure receives no new pods. The monitor passes each sample on to
 //! [`super::evictor`], which evicts existing pods.
 //!
-//! The thresholds are the kubelet's: 100 MiB of memory and 10% of a disk. The disk threshold is
+//! The thresholds are the kubelet's: 100 MiB of memory and 10% of a disk's bytes or inodes. The byte threshold is
 //! capped at 10 GiB, because the amount written before an operator reacts does not grow with the
 //! disk, and 10% of 4 TB is excessive. Image garbage collection ([`crate::image::gc`]) starts earlier.
 //!
@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 pub(super) const MEMORY_THRESHOLD: u64 = 100 << 20;
 /// Upper bound of the free space threshold in bytes, regardless of disk size.
 const MAX_DISK_THRESHOLD: u64 = 10 << 30;
+/// Upper bound of the threshold of free inodes, which is about what ext4 has in [`MAX_DISK_THRESHOLD`].
+const MAX_INODE_THRESHOLD: u64 = 500_000;
 /// Polling interval, as in the kubelet.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Available memory in bytes below which [`LOW_MEMORY_POLL_INTERVAL`] applies, so that an eviction
@@ -53,6 +55,8 @@ struct PressureTracker {
     /// Keyed by a directory on the disk. Stores the disk size at the onset, because it varies when
     /// file systems share a pool.
     disks: BTreeMap<String, (u64, Instant)>,
+    /// The same for inodes, whose total varies on file systems that allocate them on demand.
+    inodes: BTreeMap<String, (u64, Instant)>,
 }
 
 impl PressureTracker {
@@ -64,9 +68,13 @@ impl PressureTracker {
         for (dir, disk) in available.disks.iter().filter(|(_, disk)| disk.free < disk_threshold(disk.size)) {
             self.disks.entry(dir.clone()).or_insert((disk.size, now)).1 = now;
         }
+        for (dir, disk) in available.disks.iter().filter(|(_, disk)| disk.inodes_free < inode_threshold(disk.inodes)) {
+            self.inodes.entry(dir.clone()).or_insert((disk.inodes, now)).1 = now;
+        }
         let holds = |last: Instant| now.since(last) < TRANSITION_PERIOD;
         self.memory = self.memory.filter(|last| holds(*last));
         self.disks.retain(|_, (_, last)| holds(*last));
+        self.inodes.retain(|_, (_, last)| holds(*last));
 
         let memory = self.memory.map(|_| {
             format!(
@@ -78,7 +86,10 @@ impl PressureTracker {
         let disks = self.disks.iter().map(|(dir, (size, _))| {
             format!("less than {} of {} on the disk of {dir}", format_bytes(disk_threshold(*size)), format_bytes(*size))
         });
-        let disks: Vec<String> = disks.collect();
+        let inodes = self.inodes.iter().map(|(dir, (total, _))| {
+            format!("less than {} of {total} inodes on the disk of {dir}", inode_threshold(*total))
+        });
+        let disks: Vec<String> = disks.chain(inodes).collect();
         let disk = (!disks.is_empty()).then(|| {
             format!(
                 "within the last 5 min, {} were free: delete unneeded data; on a Docker node, `docker system df` \
@@ -93,6 +104,11 @@ impl PressureTracker {
 /// Returns the free space threshold for a disk of this size.
 pub(super) fn disk_threshold(size: u64) -> u64 {
     (size / 10).min(MAX_DISK_THRESHOLD)
+}
+
+/// Returns the threshold of free inodes. It is 0 for a file system that reports no inodes.
+fn inode_threshold(inodes: u64) -> u64 {
+    (inodes / 10).min(MAX_INODE_THRESHOLD)
 }
 
 /// Formats a byte count in MiB or GiB.
@@ -161,7 +177,21 @@ mod tests {
     }
 
     fn disk(size: u64, free: u64) -> AvailableResources {
-        AvailableResources { disks: [("/data".to_owned(), DiskSpace { size, free })].into(), ..Default::default() }
+        sample(DiskSpace { size, free, ..DiskSpace::default() })
+    }
+
+    fn sample(disk: DiskSpace) -> AvailableResources {
+        AvailableResources { disks: [("/data".to_owned(), disk)].into(), ..Default::default() }
+    }
+
+    #[test]
+    fn few_free_inodes_are_disk_pressure_unless_none_are_reported() {
+        let message = |inodes, inodes_free| {
+            let space = DiskSpace { size: GIB, free: GIB, inodes, inodes_free };
+            PressureTracker::default().observe(&sample(space), at(0)).disk
+        };
+        assert_eq!([message(30_000, 3000), message(0, 0), message(90_000_000, 500_000)], [None, None, None]);
+        assert!(message(30_000, 2999).unwrap().contains("less than 3000 of 30000 inodes on the disk of /data"));
     }
 
     #[test]

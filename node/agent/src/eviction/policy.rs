@@ -22,6 +22,10 @@ use crate::pod::BoundPod;
 const MAX_DISK_THRESHOLD: u64 = 2 << 30;
 /// Disk usage in bytes below which evicting a pod frees nothing worthwhile.
 const MIN_DISK_USAGE: u64 = 1 << 20;
+/// Upper bound of the inode threshold, which is otherwise 5% of a disk's inodes.
+const MAX_INODE_THRESHOLD: u64 = 100_000;
+/// Number of inodes below which evicting a pod frees nothing worthwhile.
+const MIN_INODE_USAGE: u64 = 256;
 
 /// A resource whose shortage evicts pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,6 +34,8 @@ pub(crate) enum Resource {
     Memory,
     /// Space on the disks that hold pods.
     Disk,
+    /// Inodes on those disks. Pods cannot request them.
+    Inodes,
 }
 
 impl Resource {
@@ -38,7 +44,35 @@ impl Resource {
         match self {
             Self::Memory => "memory",
             Self::Disk => "ephemeral-storage",
+            Self::Inodes => "inodes",
         }
+    }
+
+    /// Returns the name of the background task that evicts pods for the resource.
+    pub(crate) const fn task_name(self) -> &'static str {
+        match self {
+            Self::Memory => "memory_eviction",
+            Self::Disk => "disk_eviction",
+            Self::Inodes => "inode_eviction",
+        }
+    }
+
+    /// Returns whether a pod holds the resource until its files are deleted.
+    pub(super) const fn is_on_disk(self) -> bool {
+        matches!(self, Self::Disk | Self::Inodes)
+    }
+
+    /// Returns the usage below which a pod is not evicted.
+    const fn min_usage(self) -> u64 {
+        match self {
+            Self::Memory => 0,
+            Self::Disk => MIN_DISK_USAGE,
+            Self::Inodes => MIN_INODE_USAGE,
+        }
+    }
+
+    fn format(self, amount: u64) -> String {
+        if self == Self::Inodes { amount.to_string() } else { format_bytes(amount) }
     }
 }
 
@@ -68,6 +102,12 @@ impl Thresholds {
                 let disks = sample.disks.iter();
                 disks.map(|(key, disk)| (key.as_str(), (disk.size / 20).min(MAX_DISK_THRESHOLD), disk.free)).collect()
             }
+            Resource::Inodes => {
+                // A file system without a limit on inodes reports none, so its threshold is 0.
+                let threshold = |inodes: u64| (inodes / 20).min(MAX_INODE_THRESHOLD);
+                let disks = sample.disks.iter();
+                disks.map(|(key, disk)| (key.as_str(), threshold(disk.inodes), disk.inodes_free)).collect()
+            }
         };
         let shortages = signals.into_iter().filter_map(|(disk, normal, available)| {
             let reduced = self.reduced.entry(disk.to_owned()).or_insert(Some((available / 2).max(normal / 10)));
@@ -88,20 +128,20 @@ pub(crate) struct Eviction {
     pub(crate) message: String,
 }
 
-/// Chooses the pod to evict, given each pod's usage of the scarce resource in bytes.
+/// Chooses the pod to evict, given each pod's usage of the scarce resource in bytes or inodes.
 pub(super) fn choose_victim(shortage: &Shortage, pods: &[(BoundPod, u64)]) -> Option<Eviction> {
     let resource = shortage.resource.name();
     let request = |pod: &BoundPod| pod.requests.get(resource).and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or(0);
     let priority = |pod: &BoundPod| pod.spec.priority.unwrap_or(0);
-    let candidates = pods.iter().filter(|(pod, usage)| {
-        priority(pod) <= MAX_USER_PRIORITY && (shortage.resource == Resource::Memory || *usage >= MIN_DISK_USAGE)
-    });
+    let candidates = pods
+        .iter()
+        .filter(|(pod, usage)| priority(pod) <= MAX_USER_PRIORITY && *usage >= shortage.resource.min_usage());
     let (pod, usage) = candidates.min_by_key(|(pod, usage)| {
         let excess = i128::from(*usage) - i128::from(request(pod));
         (excess <= 0, priority(pod), Reverse(excess))
     })?;
     let [threshold, available, usage, request] =
-        [shortage.threshold, shortage.available, *usage, request(pod)].map(format_bytes);
+        [shortage.threshold, shortage.available, *usage, request(pod)].map(|amount| shortage.resource.format(amount));
     let message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. The pod \
          was using {usage}, and its request is {request}."
@@ -159,7 +199,8 @@ mod tests {
     fn disk_shortages<const N: usize>(size: u64, free: [u64; N]) -> [bool; N] {
         let mut thresholds = Thresholds::default();
         free.map(|free| {
-            let disks = [("/data".to_owned(), DiskSpace { size: size << 20, free: free << 20 })].into();
+            let disk = DiskSpace { size: size << 20, free: free << 20, ..DiskSpace::default() };
+            let disks = [("/data".to_owned(), disk)].into();
             !thresholds.observe(Resource::Disk, &AvailableResources { disks, ..Default::default() }).is_empty()
         })
     }
@@ -168,6 +209,24 @@ mod tests {
     fn disk_threshold_is_five_percent_capped_at_2_gib() {
         assert_eq!(disk_shortages(10_000, [5000, 500, 499]), [false, false, true]);
         assert_eq!(disk_shortages(1_000_000, [5000, 2048, 2047]), [false, false, true]);
+    }
+
+    #[test]
+    fn inode_shortage_evicts_only_a_pod_with_many_files() {
+        let mut thresholds = Thresholds::default();
+        let mut observe = |inodes, inodes_free| {
+            let disks = [("/data".to_owned(), DiskSpace { inodes, inodes_free, ..DiskSpace::default() })].into();
+            thresholds.observe(Resource::Inodes, &AvailableResources { disks, ..Default::default() }).pop()
+        };
+        assert_eq!(observe(30_000, 1500), None);
+        assert_eq!(observe(0, 0), None, "Btrfs reports no inodes");
+        let shortage = observe(30_000, 1499).unwrap();
+        let pod = |name: &str, inodes: u64| (bound(name, json!({"containers": [{"name": "c"}]})), inodes);
+        let pods = [pod("quiet", 3), pod("litter", 28_000)];
+        let eviction = choose_victim(&shortage, &pods).unwrap();
+        assert_eq!(eviction.uid, pods[1].0.reference.uid);
+        assert!(eviction.message.contains("inodes. Threshold quantity: 1500, available: 1499."), "{eviction:?}");
+        assert_eq!(choose_victim(&shortage, &pods[..1]), None);
     }
 
     #[test]

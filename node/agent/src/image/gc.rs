@@ -171,9 +171,10 @@ fn update_last_used(
     }
 }
 
-/// Returns whether disk usage exceeds `percent`.
+/// Returns whether the usage of a disk's bytes or inodes exceeds `percent`.
 const fn usage_exceeds(disk: DiskSpace, percent: u64) -> bool {
     disk.size.saturating_sub(disk.free) > disk.size / 100 * percent
+        || disk.inodes.saturating_sub(disk.inodes_free) > disk.inodes / 100 * percent
 }
 
 /// Returns the images eligible for removal, least recently used first.

@@ -22,6 +22,7 @@ use quorate_policy::{admission::PlaceError, security_settings::allows_host_paths
 use quorate_runtime::{PodRef, VolumeSource};
 use quorate_storage::{
     csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
+    disk_rollback,
     in_place::{HOST_PATH, InPlace},
     persistent_volume,
     replicated_volume::SLOT,
@@ -110,6 +111,10 @@ pub(crate) fn resolve_claim(
         if !own.is_some_and(|own| persistent_volume::is_on(volume, &own.object)) {
             let volume_node = persistent_volume::node_name(volume).unwrap_or_default();
             return Err(VolumeError::DataOnOtherNode { claim: name.to_owned(), node: volume_node.to_owned() });
+        }
+        if !is_replicated(volume) && own.is_some_and(|own| disk_rollback::is_held(&own.object)) {
+            let reason = format!("node {node} has started from an older copy of its disk; see `quorate problems`");
+            return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason });
         }
         if volume.as_storage().is_block() {
             return Err(VolumeError::BlockUnsupported { volume: volume_name.to_owned() });

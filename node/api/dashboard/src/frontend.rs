@@ -62,6 +62,7 @@ impl Dashboard {
             Route::SignOut => origin.end_session(),
             Route::Health => health(authenticator.authenticate(&head.headers).await?).await,
             Route::Problems => problems(authenticator.authenticate(&head.headers).await?).await,
+            Route::NodeLoss => node_loss(authenticator.authenticate(&head.headers).await?).await,
             Route::Volumes(namespace) => volumes(authenticator.authenticate(&head.headers).await?, namespace).await,
             Route::Command => {
                 let party = authenticator.party(&head.headers).await?;
@@ -126,6 +127,13 @@ async fn read_document(handler: UserHandler, request: Request, what: &str) -> Re
 /// Returns the list that `quorate problems` shows to the same user.
 async fn problems(handler: UserHandler) -> Result<Reply, ApiError> {
     let document = read_document(handler, Request::Problems { namespace: None }, "failed to list problems").await?;
+    Ok(http::buffered(StatusCode::OK, JSON, document.0))
+}
+
+/// Returns the verdict on the loss of a node that `quorate status` shows to the same user.
+async fn node_loss(handler: UserHandler) -> Result<Reply, ApiError> {
+    let request = Request::NodeLoss { node: None };
+    let document = read_document(handler, request, "failed to predict the loss of a node").await?;
     Ok(http::buffered(StatusCode::OK, JSON, document.0))
 }
 

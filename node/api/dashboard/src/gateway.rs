@@ -115,7 +115,7 @@ impl Gateway {
                 Err(ApiError::new(Reason::NotFound, SIGN_IN_FAILED, "only a node's own page offers single sign-on")
                     .hint("open the link that `quorate dashboard` printed"))
             }
-            Route::Health | Route::Problems | Route::Volumes(_) | Route::Command | Route::Api => {
+            Route::Health | Route::Problems | Route::NodeLoss | Route::Volumes(_) | Route::Command | Route::Api => {
                 if !is_same_secret(&origin.take_token(request.headers_mut())?, &self.token) {
                     return Err(session::no_session());
                 }

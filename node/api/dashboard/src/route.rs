@@ -20,6 +20,7 @@ pub(crate) enum Route {
     PollLogin,
     Health,
     Problems,
+    NodeLoss,
     /// The local volumes of one namespace, or of all.
     Volumes(Option<String>),
     Command,
@@ -37,6 +38,7 @@ impl Route {
             (&Method::GET, "/dashboard/") => Self::Asset("index.html".to_owned()),
             (&Method::GET, HEALTH_PATH) => Self::Health,
             (&Method::GET, "/dashboard/problems") => Self::Problems,
+            (&Method::GET, "/dashboard/node-loss") => Self::NodeLoss,
             (&Method::GET, "/dashboard/volumes") => Self::Volumes(namespace(request)),
             (&Method::POST, "/dashboard/session") => Self::SignIn,
             (&Method::DELETE, "/dashboard/session") => Self::SignOut,

@@ -65,6 +65,7 @@ pub(crate) fn authorize(
         | Request::User(_)
         | Request::Cluster(_)
         | Request::Problems { .. }
+        | Request::NodeLoss { .. }
         | Request::Volume(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {

@@ -202,6 +202,13 @@ pub trait ClusterBackend: Send + Sync + 'static {
     /// Fails like [`Self::overview`].
     async fn problems(&self) -> Result<Arc<[Problem]>, ApiError>;
 
+    /// Returns a [`quorate_proto::rpc::node_loss::NodeLoss`] as JSON or, without a node, a
+    /// [`quorate_proto::rpc::node_loss::LossSummary`].
+    ///
+    /// # Errors
+    /// Returns `NotFound` if the node does not exist.
+    async fn node_loss(&self, node: Option<&str>) -> Result<Document, ApiError>;
+
     /// Returns one [`quorate_proto::rpc::metrics::MetricsSample`] per node as JSON. A node that
     /// does not respond in time is included with the reason. A `forwarded` request covers only this
     /// node.

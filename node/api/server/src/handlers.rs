@@ -13,6 +13,7 @@ mod identity_provider;
 mod kv;
 mod list;
 mod logs;
+mod node_loss;
 mod node_summary;
 mod pod_location;
 mod pod_review;
@@ -347,6 +348,9 @@ impl Shared {
                 }
                 Request::Problems { namespace } => {
                     Ok(single_response(Box::pin(self.list_problems(&caller, namespace.as_deref())).await?))
+                }
+                Request::NodeLoss { node } => {
+                    Ok(single_response(Box::pin(self.predict_loss(&caller, node.as_deref())).await?))
                 }
                 Request::CreateToken { request, lifetime_seconds, uses } => {
                     let lifetime = std::time::Duration::from_secs(lifetime_seconds);

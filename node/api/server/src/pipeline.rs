@@ -395,6 +395,7 @@ fn plan_create(
     }
     admission::storage::check(&subject, None, &object, snapshot)?;
     admission::older_members::check(&subject, None, &object, snapshot)?;
+    warnings.extend(inventory::ineffective_key_warnings(kind, None, &object));
     // This follows validation, which rejects a provisioned volume instead of making it a static one.
     warnings.extend(inventory::enforce(kind, None, &mut object));
     warnings.extend(admission::isolation::check(kind, &subject, None, &object, snapshot, context)?);

@@ -475,6 +475,10 @@ impl ClusterBackend for StubBackend {
         Ok(Vec::new().into())
     }
 
+    async fn node_loss(&self, _node: Option<&str>) -> Result<Document, ApiError> {
+        Err(ApiError::new(Reason::Unavailable, "no prediction", "the stub has no members"))
+    }
+
     async fn node_report(&self, node: Option<&str>, report: crate::NodeReport) -> Result<Bytes, ApiError> {
         Ok(format!("{report:?} of {node:?}").into())
     }

@@ -14,7 +14,7 @@ use futures_util::{
 };
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _, VolumeBackend};
-use quorate_objects::{identity::token::TokenKey, snapshot::Snapshot};
+use quorate_objects::{identity::token::TokenKey, node_fault::NodeFault, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, StreamHeader};
 use quorate_proto::{
     clock::{Clock, Timestamp},
@@ -44,6 +44,7 @@ use crate::{
     backend::{
         cluster_status::{self, LeaderViewError},
         images::ImageService,
+        node_loss::LossPredictor,
         objects::RaftObjectStore,
         problem_cache::ProblemCache,
         task_status,
@@ -52,8 +53,10 @@ use crate::{
     cache::Snapshots,
     keys::{clear_text, rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
+    local::faults::NodeFaults,
     membership::{join_tokens, registration},
     metrics::{MetricsReader, reports::NodeReports},
+    problems,
     recovery::{backup_stream, scheduled_backup},
 };
 
@@ -101,6 +104,10 @@ pub(crate) struct NodeClusterBackend {
     pub reasons: Arc<PendingReasons>,
     /// The latest list of problems.
     pub problem_cache: ProblemCache,
+    /// Predicts the loss of nodes.
+    pub loss_predictor: LossPredictor,
+    /// This node's faults.
+    pub faults: NodeFaults,
     /// Measures volumes, and reads the backup target.
     pub volumes: NodeVolumeBackend,
     /// Handles image requests.
@@ -226,8 +233,18 @@ impl ClusterBackend for NodeClusterBackend {
             to_ask.extend(status.members.iter().map(|member| member.id).filter(|member| *member != self.own));
         }
         let leader_view = self.add_leader_view(&mut overview, status.leader, &snapshot, forwarded);
-        let ((), tasks) = join(leader_view, task_status::of_members(&*self.links, &to_ask)).await;
-        overview.tasks = tasks;
+        let ((), of_members) = join(leader_view, task_status::of_members(&*self.links, &to_ask)).await;
+        for reported in of_members {
+            if let Some(alarm) = problems::disk_failure(&reported, &reported.answered)
+                && problems::disk_failure(&overview, &alarm.node).is_none()
+            {
+                cluster_status::add_node_alarm(&mut overview, alarm.clone());
+            }
+            overview.tasks.extend(reported.tasks);
+        }
+        if let Some(message) = self.faults.message(NodeFault::DiskFailed) {
+            cluster_status::add_own_disk_failure(&mut overview, &message);
+        }
         task_status::add_local(&mut overview, &self.task_registry);
         let because = |error: serde_json::Error| {
             ApiError::new(Reason::Internal, "failed to encode the cluster status", error.to_string())
@@ -245,6 +262,19 @@ impl ClusterBackend for NodeClusterBackend {
 
     async fn problems(&self) -> Result<Arc<[Problem]>, ApiError> {
         self.problem_cache.get(self.overview(false), &self.snapshots, &*self.clock).await
+    }
+
+    async fn node_loss(&self, node: Option<&str>) -> Result<Document, ApiError> {
+        let internal = |error: serde_json::Error| {
+            ApiError::new(Reason::Internal, "failed to predict the loss of a node", error.to_string())
+        };
+        let health: ClusterHealth = serde_json::from_slice(&self.overview(false).await?.0).map_err(internal)?;
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let encoded = match node {
+            Some(name) => serde_json::to_vec(&self.loss_predictor.node(name, &snapshot, &health, &*self.clock).await?),
+            None => serde_json::to_vec(&self.loss_predictor.summary(&snapshot, &health, &*self.clock).await),
+        };
+        Ok(Document(encoded.map_err(internal)?.into()))
     }
 
     async fn node_report(&self, node: Option<&str>, report: NodeReport) -> Result<Bytes, ApiError> {

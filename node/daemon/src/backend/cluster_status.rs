@@ -155,10 +155,25 @@ fn add_disk_alarm(overview: &mut ClusterHealth, name: &str, space: DiskSpace) {
     overview.disk_alarms.insert(name.to_owned(), alarm);
 }
 
-/// Adds an alarm of this node's own.
+/// Adds an alarm about a node.
 pub(crate) fn add_node_alarm(overview: &mut ClusterHealth, alarm: NodeAlarm) {
-    overview.alarms.push(alarm.message.clone());
+    if !overview.alarms.contains(&alarm.message) {
+        overview.alarms.push(alarm.message.clone());
+    }
     overview.node_alarms.push(alarm);
+}
+
+/// Adds the failure of the responding node's disk, which it may be unable to store in its Node.
+pub(crate) fn add_own_disk_failure(overview: &mut ClusterHealth, message: &str) {
+    let node = overview.answered.clone();
+    if overview.problem.is_some() {
+        // A fenced store knows no leader, even if the other members have one.
+        overview.problem = Some(format!("the store of {node} has stopped, because its disk has failed"));
+    }
+    // The stored condition has an alarm in this form too.
+    let message = format!("{node}: {message}");
+    let reason = NodeFault::DiskFailed.condition_type().to_owned();
+    add_node_alarm(overview, NodeAlarm { node, reason, message });
 }
 
 /// Returns an alarm for each peer whose clock skew causes rejected connections. `clocks` holds each

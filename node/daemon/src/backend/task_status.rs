@@ -19,17 +19,17 @@ use crate::peer::api_call;
 /// Timeout for a member's response. It is below that for the leader's view, which runs concurrently.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Requests the tasks of those `members` that are connected. A member that does not respond is left
-/// out, because the summary already shows its state.
-pub(crate) async fn of_members(links: &dyn PeerTransport, members: &[NodeId]) -> Vec<TaskStatus> {
+/// Requests the own summaries, with the tasks, of those `members` that are connected. One that does not
+/// respond is left out, because the summary already shows its state.
+pub(crate) async fn of_members(links: &dyn PeerTransport, members: &[NodeId]) -> Vec<ClusterHealth> {
     // Dialling a member that is down would delay every summary by the timeout.
     let connected = links.peer_addresses(members);
     let requests = connected.iter().map(async |(member, _)| {
         match api_call::overview(links, *member, true, MEMBER_TIMEOUT).await {
-            Ok(health) => health.tasks,
+            Ok(health) => Some(health),
             Err(error) => {
                 tracing::debug!(%member, error = chain(&error), "failed to query a member's tasks");
-                Vec::new()
+                None
             }
         }
     });

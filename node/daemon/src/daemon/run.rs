@@ -2,11 +2,12 @@
 //! member.
 //!
 //! A node with a corrupt store rejoins under a new ID
-//! (`node/daemon/src/daemon/degraded/corrupt_store.rs`), one with a full disk waits for space, and one
+//! (`node/daemon/src/daemon/degraded/corrupt_store.rs`), one with a full or failed disk waits for it, and one
 //! whose address has changed restarts at the new address. Its containers keep running throughout.
 //! They are stopped only if another node has the pods: when the identity is in use elsewhere
 //! (`node/daemon/src/daemon/degraded/duplicate_identity.rs`), or the cluster was recovered without this
-//! node (`node/daemon/src/daemon/degraded/stale_epoch.rs`).
+//! node (`node/daemon/src/daemon/degraded/stale_epoch.rs`). They are also stopped if their volumes may be
+//! outdated (`node/daemon/src/daemon/degraded/disk_rollback.rs`).
 //!
 //! Invariant: a node restarts only after its tasks have exited, its store is closed and its port is
 //! free.
@@ -36,9 +37,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Daemon, NOT_STARTED, Settings,
     degraded::{
-        corrupt_store,
+        corrupt_store, disk_failure,
         disk_full::{self, RestartBackoff},
-        duplicate_identity, stale_epoch,
+        disk_rollback, duplicate_identity, stale_epoch,
     },
     fatal_error, node_shutdown, rename_hint,
     shutdown::ShutdownHandles,
@@ -65,6 +66,8 @@ enum ExitReason {
     Stopped,
     /// The store is corrupt or the epoch is stale, and the fence has been persisted.
     Fenced,
+    /// The disk had failed, and accepts writes again.
+    DiskRecovered,
     /// Peers have seen a later incarnation of this node.
     Superseded(NewerIncarnation),
     /// The machine's addresses differ from the advertised ones.
@@ -146,6 +149,12 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
                 api_error = rejecting => return Err(api_error),
             };
             let Some(renewed) = renewed else { return Ok(()) };
+            if fenced.required_index.is_some() {
+                let stopping = Box::pin(disk_rollback::stop_containers(daemon, &renewed));
+                if shutdown.run_until_cancelled(stopping).await.is_none() {
+                    return Ok(());
+                }
+            }
             daemon.reset_store(&fenced, &renewed)?;
             *record = renewed;
             if is_changing_role && !Box::pin(daemon.unlock(record, shutdown)).await? {
@@ -179,6 +188,7 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
                 return Ok(());
             }
             ExitReason::Fenced => {}
+            ExitReason::DiskRecovered => tracing::warn!("the disk accepts writes again; restarting the node"),
             ExitReason::Regranted(grant) => {
                 tracing::info!(role = %grant.identity.role, "received new credentials; restarting the node");
                 adopt(daemon, record, &grant)?;
@@ -247,7 +257,7 @@ async fn run_once(
 ) -> Result<ExitReason, ApiError> {
     let identity = Identity::load(daemon.data_dir.path()).map_err(|error| startup_error(&error))?;
     if let Some(lost) = corrupt_store::missing_store(daemon, record).filter(|_| identity.role != NodeRole::Worker) {
-        return daemon.fence(&identity, &lost).map(|_| ExitReason::Fenced);
+        return daemon.fence(&identity, &lost, None).map(|_| ExitReason::Fenced);
     }
     record.incarnation = next_incarnation(record.incarnation, daemon.clock.wall());
     daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
@@ -267,7 +277,10 @@ async fn run_once(
             OptionFuture::from(handles.store.get().map(Store::shutdown)).await;
             ended
         }
-        Err(LaunchError::Corrupt(because)) => daemon.fence(&identity, &because).map(|_| ExitReason::Fenced),
+        Err(LaunchError::Corrupt(because)) => {
+            let fault = handles.store.get().and_then(Store::fault);
+            daemon.fence(&identity, &because, fault.as_ref()).map(|_| ExitReason::Fenced)
+        }
         Err(LaunchError::Stopped) => Ok(ExitReason::Stopped),
         Err(LaunchError::Failed(api_error)) => Err(api_error),
     };
@@ -295,8 +308,15 @@ async fn wait_for_exit(
     stop: &CancellationToken,
     shutdown: &CancellationToken,
 ) -> Result<ExitReason, ApiError> {
-    let StartedNode { replica, mut snapshots, mut member_state, mut later_start, mut upstream, mut credentials } =
-        started;
+    let StartedNode {
+        replica,
+        mut snapshots,
+        mut member_state,
+        mut later_start,
+        mut upstream,
+        faults,
+        mut credentials,
+    } = started;
     let (store, epoch_monitor) = replica.unzip();
     let Settings { listen, advertise, .. } = &daemon.settings;
     let moved = local_addresses::wait_for_address_change(&daemon.addresses, || {
@@ -308,7 +328,12 @@ async fn wait_for_exit(
         status.wait_for(|status| status.fault.is_some()).await.ok().and_then(|status| status.fault.clone())
     }));
     let promoted = wait_for_promotion(identity, &mut promotions, &mut upstream);
-    tokio::pin!(moved, superseded_epoch, failed, promoted);
+    let mut reclaimed = OptionFuture::from(store.as_ref().map(|store| {
+        let members = record.peer_addresses(identity.node);
+        Box::pin(disk_rollback::reclaim_node(daemon, identity, store, members, member_state.clone()))
+    }));
+    let disk_monitor = disk_failure::monitor(&daemon.data_dir, &faults);
+    tokio::pin!(disk_monitor, moved, superseded_epoch, failed, promoted);
     snapshots.mark_changed();
     let fault = loop {
         tokio::select! {
@@ -326,10 +351,15 @@ async fn wait_for_exit(
                 return Ok(ExitReason::Fenced);
             }
             () = shutdown.cancelled() => return Ok(ExitReason::Stopped),
+            never = &mut disk_monitor => match never {},
             addresses = &mut moved => return Ok(ExitReason::AddressChanged(addresses)),
             later_start = wait_for_later_start(&mut later_start) => return Ok(ExitReason::Superseded(later_start)),
             () = stop.cancelled() => return Err(fatal_error("a component of the node failed; see the daemon log")),
             Some(fault) = &mut failed, if store.is_some() => break fault,
+            Some(request) = &mut reclaimed, if store.is_some() => {
+                disk_rollback::fence_for_reclaim(daemon, identity, request)?;
+                return Ok(ExitReason::Fenced);
+            }
             grant = &mut credentials => {
                 // Copies of its disk have a member's certificate, so a demoted node gives up its ID.
                 if identity.role == NodeRole::Member && grant.identity.role == NodeRole::Worker {
@@ -356,9 +386,31 @@ async fn wait_for_exit(
             }
         }
     };
+    if let Some(message) = disk_failure::diagnose(&daemon.data_dir, fault.as_ref()).await {
+        tokio::select! {
+            () = shutdown.cancelled() => return Ok(ExitReason::Stopped),
+            () = stop.cancelled() => return Err(fatal_error(&message)),
+            () = disk_failure::wait_for_recovery(&daemon.data_dir, &faults, &message) => {}
+        }
+        if !fault.as_ref().is_some_and(Fault::is_data_loss) {
+            return Ok(ExitReason::DiskRecovered);
+        }
+    }
+    handle_store_fault(daemon, record, identity, fault, stop, shutdown).await
+}
+
+/// Returns how a run ends whose store has stopped on a working disk.
+async fn handle_store_fault(
+    daemon: &Daemon,
+    record: &mut NodeRecord,
+    identity: &Identity,
+    fault: Option<Fault>,
+    stop: &CancellationToken,
+    shutdown: &CancellationToken,
+) -> Result<ExitReason, ApiError> {
     match fault {
         Some(fault) if fault.is_data_loss() => {
-            let fenced = daemon.fence(identity, &fault.to_string())?;
+            let fenced = daemon.fence(identity, &fault.to_string(), Some(&fault))?;
             // Until there is a new ID, pods, DNS and routes keep using the last known state.
             tokio::select! {
                 () = stop.cancelled() => {}

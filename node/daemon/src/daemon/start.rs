@@ -97,6 +97,7 @@ pub(super) struct StartedNode {
     pub(super) member_state: watch::Receiver<MemberState>,
     pub(super) later_start: watch::Receiver<Option<NewerIncarnation>>,
     pub(super) upstream: Upstream,
+    pub(super) faults: NodeFaults,
     /// Maintains the credentials while it is polled, and completes with those that need a restart.
     pub(super) credentials: BoxFuture<'static, JoinGrant>,
 }
@@ -261,13 +262,15 @@ pub(super) async fn start(
                 snapshots: snapshots.clone(),
                 clock: Arc::clone(clock),
                 blocked_ports,
-                faults,
+                faults: faults.clone(),
                 task,
             };
             supervisor.run()
         });
     }
-    spawner.spawn("peer_rejections", |task| mesh::watch_rejections(mesh.clone(), rejected, task, stop.clone()));
+    spawner.spawn("peer_rejections", |task| {
+        mesh::watch_rejections(mesh.clone(), snapshots.clone(), rejected, task, stop.clone())
+    });
     let raft = (replica.as_ref().map(|(store, _)| store.status()), upstream.clone());
     spawner.spawn("peer_maintenance", |task| {
         mesh::maintain_peers(mesh.clone(), links, raft, snapshots.clone(), task, stop.clone())
@@ -306,7 +309,7 @@ pub(super) async fn start(
         random: Arc::clone(random),
     };
     let credentials = Box::pin(keeper.run(spawner.registry.register(RENEWAL_TASK)));
-    Ok(StartedNode { replica, snapshots, member_state, later_start, upstream, credentials })
+    Ok(StartedNode { replica, snapshots, member_state, later_start, upstream, faults, credentials })
 }
 
 /// Binds the ports, and prepares the machine's network and the container runtime.
@@ -327,10 +330,12 @@ async fn prepare(
         false => Some(Box::pin(HostNetwork::prepare(daemon, record, Arc::clone(&deferred.mesh))).await?),
     };
     let kubelet_dir = if host.is_some() { claim_kubelet_dir(daemon) } else { None };
+    let faults = NodeFaults::default();
     let (responder, dns_settings) = start_dns(
         daemon,
         record,
         host.as_ref().map(HostNetwork::dns_listen_address),
+        faults.clone(),
         &handles.spawner(),
         &handles.stop,
     )?;
@@ -379,7 +384,7 @@ async fn prepare(
             store_format: quorate_raft::STORE_FORMAT,
         }),
         task_registry: handles.task_registry.clone(),
-        faults: NodeFaults::default(),
+        faults,
         kubelet_port: watch::Sender::new(None),
         clock: Arc::clone(&daemon.clock),
         random: Arc::clone(&daemon.random),
@@ -462,6 +467,7 @@ fn start_dns(
     daemon: &Daemon,
     record: &NodeRecord,
     listen: Option<SocketAddr>,
+    faults: NodeFaults,
     spawner: &Spawner,
     stop: &CancellationToken,
 ) -> Result<(Responder, Arc<DnsSettings>), ApiError> {
@@ -487,7 +493,8 @@ fn start_dns(
              this address",
         )
     })?;
-    spawner.spawn("resolv_conf", |task| resolv_conf::run(file, upstreams, responder.clone(), task, stop.clone()));
+    let names = responder.clone();
+    spawner.spawn("resolv_conf", |task| resolv_conf::run(file, upstreams, names, faults, task, stop.clone()));
     Ok((responder, settings))
 }
 

@@ -171,7 +171,8 @@ fn corrupt_store_is_quarantined_once_and_never_deleted() {
     assert_eq!(data_dir.fence_record().unwrap(), None);
     let since = "2027-01-15T08:00:00Z".to_owned();
     let (because, node, request) = ("mark is corrupt".to_owned(), NodeId(3), RequestId(5));
-    let fenced = FenceRecord { because, node, request, since, left_behind: None, role_change: false };
+    let fenced =
+        FenceRecord { because, node, request, since, left_behind: None, role_change: false, required_index: None };
     data_dir.fence(&fenced).unwrap();
     assert_eq!(data_dir.fence_record().unwrap(), Some(fenced.clone()));
     fs::create_dir(data_dir.store()).unwrap();

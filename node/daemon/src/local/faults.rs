@@ -27,6 +27,12 @@ impl NodeFaults {
         });
     }
 
+    /// Returns the message of a fault, if the node has it.
+    #[must_use]
+    pub fn message(&self, fault: NodeFault) -> Option<String> {
+        self.0.borrow().get(&fault).cloned()
+    }
+
     /// Returns a receiver that is notified of each change.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<FaultMessages> {

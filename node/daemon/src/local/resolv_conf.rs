@@ -1,5 +1,5 @@
 //! Tracks the host's upstream DNS servers in `resolv.conf` and its entries in `hosts`, which also
-//! serve the pods' external queries.
+//! serve the pods' external queries. Reports a fault while those servers are down.
 //!
 //! The network manager writes `resolv.conf` when the network comes up and whenever it changes.
 //! Without polling, a daemon that started earlier would have no upstream servers, and one that moved
@@ -14,12 +14,14 @@ use std::{
     time::Duration,
 };
 
-use quorate_dns::Responder;
+use quorate_dns::{Responder, UpstreamMonitor};
 use quorate_fs::if_exists;
+use quorate_objects::node_fault::NodeFault;
 use quorate_proto::{error::chain, task_health::TaskHandle};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
+use super::faults::NodeFaults;
 use crate::{peer::local_addresses, task::Periodic};
 
 /// Path of resolv.conf(5).
@@ -66,15 +68,24 @@ fn sync_hosts(file: &Path, current: &mut String, names: &Responder) -> Result<()
     Ok(())
 }
 
-/// Passes the nameservers to the DNS server if they differ from `current`.
-fn sync_nameservers(file: &Path, current: &mut Vec<SocketAddr>, names: &Responder) -> Result<(), ReadError> {
+/// Passes the nameservers to the DNS server if they differ from `current`. Returns whether the file
+/// lists any.
+fn sync_nameservers(file: &Path, current: &mut Vec<SocketAddr>, names: &Responder) -> Result<bool, ReadError> {
     let listed = local_addresses::resolvers(&read_text(file)?);
-    if !listed.is_empty() && listed != *current {
+    if listed.is_empty() {
+        return Ok(false);
+    }
+    if listed != *current {
         names.set_upstreams(&listed);
         tracing::info!(resolvers = ?listed, "upstream DNS servers changed");
         *current = listed;
     }
-    Ok(())
+    Ok(true)
+}
+
+fn outage_message(servers: &[SocketAddr]) -> String {
+    let addresses: Vec<String> = servers.iter().map(|server| server.ip().to_string()).collect();
+    format!("its pods cannot resolve names outside the cluster: no DNS server answers ({})", addresses.join(", "))
 }
 
 /// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Also
@@ -83,16 +94,26 @@ pub(crate) async fn run(
     file: &Path,
     mut current: Vec<SocketAddr>,
     names: Responder,
+    faults: NodeFaults,
     task: TaskHandle,
     shutdown: CancellationToken,
 ) {
     let hosts_file = file.with_file_name("hosts");
     let mut hosts = String::new();
+    let mut monitor = UpstreamMonitor::default();
     let mut passes = Periodic::immediate(POLL_INTERVAL, &shutdown);
     while passes.next_pass().await {
         let hosts_outcome = sync_hosts(&hosts_file, &mut hosts, &names);
         let nameservers_outcome = sync_nameservers(file, &mut current, &names);
+        // A machine without name servers is offline on purpose, even if the previous ones are still tried.
+        let is_offline = matches!(nameservers_outcome, Ok(false));
         task.report(nameservers_outcome.and(hosts_outcome).map_err(|error| chain(&error)));
+        if is_offline {
+            monitor = UpstreamMonitor::default();
+            faults.set(NodeFault::UpstreamDnsUnavailable, None);
+        } else if let Some(is_down) = shutdown.run_until_cancelled(Box::pin(monitor.check(&names))).await {
+            faults.set(NodeFault::UpstreamDnsUnavailable, is_down.then(|| outage_message(&current)));
+        }
     }
 }
 
@@ -142,7 +163,7 @@ mod tests {
         let (watched, names_too, stopped) = (file.clone(), names.clone(), stop.clone());
         let registry = TaskRegistry::new(Arc::new(FakeClock::default()));
         let task = registry.register("resolv_conf");
-        tasks.spawn(async move { run(&watched, Vec::new(), names_too, task, stopped).await });
+        tasks.spawn(async move { run(&watched, Vec::new(), names_too, NodeFaults::default(), task, stopped).await });
         let minute = Duration::from_secs(60);
         tokio::time::sleep(minute).await;
         assert!(!forwards(&names).await);

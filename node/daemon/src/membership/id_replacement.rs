@@ -8,14 +8,19 @@
 //! it holds the new one. The replacement removes the Node's issuer, and only a holder of the new key
 //! can have it recorded again.
 //!
+//! An older copy of the disk gets its ID together with a hold on the node's local volumes. While that
+//! lasts, the ID that it retired can take the Node back, from a disk with the log that the peers remember.
+//!
 //! Invariant: one compare-and-swap transaction retires the old ID and assigns the new one. No
-//! decision reads a field that API clients can write.
+//! field that API clients can write suffices to obtain an ID.
 
 use std::net::SocketAddr;
 
+use quorate_mesh::join::DiskCopy;
 use quorate_objects::{
     capability::Capability,
     feature_gate,
+    kinds::NODES,
     node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -26,13 +31,14 @@ use quorate_proto::{
     kv::txn::Txn,
 };
 use quorate_routing::node_address::AddressPolicy;
+use quorate_storage::disk_rollback;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use crate::membership::registration;
 
-/// Annotation that records the retired ID and the request that retired it. Only members of releases
-/// 0.1 and 0.2 read it, to recognise a retry.
+/// Annotation that records the retired ID and the request that retired it. Members of releases 0.1
+/// and 0.2 recognise a retry by it.
 const REPLACED: &str = "quorate.dev/replaced";
 
 /// Separates the hash from which an ID is derived from all others.
@@ -52,6 +58,8 @@ pub(crate) struct IdReplacement<'a> {
     pub key: &'a str,
     /// The node's addresses.
     pub addresses: &'a [SocketAddr],
+    /// What the node knows about the age of its disk.
+    pub copy: Option<DiskCopy>,
 }
 
 impl IdReplacement<'_> {
@@ -87,7 +95,16 @@ pub(crate) fn next_step(
     if let Some(node) = snapshot.node_by_id(replacement.new_id()) {
         return resume(node, replacement);
     }
-    let node = snapshot.node_by_id(replacement.old).ok_or_else(|| unknown_error(snapshot, replacement.old))?;
+    let node: &Stored = match replacement.copy {
+        Some(DiskCopy::Retired { last_index }) => {
+            find_awaiting_node(snapshot, replacement, last_index).ok_or_else(|| retired_error(replacement.old))?
+        }
+        Some(DiskCopy::Older { .. }) | None => {
+            let node: &Stored =
+                snapshot.node_by_id(replacement.old).ok_or_else(|| unknown_error(snapshot, replacement.old))?;
+            node
+        }
+    };
     if registration::pod_range(&node.object).is_none() {
         let because = format!("node {} has no pod range", node.object.name());
         return Err(ApiError::new(Reason::Internal, REPLACEMENT_FAILED, because)
@@ -98,6 +115,13 @@ pub(crate) fn next_step(
     object.set(&["metadata", "annotations", REPLACED], format!("{} {}", replacement.old, replacement.request));
     object.unset(&["metadata", "annotations", ISSUER]);
     record_key(&mut object, replacement.key);
+    match replacement.copy {
+        Some(DiskCopy::Older { required_index }) if disk_rollback::has_local_volumes(snapshot, &node.object) => {
+            disk_rollback::hold(&mut object, required_index);
+        }
+        Some(DiskCopy::Retired { .. }) => disk_rollback::release(&mut object),
+        Some(DiskCopy::Older { .. }) | None => disk_rollback::stop_awaiting(&mut object),
+    }
     if object.annotation(PROMOTION) == Some(PROMOTION_REQUESTED) {
         node_role::set_role(&mut object, NodeRole::Member);
         object.unset(&["metadata", "annotations", PROMOTION]);
@@ -113,12 +137,29 @@ pub(crate) fn next_step(
     Ok(Step::Commit(Txn::new().update(node.key.clone(), node.modified, object.to_document())))
 }
 
+/// Returns the Node that an older copy of the requester's disk has taken, if it still waits for this copy.
+fn find_awaiting_node<'a>(
+    snapshot: &'a Snapshot,
+    replacement: &IdReplacement<'_>,
+    last_index: u64,
+) -> Option<&'a Stored> {
+    let is_awaiting = |node: &Object| {
+        let request = node.annotation(REPLACED).and_then(|replaced| replaced.split_once(' '));
+        let Some(request) = request.and_then(|(_, request)| request.parse::<RequestId>().ok()) else { return false };
+        // The hash proves that the requester's ID preceded the Node's, whoever wrote the annotation.
+        let successor = IdReplacement { request, ..*replacement }.new_id();
+        node.as_node().id() == Some(successor) && disk_rollback::awaits_copy(node, last_index)
+    };
+    let node: &Stored = snapshot.list(&NODES).find(|node| is_awaiting(&node.object.unparsed()))?;
+    Some(node)
+}
+
 /// Continues a request that has already assigned the new ID to `node`.
 fn resume(node: &Stored, replacement: &IdReplacement<'_>) -> Result<Step, ApiError> {
     if node.object.annotation(ISSUER).is_some() {
         return Err(retired_error(replacement.old).hint(
             "this data directory is an old copy of a node that has a new ID: run `quorate join TOKEN --fresh` with \
-             another --name",
+             another --name; if its volumes are the ones to keep, first stop that node and delete it",
         ));
     }
     let mut object = node.object.clone();
@@ -155,7 +196,8 @@ fn retired_error(old: NodeId) -> ApiError {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::NODES;
+    use quorate_objects::kinds::PERSISTENTVOLUMES;
+    use quorate_storage::{disk_rollback::OUTDATED_VOLUMES, persistent_volume::NODE_UID};
 
     use super::*;
     use crate::{keys::testing::KeyedCluster, membership::roles, testing::CLUSTER};
@@ -175,7 +217,7 @@ mod tests {
 
     /// Returns a request of the worker.
     fn request(request: u128, key: &'static str) -> IdReplacement<'static> {
-        IdReplacement { old: NodeId(2), request: RequestId(request), key, addresses: &[] }
+        IdReplacement { old: NodeId(2), request: RequestId(request), key, addresses: &[], copy: None }
     }
 
     /// Takes all steps, and returns the Node that is granted.
@@ -191,6 +233,57 @@ mod tests {
     fn confirm(cluster: &mut KeyedCluster, key: &str) {
         let txn = roles::record_certificate(cluster.snapshot.find(&NODES, None, "w2").unwrap(), key, "ca").unwrap();
         cluster.snapshot.commit(&txn).unwrap();
+    }
+
+    /// Returns a cluster in which w2 has a local volume.
+    fn cluster_with_volume() -> KeyedCluster {
+        let mut cluster = cluster();
+        cluster.patch_node("w2", &json!({"metadata": {"uid": "w2-uid"}}));
+        let metadata = json!({"name": "data", "annotations": {NODE_UID: "w2-uid"}});
+        let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata});
+        let (key, volume) = (PERSISTENTVOLUMES.key(None, "data").unwrap(), Object::from_value(volume).unwrap());
+        cluster.snapshot.commit(&Txn::new().create(key, volume.to_document())).unwrap();
+        cluster
+    }
+
+    fn older_copy() -> IdReplacement<'static> {
+        IdReplacement { copy: Some(DiskCopy::Older { required_index: 50 }), ..request(1, "clone") }
+    }
+
+    fn retired_copy(last_index: u64) -> IdReplacement<'static> {
+        IdReplacement { copy: Some(DiskCopy::Retired { last_index }), ..request(2, "original") }
+    }
+
+    #[test]
+    fn only_an_older_copy_with_local_volumes_is_held() {
+        assert!(disk_rollback::is_held(&complete(&mut cluster_with_volume(), &older_copy()).unwrap()));
+        assert!(!disk_rollback::is_held(&complete(&mut cluster_with_volume(), &request(1, "repaired")).unwrap()));
+        assert!(!disk_rollback::is_held(&complete(&mut cluster(), &older_copy()).unwrap()));
+    }
+
+    #[test]
+    fn only_the_remembered_copy_takes_a_held_node_back() {
+        let mut cluster = cluster_with_volume();
+        assert!(complete(&mut cluster, &retired_copy(50)).is_err(), "its ID is not retired");
+        complete(&mut cluster, &older_copy()).unwrap();
+        confirm(&mut cluster, "clone");
+        let other_machine = IdReplacement { old: NodeId(9), ..retired_copy(50) };
+        for refused in [retired_copy(49), other_machine] {
+            assert_eq!(complete(&mut cluster, &refused).unwrap_err().reason, Reason::NotFound);
+        }
+        let node = complete(&mut cluster, &retired_copy(50)).unwrap();
+        assert_eq!((node.name(), disk_rollback::is_held(&node)), ("w2", false));
+        assert_eq!(registration::name_of(&cluster.snapshot, older_copy().new_id()), None);
+        // The fenced node repeats the request as an ordinary one.
+        complete(&mut cluster, &request(2, "again")).unwrap();
+    }
+
+    #[test]
+    fn released_node_is_not_taken_back() {
+        let mut cluster = cluster_with_volume();
+        complete(&mut cluster, &older_copy()).unwrap();
+        cluster.patch_node("w2", &json!({"metadata": {"annotations": {OUTDATED_VOLUMES: null}}}));
+        assert_eq!(complete(&mut cluster, &retired_copy(50)).unwrap_err().reason, Reason::NotFound);
     }
 
     #[test]

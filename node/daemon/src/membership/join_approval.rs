@@ -217,8 +217,13 @@ impl JoinAdmission for JoinApprover {
     async fn replace(&self, attempt: RejoinAttempt) -> Result<JoinGrantParts, ApiError> {
         let params = &attempt.params;
         let key = request_fingerprint(&params.signing_request).map_err(errors::malformed)?;
-        let replacement =
-            IdReplacement { old: attempt.node, request: params.request, key: &key, addresses: &params.addresses };
+        let replacement = IdReplacement {
+            old: attempt.node,
+            request: params.request,
+            key: &key,
+            addresses: &params.addresses,
+            copy: attempt.copy,
+        };
         let new = replacement.new_id();
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;

@@ -68,7 +68,11 @@ async fn run(
         let object = find(&snapshots.borrow_and_update());
         known |= object.is_some();
         let before = *member_state.borrow();
-        let confirmed = *rejected.borrow_and_update() && {
+        let is_rejected = *rejected.borrow_and_update();
+        // A second grace period could be interrupted, which would start the node's pods again.
+        let is_still_removed = is_rejected && before == MemberState::Removed;
+        let needs_grace = is_rejected && !is_still_removed;
+        let has_outlasted_grace = needs_grace && {
             let grace = if object.as_ref().is_some_and(node_leave::is_leaving) {
                 LEAVING_REJECTION_GRACE
             } else {
@@ -86,6 +90,7 @@ async fn run(
                 }
             }
         };
+        let confirmed = is_still_removed || has_outlasted_grace;
         // Until its Node object first arrives, the node trusts its local record that it is a
         // member.
         let now =
@@ -95,7 +100,8 @@ async fn run(
         match now {
             MemberState::Removed if changed => tracing::error!(
                 "this node was deleted from the cluster while running: its peers reject it, and its pods are \
-                 stopped here and rescheduled elsewhere; to rejoin, run `quorate join TOKEN --fresh` here"
+                 stopped here and rescheduled elsewhere; keep its data directory, which has its volumes, and see \
+                 `quorate status` here for how to rejoin"
             ),
             MemberState::Left if changed => tracing::info!("this node has left the cluster"),
             MemberState::Leaving if changed => tracing::info!("this node is leaving the cluster"),
@@ -170,6 +176,12 @@ mod tests {
     async fn deleted_node_is_removed_but_new_node_is_not() {
         assert_eq!(states_after(vec![(Some(node(false)), false, 1), (None, false, 1)]).await[1], MemberState::Removed);
         assert_eq!(states_after(vec![(None, true, 5), (Some(node(false)), false, 5)]).await, [MemberState::Member; 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_snapshots_do_not_undo_a_confirmed_removal() {
+        let steps = [11, 1, 1].map(|seconds| (Some(node(false)), true, seconds));
+        assert_eq!(states_after(steps.to_vec()).await, [MemberState::Removed; 3]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -31,6 +31,7 @@ use crate::{
     cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
     local::{
         endpoint_drain::{DrainCoordinator, RouteProgress},
+        host_path_space,
         network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork, first_of_each_family},
         node_status,
         service_sync::ServiceSync,
@@ -126,6 +127,11 @@ impl<'a> PodHost<'a> {
         if let Some(writers) = deps.docker_writers.clone() {
             spawner.spawn_until("docker_writers", shutdown, |task| {
                 writers.run(local.name.clone(), snapshots.clone(), deps.faults.clone(), task, shutdown.clone())
+            });
+        }
+        if !deps.simulated && deps.data_dir.is_some() {
+            spawner.spawn_until("host_path_space", shutdown, |task| {
+                host_path_space::run(local.name.clone(), snapshots.clone(), deps.faults.clone(), task)
             });
         }
         let (route, revision) = watch::channel(Revision(0));

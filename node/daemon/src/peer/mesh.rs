@@ -178,6 +178,7 @@ fn is_removal_confirmed(refused_by: &BTreeMap<NodeId, Revision>, own: Revision) 
 /// is up to date.
 pub(crate) async fn watch_rejections(
     mesh: Mesh,
+    mut snapshots: Snapshots,
     refused: watch::Sender<bool>,
     task: TaskHandle,
     shutdown: CancellationToken,
@@ -185,10 +186,21 @@ pub(crate) async fn watch_rejections(
     let (mut by, mut peers) = (mesh.rejected_by(), mesh.peers());
     let mut doubted = false;
     let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(either_changed(&mut by, &mut peers)).await {
+    loop {
+        let changed = async {
+            tokio::select! {
+                changed = either_changed(&mut by, &mut peers) => changed,
+                changed = snapshots.changed() => changed,
+            }
+        };
+        if !passes.next_pass(changed).await {
+            return;
+        }
+        // The rejections may predate this task, and the mesh may not have its revision source yet.
+        let own_revision = snapshots.borrow_and_update().revision();
         let any_up = peers.borrow_and_update().values().any(|peer| peer.is_up);
         let refused_by = by.borrow_and_update().clone();
-        let all = !any_up && is_removal_confirmed(&refused_by, mesh.revision());
+        let all = !any_up && is_removal_confirmed(&refused_by, own_revision);
         refused.send_if_modified(|refused| std::mem::replace(refused, all) != all);
         let doubts = !any_up && !all && !refused_by.is_empty();
         if doubts && !doubted {

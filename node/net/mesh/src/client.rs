@@ -2,7 +2,7 @@
 //!
 //! Invariant: the server's certificate is verified against the CAs of the client's own cluster.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, ops::Range, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use quorate_proto::{
@@ -26,6 +26,9 @@ use crate::{
     },
     tls::AnyNodeVerifier,
 };
+
+/// The QUIC error codes that carry a TLS alert (RFC 9001, section 4.8).
+const TLS_ALERT_CODES: Range<u64> = 0x100..0x200;
 
 /// The reason the client cannot talk to any member.
 #[derive(Debug, Error)]
@@ -209,16 +212,23 @@ impl Client {
 
     fn classify_close(&self, reason: &quinn::ConnectionError) -> ClientError {
         let because = describe_close(reason);
-        let refused = matches!(reason, quinn::ConnectionError::ConnectionClosed(_))
-            || [CloseReason::Forbidden, CloseReason::NotMember, CloseReason::Expired, CloseReason::Distrusted]
-                .iter()
-                .any(|close| close.is(reason));
-        if refused {
+        if is_rejection(reason) {
             ClientError::Rejected { because }
         } else {
             ClientError::Unreachable { tried: vec![FailedAttempt { address: self.address.to_string(), because }] }
         }
     }
+}
+
+/// Returns whether the member closed the connection because of the client's certificate. The client's
+/// side of a handshake ends first, so the member's handshake timeout also arrives as a close.
+fn is_rejection(reason: &quinn::ConnectionError) -> bool {
+    if let quinn::ConnectionError::ConnectionClosed(close) = reason {
+        return TLS_ALERT_CODES.contains(&u64::from(close.error_code));
+    }
+    [CloseReason::Forbidden, CloseReason::NotMember, CloseReason::Expired, CloseReason::Distrusted]
+        .iter()
+        .any(|close| close.is(reason))
 }
 
 fn any_role_verifier(trust: &ClusterTrust) -> Result<Arc<AnyNodeVerifier>, IdentityError> {

@@ -129,6 +129,13 @@ pub(crate) fn describe_close(error: &quinn::ConnectionError) -> String {
         quinn::ConnectionError::ApplicationClosed(close) => {
             format!("refused: {}", String::from_utf8_lossy(&close.reason))
         }
+        // QUIC has no room for an application's reason before the handshake is complete. A node abandons
+        // a handshake only if it takes too long or the node stops.
+        quinn::ConnectionError::ConnectionClosed(close)
+            if close.error_code == quinn::TransportErrorCode::APPLICATION_ERROR =>
+        {
+            "the handshake timed out, or the node is stopping".to_owned()
+        }
         quinn::ConnectionError::ConnectionClosed(close) => {
             format!("refused in the handshake: {}", String::from_utf8_lossy(&close.reason))
         }

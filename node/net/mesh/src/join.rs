@@ -36,7 +36,7 @@ pub(crate) mod server;
 
 pub use client::{Joiner, join};
 pub use pending::{clear_pending, is_pending};
-pub use rejoin::{RejoinAttempt, RejoinParams, replace};
+pub use rejoin::{DiskCopy, RejoinAttempt, RejoinParams, replace};
 pub use renewal::{RenewalAttempt, renew};
 
 /// The TLS exporter label that binds a proof to its session.
@@ -267,6 +267,7 @@ enum JoinFrame {
     V1 { request: Bytes, proof: [u8; 32] },
     Replace(RejoinParams),
     Renew(renewal::RenewalProof),
+    ReplaceCopy(RejoinParams, DiskCopy),
 }
 
 /// The response to a [`JoinFrame`].

@@ -400,12 +400,6 @@ impl Mesh {
         self.0.members.set_revision_source(revision);
     }
 
-    /// Returns the revision of the local committed state, or 0 if there is none yet.
-    #[must_use]
-    pub fn revision(&self) -> Revision {
-        self.0.members.revision()
-    }
-
     /// Sets the Raft group. Its nodes count as members even after deletion, because the quorum that
     /// removes them may need their votes.
     pub fn set_group(&self, group: BTreeSet<NodeId>) {

@@ -235,7 +235,10 @@ impl Announcer {
         // An address in no node's subnet is one that a router sends to the nodes' LAN.
         let is_reachable = is_on_link || placement.is_some() && !self.peers.is_on_link(address);
         let is_free = self.lan.host_use(address).is_none() && !matches!(before, Some(Phase::Conflict { .. }));
-        let is_fit = !self.faults.borrow().contains_key(&NodeFault::HostUnfit);
+        let has_fault = |fault: NodeFault| self.faults.borrow().contains_key(&fault);
+        // A member with a failed disk no longer learns of new endpoints, but it is better than no holder.
+        let must_yield = has_fault(NodeFault::DiskFailed) && state.nodes.len() > 1;
+        let is_fit = !has_fault(NodeFault::HostUnfit) && !must_yield;
         let assignment = state.addresses.get(&address);
         let fitness = assignment.and_then(|assignment| assignment.fitness);
         let ends_on_node = assignment.is_some_and(|assignment| !assignment.is_forwarded);

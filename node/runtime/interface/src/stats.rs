@@ -11,6 +11,10 @@ pub struct DiskSpace {
     pub size: u64,
     /// Available bytes.
     pub free: u64,
+    /// Total inodes. 0 if the file system has no limit on them, as Btrfs.
+    pub inodes: u64,
+    /// Free inodes.
+    pub inodes_free: u64,
 }
 
 /// A machine's unused memory and disk space.
@@ -127,7 +131,7 @@ impl FromIterator<DeviceStatus> for NetworkStats {
     }
 }
 
-/// A pod's ephemeral storage usage in bytes.
+/// A pod's ephemeral storage usage, in bytes unless a field says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StorageUsage {
     /// Usage of each non-persistent volume, by name.
@@ -138,6 +142,10 @@ pub struct StorageUsage {
     pub etc_files: u64,
     /// Usage of the files for termination messages, which are on the volumes' disk.
     pub message_files: u64,
+    /// The number of inodes in the non-persistent volumes.
+    pub volume_inodes: u64,
+    /// The number of inodes that the containers use outside those volumes.
+    pub container_inodes: u64,
 }
 
 impl StorageUsage {

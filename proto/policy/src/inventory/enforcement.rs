@@ -40,12 +40,12 @@ const COLLECTIONS: [Collection; 5] = [
 ];
 
 /// A template from which a controller creates objects of `kind`.
-struct Template {
-    path: &'static [&'static str],
-    kind: &'static Kind,
+pub(super) struct Template {
+    pub(super) path: &'static [&'static str],
+    pub(super) kind: &'static Kind,
 }
 
-const TEMPLATES: &[Template] = &[
+pub(super) const TEMPLATES: &[Template] = &[
     Template { path: &["spec", "template"], kind: &PODS },
     Template { path: &["spec", "jobTemplate"], kind: &JOBS },
     Template { path: &["spec", "jobTemplate", "spec", "template"], kind: &PODS },
@@ -344,7 +344,7 @@ fn discarded(subject: &str) -> String {
 }
 
 /// Quotes a key that a client chose.
-fn quote(key: &str) -> String {
+pub(super) fn quote(key: &str) -> String {
     let escaped: String = key.chars().take(MAX_KEY_LEN).flat_map(char::escape_debug).collect();
     format!("`{escaped}`")
 }

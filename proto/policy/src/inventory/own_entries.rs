@@ -75,7 +75,21 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NODES],
         location: Location::Annotation,
         writer: Writer::Cluster,
-        effect: "The request that gave the node its ID. Only members of releases before 0.3 read it.",
+        effect: "The node's previous ID, and the request that gave it the current one.",
+    },
+    Entry {
+        key: "quorate.dev/outdated-volumes",
+        kinds: &[&NODES],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "Holds the local volumes of a node that has started from an older copy of its disk.",
+    },
+    Entry {
+        key: "quorate.dev/required-log-index",
+        kinds: &[&NODES],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The Raft log index with which a newer copy of the node's disk takes the node back.",
     },
     Entry {
         key: "quorate.dev/apart",

@@ -1,7 +1,7 @@
 //! Tests of the inventory and its enforcement.
 
 use quorate_objects::{
-    kinds::{CONFIGMAPS, CRONJOBS, NAMESPACES, NODES, PODS, REPLICASETS, SECRETS},
+    kinds::{CONFIGMAPS, CRONJOBS, NAMESPACES, NODES, PODS, REPLICASETS, SECRETS, STATEFULSETS},
     object::Object,
 };
 use serde_json::{Value, json};
@@ -172,4 +172,32 @@ fn replica_set_inherits_no_protected_annotation_from_its_deployment() {
     for entry in entries().filter(|entry| entry.writer == Writer::Cluster && entry.applies_to(&REPLICASETS)) {
         assert!(!rollout::is_revision_annotation(entry.key, &set), "{}", entry.key);
     }
+}
+
+#[test]
+fn misspelt_and_misplaced_keys_are_reported_once() {
+    let annotated = |key: &str| json!({"annotations": {key: "1h", "example.com/other": "1h"}});
+    let claims = json!([{"metadata": annotated("quorate.dev/backup-evry")}, {"metadata": annotated("quorate.dev/backup-every")}]);
+    let spec = json!({"template": {"metadata": annotated("quorate.dev/rack")}, "volumeClaimTemplates": claims});
+    let set = object(&STATEFULSETS, &json!({"metadata": annotated("quorate.dev/backup-every"), "spec": spec}));
+    assert_eq!(
+        ineffective_key_warnings(&STATEFULSETS, None, &set),
+        [
+            "the annotation `quorate.dev/backup-every` has no effect on this StatefulSet; it belongs in the \
+             annotations of: PersistentVolumeClaim, Namespace",
+            "the annotation `quorate.dev/rack` is unknown and has no effect",
+            "the annotation `quorate.dev/backup-evry` is unknown and has no effect; did you mean \
+             `quorate.dev/backup-every`?",
+        ]
+    );
+    assert!(ineffective_key_warnings(&STATEFULSETS, Some(&set), &set).is_empty());
+}
+
+#[test]
+fn warnings_about_unknown_keys_are_bounded() {
+    let mut pod = object(&PODS, &json!({}));
+    for number in 0..1000 {
+        pod.set(&["metadata", "labels", &format!("quorate.dev/{number}")], "");
+    }
+    assert_eq!(ineffective_key_warnings(&PODS, None, &pod).len(), 5);
 }

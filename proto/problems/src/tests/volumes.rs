@@ -37,6 +37,13 @@ fn volume_on_another_node_suggests_the_taint_only_if_that_node_is_down() {
 }
 
 #[test]
+fn node_with_an_older_disk_is_a_problem() {
+    let held = json!({"metadata": {"annotations": {quorate_storage::disk_rollback::OUTDATED_VOLUMES: "true"}}});
+    let node = with(object("node", "n2", &conditions("Ready", "True", "", 900)), &held);
+    assert!(summary(&[node]).contains("Error Node VolumesOutdated"));
+}
+
+#[test]
 fn hold_is_a_problem_of_the_volume_and_of_its_waiting_pod() {
     let all = objects(&json!({"metadata": {"annotations": {quorate_storage::single_writer::ATTACH_HOLD: "restored"}}}));
     let problem = problem_of_pod(&all);

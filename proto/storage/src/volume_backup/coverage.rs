@@ -144,14 +144,30 @@ fn is_retained(snapshot: &Snapshot, volume: &Object) -> bool {
     persistent_volume::is_provisioned(volume) && is_kept && !has_claim
 }
 
+/// Returns the first host path to which the containers of a pod's spec can write lasting data.
+#[must_use]
+pub fn written_host_path(spec: &Value) -> Option<&str> {
+    items(&spec["volumes"]).iter().filter(|volume| is_written(spec, volume)).find_map(lasting_host_path)
+}
+
+fn is_written(spec: &Value, volume: &Value) -> bool {
+    let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
+    let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
+    mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
+}
+
+/// Returns the path of a host path volume, unless it holds no lasting data.
+fn lasting_host_path(volume: &Value) -> Option<&str> {
+    let path = volume["hostPath"]["path"].as_str()?;
+    let is_special = matches!(volume["hostPath"]["type"].as_str(), Some("Socket" | "CharDevice"));
+    let is_below = |tree: &str| Path::new(path).starts_with(tree);
+    let is_transient = TRANSIENT_PATHS.into_iter().any(is_below) && !is_below(REMOVABLE_MEDIA);
+    (!is_special && !is_transient).then_some(path)
+}
+
 /// Describes the volumes of a pod's spec that are neither claims nor scratch space, and that it can write to. It leaves
 /// out the host paths that are excluded, or that belong to one of its volumes in place.
 fn written_storage(snapshot: &Snapshot, workload: &Object, spec: &Value) -> Vec<String> {
-    let is_written = |volume: &&Value| {
-        let containers = items(&spec["containers"]).iter().chain(items(&spec["initContainers"]));
-        let mut mounts = containers.flat_map(|container| items(&container["volumeMounts"]));
-        mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
-    };
     let place_of = |volume: &Value| {
         let name = volume["persistentVolumeClaim"]["claimName"].as_str()?;
         // An invalid place covers nothing.
@@ -165,20 +181,17 @@ fn written_storage(snapshot: &Snapshot, workload: &Object, spec: &Value) -> Vec<
         ""
     };
     let describe = |volume: &Value| {
-        if let Some(path) = volume["hostPath"]["path"].as_str() {
-            let is_special = matches!(volume["hostPath"]["type"].as_str(), Some("Socket" | "CharDevice"));
-            let is_below = |tree: &str| Path::new(path).starts_with(tree);
-            let is_transient = TRANSIENT_PATHS.into_iter().any(is_below) && !is_below(REMOVABLE_MEDIA);
+        if let Some(path) = lasting_host_path(volume) {
             let is_excluded = excluded.iter().any(|excluded| Path::new(path).starts_with(excluded));
             let is_covered = places.iter().any(|place| place.contains(path));
-            let needs_no_warning = is_special || is_transient || is_excluded || is_covered;
+            let needs_no_warning = is_excluded || is_covered;
             return (!needs_no_warning).then(|| format!("it writes to the host path {path:.200}{advice}"));
         }
         let kind = EXTERNAL_TYPES.into_iter().find(|kind| volume[kind].is_object())?;
         let name = volume["name"].as_str()?;
         (volume[kind]["readOnly"] != true).then(|| format!("it writes to the {kind} volume {name}"))
     };
-    items(&spec["volumes"]).iter().filter(is_written).filter_map(describe).collect()
+    items(&spec["volumes"]).iter().filter(|volume| is_written(spec, volume)).filter_map(describe).collect()
 }
 
 fn entry(object: &Object, reason: String) -> UnprotectedData {

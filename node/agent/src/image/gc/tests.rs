@@ -174,7 +174,9 @@ proptest! {
 
 #[test]
 fn gc_starts_above_85_percent_and_stops_at_80() {
-    let disk = |free| DiskSpace { size: 1_000, free };
+    let disk = |free| DiskSpace { size: 1_000, free, ..DiskSpace::default() };
+    let inodes = |inodes_free| DiskSpace { inodes: 1_000, inodes_free, ..disk(1_000) };
+    assert_eq!([150, 149].map(|free| usage_exceeds(inodes(free), HIGH_THRESHOLD)), [false, true]);
     assert_eq!([150, 149].map(|free| usage_exceeds(disk(free), HIGH_THRESHOLD)), [false, true]);
     assert_eq!([200, 199].map(|free| usage_exceeds(disk(free), LOW_THRESHOLD)), [false, true]);
 }

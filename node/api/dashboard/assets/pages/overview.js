@@ -1,23 +1,33 @@
 // @ts-check
 // The overview: problems, fault tolerance, the nodes with their pods, and recent events.
 
+import { json } from "../api/client.js";
 import { useHealth } from "../api/health.js";
 import { useObjects } from "../api/informer.js";
 import { KINDS, WORKLOADS } from "../api/kinds.js";
 import { count } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { selectedNamespace } from "../ui/router.js";
+import { usePoll } from "../ui/runtime.js";
 import { table } from "../ui/table.js";
 import { badge, card, empty, pageHeader, pending } from "../ui/widgets.js";
 import { addNodeButton } from "./actions.js";
 import { eventColumns, newestFirst } from "./columns.js";
 import { legend, nodeMap } from "./node-map.js";
 import { observedNode, observedPod, observedWorkload } from "./observed.js";
-import { problemsIn } from "./problems.js";
+import { problemsIn, withCode } from "./problems.js";
 
 /** @import { Child } from "../ui/dom.js" */
 
 const RECENT_EVENTS = 8;
+
+const LOSS_POLL_INTERVAL = 3000;
+
+/** A lost node may leave a request unanswered, which would stop the polling. */
+const LOSS_TIMEOUT = 15_000;
+
+/** @returns {{value?: {survives?: boolean, message: string}, error?: any}} A `LossSummary` of `proto/src/rpc/node_loss.rs`. */
+const useNodeLoss = () => usePoll("node loss", LOSS_POLL_INTERVAL, () => json("/dashboard/node-loss", { signal: AbortSignal.timeout(LOSS_TIMEOUT) }));
 
 /** @param {string} title @param {string} href @param {Child} value @param {Child} detail @param {string} [tone] */
 const stat = (title, href, value, detail, tone) =>
@@ -28,8 +38,14 @@ function tolerance({ state, cluster }) {
   const title = "Fault tolerance";
   if (state === "no-quorum") return stat(title, "#/nodes", "No quorum", "Writes are blocked", "bad");
   if (state !== "live" || !cluster) return stat(title, "#/nodes", "–", state === "live" ? "You do not have permission" : "Unknown");
-  const headline = `Survives ${cluster.tolerates ? count(cluster.tolerates, "failure") : "no failure"}`;
-  return stat(title, "#/nodes", headline, `Tolerates ${cluster.tolerance}`, cluster.tolerates ? "ok" : "busy");
+  const { value: loss, error } = useNodeLoss();
+  const verdict = loss?.message ?? (error ? `not predicted: ${error.message}` : "not predicted yet");
+  const detail = [h("div", null, `Tolerates ${cluster.tolerance}`), h("div", null, withCode(`Node loss: ${verdict}`))];
+  if (!cluster.tolerates) return stat(title, "#/nodes", "Survives no failure", detail, "busy");
+  // The prediction covers one lost node, however many the quorum tolerates.
+  if (loss?.survives) return stat(title, "#/nodes", "Survives 1 failure", detail, "ok");
+  if (loss?.survives === false) return stat(title, "#/nodes", "Depends on single nodes", detail, "busy");
+  return stat(title, "#/nodes", `Quorum survives ${count(cluster.tolerates, "failure")}`, detail);
 }
 
 /**

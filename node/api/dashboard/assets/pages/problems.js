@@ -17,7 +17,7 @@ import { explanation } from "./explanation.js";
 const [LISTED, MORE] = [5, 50];
 
 /** Shows the parts of a message that are between backticks as code. @param {string} message */
-const withCode = (message) => message.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", null, part) : part));
+export const withCode = (message) => message.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", null, part) : part));
 
 /** @param {Problem} problem @param {Set<string>} explained The keys of the problems whose explanations are open. */
 function row({ object, reason, severity, cause, hint, since }, explained) {

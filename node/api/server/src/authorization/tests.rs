@@ -57,6 +57,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::Usage { .. }
         | Request::Reasons { .. }
         | Request::Problems { .. }
+        | Request::NodeLoss { .. }
         | Request::Volume(_)
         | Request::Image(_)
         | Request::User(_)
@@ -126,6 +127,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::Cluster(quorate_proto::rpc::cluster::ClusterRequest::RotateDataKey),
         Request::Problems { namespace: None },
         Request::Volume(quorate_proto::rpc::volume::VolumeRequest::List { namespace: None }),
+        Request::NodeLoss { node: None },
     ];
     all.iter().for_each(named);
     all
@@ -158,7 +160,7 @@ fn every_request_is_authorized_for_users_and_nodes() {
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints NodeSummary Apply Create Replace Patch Delete Evict Scale Logs LogsSince \
          Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify \
-         Write User Cluster Problems Volume"
+         Write User Cluster Problems Volume NodeLoss"
     );
     assert_eq!(
         allowed(&caller(1)),

@@ -123,6 +123,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Usage { .. }
         | Request::Reasons { .. }
         | Request::Problems { .. }
+        | Request::NodeLoss { .. }
         | Request::Certify { .. }
         | Request::User(UserRequest::List)
         | Request::Volume(

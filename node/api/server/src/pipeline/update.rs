@@ -54,6 +54,7 @@ pub(crate) fn plan(
     image_pins::protect(kind, Some(&stored.object), &mut next);
     // The webhooks' result is planned again, and only that plan's warnings reach the client.
     if !matches!(context.mutation, Mutation::Pending) {
+        warnings.extend(inventory::ineffective_key_warnings(kind, Some(&stored.object), &next));
         warnings.extend(inventory::enforce(kind, Some(&stored.object), &mut next));
     }
     let strategy = context.registry.strategy(kind);

@@ -18,6 +18,7 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::BackupTarget,
+    disk_rollback,
     replicated_volume::{ReplicatedVolume, Slot},
     volume_operation::{
         Action, NodeRef, Operation, OperationVolume,
@@ -271,12 +272,20 @@ impl<'a> Change<'a> {
         self.has_passed(self.operation.phase_started, limit)
     }
 
-    /// Waits for a node to be Ready.
+    /// Waits for a node to be Ready, with its volumes not on hold.
     ///
     /// # Errors
     /// Waits while it is not, and fails once that has lasted for `limit` in this phase.
     pub(super) fn require_ready(&mut self, node: &Object, limit: Option<Duration>) -> Result<(), Obstacle> {
         let name = node.name();
+        // A backup would present the old data as the latest, and a move would outdate the newer copy.
+        let on_hold = format!("the volumes of node {name} are on hold, because they may be outdated");
+        if disk_rollback::is_held(node) {
+            return match limit {
+                Some(limit) if self.has_lasted(limit) => Err(Obstacle::Fail(on_hold)),
+                _ => Err(Obstacle::Wait(on_hold)),
+            };
+        }
         let waiting = match limit {
             Some(limit) => format!("waiting up to {} s for node {name} to be Ready", limit.as_secs()),
             None => format!("waiting for node {name} to be Ready"),
@@ -284,7 +293,7 @@ impl<'a> Change<'a> {
         // The taints outlast the condition for a moment, in which no pod would fit on the node.
         if node.as_node().is_ready() && !taint::has_failure_taint(node) {
             // The field may also hold the text of a step, which is not the controller's to remove.
-            self.operation.waiting.take_if(|shown| *shown == waiting);
+            self.operation.waiting.take_if(|shown| *shown == waiting || *shown == on_hold);
             return Ok(());
         }
         let transition = condition_field(node, "Ready", "lastTransitionTime");

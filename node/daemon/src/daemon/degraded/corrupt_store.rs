@@ -11,12 +11,16 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use quorate_mesh::{Identity, join};
+use quorate_mesh::{
+    Identity,
+    join::{self, DiskCopy},
+};
 use quorate_proto::{
     clock::rfc3339,
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,
 };
+use quorate_raft::Fault;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -37,12 +41,22 @@ const FAILURES_PER_RENEWAL: u32 = 6;
 
 impl Daemon {
     /// Persists that this node's store is corrupt, unless it is already fenced, and returns the
-    /// fence record.
-    pub(crate) fn fence(&self, identity: &Identity, because: &str) -> Result<FenceRecord, ApiError> {
+    /// fence record. `fault` is that of the store, if it was open.
+    pub(crate) fn fence(
+        &self,
+        identity: &Identity,
+        because: &str,
+        fault: Option<&Fault>,
+    ) -> Result<FenceRecord, ApiError> {
         if let Some(fenced) = self.load_fence_record()? {
             return Ok(fenced);
         }
-        let fenced = self.new_fence_record(identity, because);
+        let required_index = match fault {
+            // A witness has neither volumes nor containers.
+            Some(Fault::Outdated { required_index, .. }) if identity.role == NodeRole::Member => Some(*required_index),
+            _ => None,
+        };
+        let fenced = FenceRecord { required_index, ..self.new_fence_record(identity, because) };
         self.data_dir.fence(&fenced).map_err(|error| error.to_api_error(NOT_STARTED))?;
         Ok(fenced)
     }
@@ -56,6 +70,7 @@ impl Daemon {
             since: rfc3339(self.clock.wall()),
             left_behind: None,
             role_change: false,
+            required_index: None,
         }
     }
 
@@ -151,12 +166,21 @@ impl Daemon {
         let build = env!("CARGO_PKG_VERSION");
         let (mut last_logged, mut discovered) = (None, Vec::new());
         let (mut identity, mut failures) = (identity.clone(), 0_u32);
+        let mut copy = fenced.required_index.map(|required_index| DiskCopy::Older { required_index });
         loop {
             let clock = Arc::clone(&self.clock);
             let members = [members, &self.settings.resolve_peers().await, &discovered].concat();
-            let request = join::replace(&identity, fenced.request, &members, self.addresses.clone(), build, clock);
+            let request =
+                join::replace(&identity, fenced.request, copy, &members, self.addresses.clone(), build, clock);
             match request.await {
                 Ok(grant) => return grant,
+                Err(error) if copy.is_some() && error.reason == Reason::BadRequest => {
+                    tracing::warn!(
+                        "a member of an earlier release cannot hold this node's volumes, which may be outdated"
+                    );
+                    copy = None;
+                    continue;
+                }
                 Err(error) => {
                     if last_logged.as_ref() != Some(&error) {
                         tracing::error!(
@@ -232,6 +256,7 @@ mod tests {
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: None,
             role_change: false,
+            required_index: None,
         };
         let message = fenced_error(&fenced, false).to_string();
         assert!(message.contains("fenced since 2027-01-15T08:00:00Z: db/000012.log is corrupt"), "{message}");

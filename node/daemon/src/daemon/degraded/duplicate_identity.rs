@@ -65,9 +65,9 @@ pub(crate) fn superseded_error() -> ApiError {
     let because = "duplicate node identity: its data directory was copied, another process with this identity was \
         started later, and peers accept only that one";
     ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(
-        "its containers are stopped and their data is retained; to keep both machines, stop this daemon and run \
-         `quorate join TOKEN --fresh` here; to keep only this one, stop the other permanently, then start this \
-         one again (if it is no longer a member by then, it explains how to rejoin)",
+        "its containers are stopped and their data is retained; if this machine has the current data, stop the other \
+         permanently, then start this one again (if it is no longer a member by then, it explains how to rejoin); \
+         otherwise, to keep both machines, stop this daemon and run `quorate join TOKEN --fresh` here",
     )
 }
 

@@ -196,6 +196,7 @@ mod tests {
             since: "2027-01-15T08:00:00Z".to_owned(),
             left_behind: Some(1),
             role_change: false,
+            required_index: None,
         };
         let message = stale_epoch_error(&fenced).to_string();
         let because = "fenced since 2027-01-15T08:00:00Z: the cluster was recovered without this node and is now in \

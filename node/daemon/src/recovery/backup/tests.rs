@@ -283,7 +283,17 @@ async fn fenced_node_is_recoverable_only_after_manual_override() {
     let because = "store data is an older copy".to_owned();
     let since = "2027-01-01T12:00:00Z".to_owned();
     let request = SystemRandom.request_id();
-    data_dir.fence(&FenceRecord { because, node, request, since, left_behind: None, role_change: false }).unwrap();
+    data_dir
+        .fence(&FenceRecord {
+            because,
+            node,
+            request,
+            since,
+            left_behind: None,
+            role_change: false,
+            required_index: None,
+        })
+        .unwrap();
     drop(data_dir);
     for failure in [quorum_loss::inspect(&old), quorum_loss::recover(&old, RecoveryPoint::Last)] {
         let failure = failure.unwrap_err();

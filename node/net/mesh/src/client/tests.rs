@@ -140,3 +140,17 @@ async fn expired_certificate_is_rejected_with_the_reason() {
     assert!(matches!(refused, ClientError::Rejected { .. }), "{refused:?}");
     assert!(refused.to_string().contains("the caller's certificate has expired"), "{refused}");
 }
+
+#[test]
+fn handshake_timeout_is_not_a_rejected_certificate() {
+    let closed = |error_code| {
+        let close = quinn::ConnectionClose { error_code, frame_type: None, reason: Vec::<u8>::new().into() };
+        quinn::ConnectionError::ConnectionClosed(close)
+    };
+    let abandoned = closed(quinn::TransportErrorCode::APPLICATION_ERROR);
+    assert!(!is_rejection(&abandoned));
+    assert!(describe_close(&abandoned).starts_with("the handshake timed out"));
+    assert!(!is_rejection(&closed(quinn::TransportErrorCode::PROTOCOL_VIOLATION)));
+    let unknown_ca = quinn::TransportErrorCode::crypto(48);
+    assert!(is_rejection(&closed(unknown_ca)));
+}

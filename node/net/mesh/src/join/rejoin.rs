@@ -42,6 +42,21 @@ pub struct RejoinParams {
     pub build: String,
 }
 
+/// What a node knows about the age of its disk, of which there may be several copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskCopy {
+    /// The peers remember a later state of this node than the disk has.
+    Older {
+        /// The Raft log index that the copy with that state has reached.
+        required_index: u64,
+    },
+    /// The node's ID is retired, possibly by an older copy.
+    Retired {
+        /// The index of the last Raft log entry on the disk.
+        last_index: u64,
+    },
+}
+
 /// A rejoin attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RejoinAttempt {
@@ -49,6 +64,8 @@ pub struct RejoinAttempt {
     pub node: NodeId,
     /// The request parameters.
     pub params: RejoinParams,
+    /// `None` if nothing suggests that the disk has another copy.
+    pub copy: Option<DiskCopy>,
     /// The client's address.
     pub source: SocketAddr,
 }
@@ -57,10 +74,12 @@ pub struct RejoinAttempt {
 /// generated locally and never sent.
 ///
 /// # Errors
-/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same request ID.
+/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same request ID. A
+/// member of a release before 0.4 rejects any `copy` with `Reason::BadRequest`.
 pub fn replace<'a>(
     old: &'a Identity,
     request: RequestId,
+    copy: Option<DiskCopy>,
     members: &'a [SocketAddr],
     addresses: Vec<SocketAddr>,
     build: &'a str,
@@ -70,7 +89,10 @@ pub fn replace<'a>(
         let key = PrivateKey::generate().map_err(errors::local_failure)?;
         let signing_request = key.signing_request().map_err(errors::local_failure)?;
         let params = RejoinParams { request, signing_request, addresses, build: build.to_owned() };
-        let frame = JoinFrame::Replace(params);
+        let frame = match copy {
+            Some(copy) => JoinFrame::ReplaceCopy(params, copy),
+            None => JoinFrame::Replace(params),
+        };
         let parts = try_members(old, Some(&old.credentials), members, &clock, |_| Ok(frame.clone())).await?;
         let grant = verify_grant(old, key, parts, &*clock)?;
         if grant.identity.node == old.node {

@@ -109,7 +109,10 @@ impl Acceptor {
         let (request, proof) = match (join_frame, node) {
             (JoinFrame::V1 { request, proof }, None) => (request, proof),
             (JoinFrame::Replace(params), Some(node)) => {
-                return self.admission.replace(RejoinAttempt { node, params, source }).await;
+                return self.admission.replace(RejoinAttempt { node, params, copy: None, source }).await;
+            }
+            (JoinFrame::ReplaceCopy(params, copy), Some(node)) => {
+                return self.admission.replace(RejoinAttempt { node, params, copy: Some(copy), source }).await;
             }
             (JoinFrame::Renew(proof), _) => return self.admission.renew(proof.verify(&exporter, source)?).await,
             _ => {

@@ -381,7 +381,7 @@ fn verifier_differs_from_secret_and_is_hidden() {
 
 async fn rejoin_via(old: &Identity, member: &TestNode) -> Result<JoinGrant, ApiError> {
     let clock = Arc::new(FakeClock::default());
-    with_timeout(replace(old, RequestId(5), &[member.address()], Vec::new(), "test", clock)).await
+    with_timeout(replace(old, RequestId(5), None, &[member.address()], Vec::new(), "test", clock)).await
 }
 
 #[tokio::test]

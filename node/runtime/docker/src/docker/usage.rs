@@ -18,6 +18,8 @@ use super::{Docker, OPERATION_TIMEOUT, container::convert};
 struct ContainerFiles {
     name: String,
     writable_layer_bytes: u64,
+    /// The directory of the writable layer. Only the engine's overlay drivers name it.
+    writable_layer: Option<String>,
     log: Option<PathBuf>,
     /// The directories that the engine has created for the image's `VOLUME` paths.
     anonymous_volumes: Vec<String>,
@@ -50,6 +52,7 @@ impl Docker {
                 containers.push(ContainerFiles {
                     name: name.clone(),
                     writable_layer_bytes: *size,
+                    writable_layer: inspected.graph_driver.as_ref().and_then(|it| it.data.get("UpperDir").cloned()),
                     log: self.cache.lock().log_path(id).map(Path::to_owned),
                     anonymous_volumes: anonymous_volumes(&inspected),
                 });
@@ -79,15 +82,22 @@ fn measure_files(
     etc_files: &BTreeSet<String>,
 ) -> io::Result<StorageUsage> {
     let mut usage = StorageUsage {
-        volumes: disk_usage::volume_usage(dir, uid)?,
         etc_files: etc_files.iter().map(disk_usage::directory_usage).sum::<io::Result<u64>>()?,
         message_files: termination_message::usage(dir, uid)?,
-        ..StorageUsage::default()
+        ..disk_usage::volume_usage(dir, uid)?
     };
     for container in containers {
         let log = container.log.as_deref().and_then(disk_usage::log_usage).unwrap_or(0);
-        let volumes = container.anonymous_volumes.iter().map(disk_usage::directory_usage).sum::<io::Result<u64>>()?;
-        usage.containers.insert(container.name, container.writable_layer_bytes + log + volumes);
+        let mut bytes = container.writable_layer_bytes + log;
+        for volume in &container.anonymous_volumes {
+            let used = disk_usage::tree_usage(volume)?;
+            bytes += used.bytes;
+            usage.container_inodes += used.inodes;
+        }
+        if let Some(layer) = &container.writable_layer {
+            usage.container_inodes += disk_usage::tree_usage(layer)?.inodes;
+        }
+        usage.containers.insert(container.name, bytes);
     }
     Ok(usage)
 }

@@ -160,6 +160,6 @@ impl SimImages {
 
     pub(super) fn disk(&self) -> DiskSpace {
         let size = self.disk.unwrap_or(DISK);
-        DiskSpace { size, free: size.saturating_sub(SIZE * self.contents.len() as u64) }
+        DiskSpace { size, free: size.saturating_sub(SIZE * self.contents.len() as u64), ..DiskSpace::default() }
     }
 }

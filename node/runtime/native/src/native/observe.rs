@@ -251,7 +251,7 @@ impl Containers {
             .context(format_args!("measure the volumes of pod {uid}"))?;
         let message_files = termination_message::usage(&self.config.dir, uid)
             .context(format_args!("measure the termination messages of pod {uid}"))?;
-        let mut usage = StorageUsage { volumes, message_files, ..StorageUsage::default() };
+        let mut usage = StorageUsage { message_files, ..volumes };
         for entry in self.all().iter().filter(|entry| entry.record.pod.uid == uid) {
             let id = &entry.record.id;
             let Kind::Workload(workload) = &entry.record.kind else {
@@ -262,8 +262,10 @@ impl Containers {
             if self.is_running(entry) {
                 let mut bytes = disk_usage::log_usage(&self.config.log(id)).unwrap_or(0);
                 for directory in [root::UPPER, mounts::ANONYMOUS_VOLUMES] {
-                    bytes += disk_usage::directory_usage(self.config.bundle(id).join(directory))
+                    let used = disk_usage::tree_usage(self.config.bundle(id).join(directory))
                         .context(format_args!("measure container {}", workload.name))?;
+                    bytes += used.bytes;
+                    usage.container_inodes += used.inodes;
                 }
                 usage.containers.insert(workload.name.clone(), bytes);
             }

@@ -13,7 +13,7 @@ use quorate_objects::{
 use quorate_proto::error::Reason;
 use quorate_storage::{
     in_place::HOST_PATH,
-    persistent_volume::{self, CLASS, PROVISIONER, SIZE_NOT_ENFORCED},
+    persistent_volume::{self, CLASS, PROVISIONER},
     replicated_volume::{self, Slot, record::MAX_SIZE_BYTES},
 };
 use serde_json::Value;
@@ -78,9 +78,9 @@ pub(crate) fn check(
     }
 }
 
-/// Warns about the new or resized claims of the local provisioner.
+/// Warns about the new or resized claims that the local provisioner cannot serve.
 pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snapshot) -> Vec<String> {
-    // The request of a volume in place is nominal.
+    // A volume in place is not provisioned.
     if after.is_custom() || after.annotation(HOST_PATH).is_some() {
         return Vec::new();
     }
@@ -91,7 +91,6 @@ pub(super) fn warnings(before: Option<&Object>, after: &Object, snapshot: &Snaps
         if is_known || provisioner(spec, snapshot) != Some(Builtin::Local) {
             continue;
         }
-        warnings.push(format!("`{path}.resources.requests` {SIZE_NOT_ENFORCED}"));
         if after.as_storage().is_shared() && !is_set(&spec["volumeName"]) {
             warnings.push(format!(
                 "the class `{CLASS}` cannot provision a volume for several nodes: create a PersistentVolume, for \

@@ -58,7 +58,7 @@ fn only_the_class_of_a_driver_accepts_its_fields() {
         }
     }
     let warnings = cluster().apply(&claim("local", &json!({}))).unwrap().warnings;
-    assert_eq!(warnings, [format!("`spec.resources.requests` {}", persistent_volume::SIZE_NOT_ENFORCED)]);
+    assert_eq!(warnings, [""; 0]);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! once. Symbolic links are not followed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -16,7 +16,7 @@ use quorate_fs::{
     tree::{self, Mounts},
 };
 
-use crate::{DiskSpace, FileSystemStats, host::volume};
+use crate::{DiskSpace, FileSystemStats, StorageUsage, host::volume};
 
 /// The unit of `st_blocks` in bytes.
 const BLOCK: u64 = 512;
@@ -27,7 +27,7 @@ const MAX_LINKED_FILES: usize = 1 << 16;
 /// Returns the size and free space of the disk that holds `path`.
 pub fn space_at(path: &Path) -> nix::Result<DiskSpace> {
     let stats = file_system_at(path)?;
-    Ok(DiskSpace { size: stats.capacity, free: stats.available })
+    Ok(DiskSpace { size: stats.capacity, free: stats.available, inodes: stats.inodes, inodes_free: stats.inodes_free })
 }
 
 /// Returns the size and usage of the file system that holds `path`.
@@ -48,23 +48,39 @@ pub fn size(dir: &Path) -> u64 {
     dir.ancestors().find_map(|dir| space_at(dir).ok()).map_or(0, |disk| disk.size)
 }
 
-/// Returns the disk usage of each of a pod's own volumes. Mounts, such as a tmpfs or an NFS export
-/// that may hang, are skipped without being accessed.
-pub fn volume_usage(dir: &Path, uid: &str) -> io::Result<BTreeMap<String, u64>> {
-    let mut volumes = BTreeMap::new();
+/// Returns the part of a pod's usage that is in its own volumes. Mounts, such as a tmpfs or an NFS
+/// export that may hang, are skipped without being accessed.
+pub fn volume_usage(dir: &Path, uid: &str) -> io::Result<StorageUsage> {
+    let mut usage = StorageUsage::default();
     for entry in if_exists(fs::read_dir(volume::pod_dir(dir, uid)?))?.into_iter().flatten() {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         // Entries that start with a dot are not volumes.
         if !name.starts_with('.') && !submounts::is_mount_point(&entry.path())? {
-            volumes.insert(name, directory_usage(entry.path())?);
+            let used = tree_usage(entry.path())?;
+            usage.volumes.insert(name, used.bytes);
+            usage.volume_inodes += used.inodes;
         }
     }
-    Ok(volumes)
+    Ok(usage)
+}
+
+/// What a directory tree takes of its disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TreeUsage {
+    /// Allocated bytes.
+    pub bytes: u64,
+    /// The number of files, directories and other inodes.
+    pub inodes: u64,
 }
 
 /// Returns the disk usage of a directory, without what is mounted in it, or of a file. It is 0 if neither exists.
 pub fn directory_usage(path: impl AsRef<Path>) -> io::Result<u64> {
+    Ok(tree_usage(path)?.bytes)
+}
+
+/// Like [`directory_usage`], but also counts the inodes.
+pub fn tree_usage(path: impl AsRef<Path>) -> io::Result<TreeUsage> {
     let mut usage = Usage::default();
     tree::walk(path.as_ref(), Mounts::Skip, |entry| {
         let status = &entry.status;
@@ -73,7 +89,7 @@ pub fn directory_usage(path: impl AsRef<Path>) -> io::Result<u64> {
         usage.add(file, names, status.stx_blocks.saturating_mul(BLOCK));
         Ok(())
     })?;
-    Ok(usage.bytes)
+    Ok(TreeUsage { bytes: usage.bytes, inodes: usage.inodes })
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +103,8 @@ struct FileId {
 #[derive(Default)]
 struct Usage {
     bytes: u64,
+    /// Beyond [`MAX_LINKED_FILES`], each name of a file counts.
+    inodes: u64,
     /// The files with several names that have been counted in full.
     linked: BTreeSet<FileId>,
 }
@@ -97,7 +115,7 @@ impl Usage {
         let share = if names < 2 {
             size
         } else if self.linked.contains(&file) {
-            0
+            return;
         } else if self.linked.len() < MAX_LINKED_FILES {
             self.linked.insert(file);
             size
@@ -106,6 +124,7 @@ impl Usage {
             size.div_ceil(names.into())
         };
         self.bytes = self.bytes.saturating_add(share);
+        self.inodes += 1;
     }
 }
 
@@ -131,7 +150,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("pods/uid-1/data");
         let bottom = deep_directory(&volume);
-        let data = || volume_usage(dir.path(), "uid-1").unwrap()["data"];
+        let data = || volume_usage(dir.path(), "uid-1").unwrap().volumes["data"];
         let empty = data();
         fs::write(bottom.path().join("rows"), vec![1; 1 << 20]).unwrap();
         assert!(data() - empty >= 1 << 20);
@@ -154,7 +173,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("pods/uid-1/data");
         fs::create_dir_all(volume.join("sub")).unwrap();
-        let data = || volume_usage(dir.path(), "uid-1").unwrap()["data"];
+        let data = || volume_usage(dir.path(), "uid-1").unwrap().volumes["data"];
         let empty = data();
         fs::write(volume.join("sub/rows"), vec![1; 1 << 20]).unwrap();
         fs::hard_link(volume.join("sub/rows"), volume.join("again")).unwrap();
@@ -166,7 +185,9 @@ mod tests {
         let taken = data() - empty;
         nix::mount::umount(&share).unwrap();
         assert!((1 << 20..(1 << 20) + (64 << 10)).contains(&taken), "{taken}");
-        assert_eq!(volume_usage(dir.path(), "uid-2").unwrap(), BTreeMap::new());
+        // Three directories, the file with two names, and the symbolic link.
+        assert_eq!(volume_usage(dir.path(), "uid-1").unwrap().volume_inodes, 5);
+        assert_eq!(volume_usage(dir.path(), "uid-2").unwrap(), StorageUsage::default());
     }
 
     #[test]

@@ -27,7 +27,11 @@ const INITIAL_NAMESPACE_SETTING: &str = "/proc/sys/net/core/netdev_max_backlog";
 pub(super) enum Lack {
     #[error("the kernel has no module {0}; install a kernel that has it (on Ubuntu, the package linux-modules-extra)")]
     Module(&'static str),
-    #[error("the program {0} is missing; install the package {package}", package = package_of(.0))]
+    // The recommendations of drbd-utils include a mail server.
+    #[error(
+        "the program {0} is missing; install the package with `apt install --no-install-recommends {package}`",
+        package = package_of(.0)
+    )]
     Program(&'static str),
     #[error("the daemon runs in a network namespace, and the module drbd works only in the machine's own")]
     Namespace,

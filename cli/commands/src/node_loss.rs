@@ -1,0 +1,117 @@
+//! `quorate explain loss`: predict what the loss of a node would cost.
+
+use std::io::{self, Write};
+
+use quorate_args::StatusOutput;
+use quorate_client::{
+    client::{Client, unexpected},
+    error::CliError,
+    output,
+    session::Session,
+};
+use quorate_objects::kinds::NODES;
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::txn::Document,
+    rpc::{
+        Request, Response,
+        node_loss::{LossSummary, NodeLoss, PodOutcome, WorkloadLoss},
+    },
+};
+
+use crate::{problems::describe, resource::targets};
+
+const FAILED: &str = "failed to predict the loss of a node";
+
+/// Prints the prediction for the node that `what` names.
+///
+/// # Errors
+/// Fails unless `what` is one existing node, and the user may read the whole cluster.
+pub async fn run(session: &mut Session<'_>, what: &[String], format: StatusOutput) -> Result<(), CliError> {
+    let node = match targets::parse(what)?.as_slice() {
+        [target] if target.kind == &NODES => target.name.clone(),
+        _ => None,
+    };
+    let node = node.ok_or_else(|| CliError::usage(FAILED, "exactly one node must be named", "use node/NAME"))?;
+    let document = session.query_for_display(async |session| fetch(&session.client, Some(node)).await).await??;
+    if format == StatusOutput::Json {
+        return output::json(&output::decode_json::<serde_json::Value>(&document)?, session.console.out);
+    }
+    let loss: NodeLoss = output::decode_json(&document)?;
+    Ok(print(&loss, session.console.out)?)
+}
+
+/// Requests the verdict on all nodes. Returns `None` if the user may not see it, or the node is too old to have one.
+pub(crate) async fn fetch_summary(client: &Client) -> Result<Option<LossSummary>, ApiError> {
+    match fetch(client, None).await {
+        Ok(document) => output::decode_json(&document).map(Some),
+        Err(error) if matches!(error.reason, Reason::Forbidden | Reason::BadRequest) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+async fn fetch(client: &Client, node: Option<String>) -> Result<Document, ApiError> {
+    let request = Request::NodeLoss { node };
+    match client.request(request.clone()).await {
+        Ok(Response::Overview(document)) => Ok(document),
+        Ok(response) => Err(unexpected(&request, &response)),
+        // An older node cannot decode the request.
+        Err(error) if error.reason == Reason::BadRequest => {
+            Err(ApiError::new(Reason::BadRequest, FAILED, "the responding node runs a release before 0.4")
+                .hint("upgrade it, or select another member with --endpoint"))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn print(loss: &NodeLoss, out: &mut dyn Write) -> io::Result<()> {
+    if loss.keeps_quorum {
+        writeln!(out, "Without {}, the cluster keeps its quorum.", loss.node)?;
+    } else {
+        writeln!(out, "Without {}, the cluster has no quorum: it accepts no writes, and replaces no pod.", loss.node)?;
+        writeln!(out, "  hint: keep three healthy voters, of which one can be a witness; see `quorate status`")?;
+    }
+    if loss.workloads.is_empty() && loss.volumes.is_empty() {
+        writeln!(out, "No workload or volume depends on it.")?;
+    }
+    for workload in &loss.workloads {
+        writeln!(out, "{}", headline(workload))?;
+        if let Some(cause) = &workload.cause {
+            writeln!(out, "  because: {cause}")?;
+        }
+        if let Some(hint) = &workload.hint {
+            writeln!(out, "  hint: {hint}")?;
+        }
+    }
+    for volume in &loss.volumes {
+        writeln!(out, "Data      {}: {}", describe(&volume.object), volume.cause)?;
+        writeln!(out, "  hint: {}", volume.hint)?;
+    }
+    if loss.omitted > 0 {
+        writeln!(out, "{} more workloads and volumes are not shown", loss.omitted)?;
+    }
+    Ok(())
+}
+
+fn headline(workload: &WorkloadLoss) -> String {
+    let destinations: Vec<&str> = workload.destinations.iter().map(String::as_str).collect();
+    let destinations = destinations.join(", ");
+    let outcome = match workload.outcome {
+        PodOutcome::Moves => format!("would move to {destinations}"),
+        PodOutcome::MovesWithoutData => format!("would move to {destinations} without the data"),
+        PodOutcome::DataOnNode => "would wait for the data".to_owned(),
+        PodOutcome::NoQuorum | PodOutcome::NotReplaced => "would not be replaced".to_owned(),
+        PodOutcome::NoRoom => "would fit on no other node".to_owned(),
+        PodOutcome::NoImage => "would lack an image".to_owned(),
+        PodOutcome::Unknown => "might not be replaced".to_owned(),
+    };
+    let effect = if workload.stops {
+        "Stops"
+    } else if destinations.is_empty() {
+        "Degrades"
+    } else {
+        "Moves"
+    };
+    let unit = if workload.pods == 1 { "pod" } else { "pods" };
+    format!("{effect:<10}{}: {} {unit} {outcome}", describe(&workload.object), workload.pods)
+}
