@@ -21,8 +21,10 @@ fn referenced_commands_and_flags_exist() {
     let arguments: String = arguments.collect();
     let is_flag = |flag: &str| {
         let [field, name] = [format!(" {}:", flag.replace('-', "_")), format!("\"{flag}\"")];
-        // `cfg` is a rustc flag.
-        ["help", "version", "cfg"].contains(&flag) || arguments.contains(&field) || arguments.contains(&name)
+        // `cfg` is a flag of rustc, and `no-install-recommends` is one of apt.
+        ["help", "version", "cfg", "no-install-recommends"].contains(&flag)
+            || arguments.contains(&field)
+            || arguments.contains(&name)
     };
     let mut violations = Vec::new();
     for (path, number, line) in non_test_lines(&sources) {
