@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod node_loss;
 pub mod nodes;
 pub mod problem;
+pub mod self_test;
 mod status_update;
 pub mod storage;
 pub mod streaming;
@@ -272,6 +273,9 @@ pub enum Request {
         /// The node's name. `None` requests the [`node_loss::LossSummary`] of all nodes instead.
         node: Option<String>,
     },
+    /// Runs the self-test of the node, which accepts this only on its Unix socket. Releases before 0.4
+    /// cannot decode it. Response: `Overview`, with a list of [`self_test::CheckReport`].
+    SelfTest,
 }
 
 /// The part of a list that [`Request::ListPage`] returns.
@@ -328,6 +332,7 @@ impl Request {
             | Self::Reasons { .. }
             | Self::Problems { .. }
             | Self::NodeLoss { .. }
+            | Self::SelfTest
             | Self::Certify { .. } => false,
         }
     }

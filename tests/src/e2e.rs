@@ -17,4 +17,5 @@ pub mod output;
 pub mod pods;
 pub mod port_forward;
 pub mod process;
+pub mod registry;
 pub mod wait;

@@ -27,6 +27,8 @@ const BUILD_ID_LEN: usize = 6;
 pub enum Behavior {
     /// It is the daemon under test.
     Works,
+    /// It is the daemon under test, but misspells an argument of the OCI runtime.
+    StartsNoContainers,
     /// It aborts at startup.
     Crashes,
     /// It logs [`HANG_MESSAGE`], and never becomes Ready.
@@ -48,7 +50,7 @@ pub struct TestPackage {
 /// Builds a package in `directory`. Packages with different values of `build` have different versions.
 ///
 /// # Errors
-/// If `strip`, `cc` or `tar` fails.
+/// If `strip`, `sed`, `cc` or `tar` fails.
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 pub fn build(directory: &Path, behavior: Behavior, build: u8) -> Result<TestPackage, BoxError> {
     let build_id = format!("{build:02x}").repeat(BUILD_ID_LEN);
@@ -58,9 +60,12 @@ pub fn build(directory: &Path, behavior: Behavior, build: u8) -> Result<TestPack
     let bin = work.path().join(&name).join("bin");
     fs::create_dir_all(&bin)?;
     let program = bin.join("quorate");
-    if behavior == Behavior::Works {
+    if matches!(behavior, Behavior::Works | Behavior::StartsNoContainers) {
         run(Command::new("strip").arg("-o").arg(&program).arg(launch::binary()?))?;
         overwrite_build_id(&program, [build; BUILD_ID_LEN])?;
+        if behavior == Behavior::StartsNoContainers {
+            run(Command::new("sed").args(["-i", "s/--bundle/--bundlx/g"]).arg(&program).env("LC_ALL", "C"))?;
+        }
     } else {
         let source = work.path().join("broken_daemon.c");
         fs::write(&source, BROKEN_DAEMON)?;

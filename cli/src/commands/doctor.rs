@@ -12,6 +12,7 @@ mod kubelet_api;
 mod native;
 mod plugins;
 mod replication;
+mod self_test;
 
 use std::{
     fs,
@@ -113,6 +114,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         if is_running && is_member {
             findings.extend(checks::host(maintenance::host_violations(settings).await));
         }
+        if has_started && is_member {
+            findings.extend(Box::pin(self_test::check(&settings.socket)).await);
+        }
         let state = kubelet_dir::inspect(&settings.kubelet_dir, &settings.data, has_started);
         findings.push(plugins::kubelet_dir(&settings.kubelet_dir, state, has_started));
         findings.extend(Box::pin(check_data_programs()).await);
@@ -138,7 +142,7 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     if let Some(node) = node.as_ref().filter(|node| is_running && node.role != NodeRole::Witness) {
         findings.extend(Box::pin(kubelet_api::check(&settings.socket, &node.name)).await);
     }
-    findings.extend(firewall::check(&firewall_facts(settings.listen.port()).await, settings.listen.port()));
+    findings.extend(firewall::check(firewall_facts(settings.listen.port()).await, settings.listen.port()));
     let synchronized = stdout("timedatectl", &["show", "--property=NTPSynchronized", "--value"]).await;
     findings.push(checks::clock(synchronized.ok().as_deref()));
     findings.extend(checks::mtu(maintenance::routed_interfaces(), maintenance::pod_mtu(settings).await));
@@ -251,6 +255,8 @@ fn measure_disk(data: &Path) -> io::Result<DiskFacts> {
     Ok(DiskFacts {
         latencies,
         free_bytes: space.blocks_available().saturating_mul(space.fragment_size()),
+        // A file system without a fixed number of inodes reports a total of 0.
+        free_inodes: (space.files() > 0).then(|| space.files_available()),
         is_in_memory: statfs(directory)?.filesystem_type() == TMPFS_MAGIC,
     })
 }

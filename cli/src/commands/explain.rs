@@ -54,6 +54,8 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
                 if kind == &INGRESSES && is_builtin(&object, &context.objects) {
                     let what = "the nodes' Ingress proxies";
                     Box::pin(add_reported_problems(session, &object, what, &mut context)).await;
+                } else if kind == &SERVICES {
+                    Box::pin(add_reported_problems(session, &object, "the nodes' self-tests", &mut context)).await;
                 } else if kind == &PERSISTENTVOLUMECLAIMS || has_unready_pod_with_claims(&context) {
                     let what = "the copies of replicated volumes";
                     Box::pin(add_reported_problems(session, &object, what, &mut context)).await;

@@ -258,6 +258,7 @@ fn engine_socket(url: &str) -> Result<PathBuf, CliError> {
 /// Runs the daemon until it exits. SIGINT and SIGTERM start a graceful shutdown.
 pub(super) fn run(daemon: impl AsyncFnOnce(CancellationToken) -> Result<(), CliError>) -> Result<(), CliError> {
     rlimit::raise_nofile_limit();
+    rlimit::raise_nproc_limit();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio_runtime::runtime(cores)
         .map_err(|error| CliError::usage(START_FAILED, error.to_string(), "correct or unset TOKIO_WORKER_THREADS"))?;

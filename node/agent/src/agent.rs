@@ -91,6 +91,7 @@ struct Shared {
     device_manager: Arc<DeviceManager>,
     claim_gate: ClaimGate,
     paused: Arc<sync::paused::PausedContainers>,
+    sandbox_check: Arc<sandbox_health::SandboxCheck>,
     messages: mpsc::Sender<SyncMessage>,
     tasks: TaskTracker,
     /// Wakes the sync loop.
@@ -153,7 +154,7 @@ fn spawn_monitors(
     }));
     let sandboxes = sandbox_health::run(
         Arc::clone(&executor.runtime),
-        Arc::clone(&executor.sandbox_suspected),
+        Arc::clone(&executor.sandbox_check),
         executor.messages.clone(),
         registry.register("sandbox_health"),
     );
@@ -199,12 +200,13 @@ impl Agent {
         let inventory = Inventory::new();
         let beyond = Arc::new(ClusterHandles { peers: Arc::clone(&peers), reporter: Arc::clone(&reporter) });
         let full = Arc::new(Notify::new());
+        let (space_requests, requested_space) = mpsc::channel(gc::MAX_SPACE_REQUESTS);
         let images = ImageManager::new(
             Arc::clone(&runtime),
             Arc::downgrade(&beyond),
             snapshots.clone(),
             inventory.clone(),
-            Arc::clone(&full),
+            space_requests,
         );
         let stopped = shutdown.clone().cancelled_owned();
         tasks.spawn(async move {
@@ -231,6 +233,7 @@ impl Agent {
             device_manager: Arc::clone(&device_manager),
             claim_gate: ClaimGate::default(),
             paused: Arc::default(),
+            sandbox_check: Arc::default(),
             messages: messages.clone(),
             tasks: tasks.clone(),
             changed: Arc::clone(&changed),
@@ -245,7 +248,7 @@ impl Agent {
             tasks.spawn(shutdown.clone().run_until_cancelled_owned(evictor.run(samples.subscribe(), messages.clone())));
         }
         let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
-        let collection = gc::run(disk, peers, needs, time, full, task_registry.register("image_gc"));
+        let collection = gc::run(disk, peers, needs, time, full, requested_space, task_registry.register("image_gc"));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(collection));
         let refresh = inventory.run(Arc::clone(&runtime), task_registry.register("image_inventory"));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh));
@@ -275,7 +278,7 @@ impl Agent {
             replicated_mounts,
             device_manager,
             messages,
-            sandbox_suspected: Arc::default(),
+            sandbox_check: Arc::clone(&shared.sandbox_check),
             in_flight: Arc::new(InFlight::new(config.parallel_starts, parallel_pulls)),
             claim_gate: shared.claim_gate.clone(),
             paused: Arc::clone(&shared.paused),
@@ -340,6 +343,16 @@ impl Agent {
     #[must_use]
     pub fn health(&self) -> watch::Receiver<Option<RuntimeHealth>> {
         self.shared.health.clone()
+    }
+
+    /// Starts a container without an image, runs a command in it and reads its log. Lasting failures also
+    /// appear in [`Agent::health`].
+    ///
+    /// # Errors
+    /// Returns the error of the step that failed.
+    #[must_use]
+    pub fn test_containers(&self) -> BoxFuture<'_, Result<(), RuntimeError>> {
+        Box::pin(self.shared.sandbox_check.next_result())
     }
 
     /// Watches runtime and machine information. The value is `None` until the runtime first

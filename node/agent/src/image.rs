@@ -29,7 +29,7 @@ use quorate_proto::rpc::{
     image::{ImageName, TemplateImage},
 };
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Semaphore, mpsc, watch},
     time::timeout,
 };
 
@@ -64,8 +64,8 @@ pub struct ImageManager {
     cluster: Weak<ClusterHandles>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     inventory: Inventory,
-    /// Notified when an image did not fit on the disk.
-    disk_full: Arc<Notify>,
+    /// Gets the free space that an image needs which did not fit on the disk.
+    space_requests: mpsc::Sender<u64>,
     /// One permit per export. An export takes all permits if the disk may not hold that many
     /// archives.
     export_permits: Arc<Semaphore>,
@@ -85,10 +85,10 @@ impl ImageManager {
         cluster: Weak<ClusterHandles>,
         snapshots: watch::Receiver<Arc<Snapshot>>,
         inventory: Inventory,
-        disk_full: Arc<Notify>,
+        space_requests: mpsc::Sender<u64>,
     ) -> Self {
         let export_permits = Arc::new(Semaphore::new(MAX_CONCURRENT_EXPORTS as usize));
-        Self { runtime, cluster, snapshots, inventory, disk_full, export_permits, in_flight: Arc::default() }
+        Self { runtime, cluster, snapshots, inventory, space_requests, export_permits, in_flight: Arc::default() }
     }
 
     /// Records that a container is being created from a local image.
@@ -176,7 +176,7 @@ impl ImageManager {
     /// # Errors
     /// Fails if the archive is invalid or the runtime rejects it.
     pub async fn import(&self, archive: Archive) -> Result<Vec<ArchivedImage>, RuntimeError> {
-        let imported = self.runtime.import(archive).await.inspect_err(|error| self.trigger_gc_if_disk_full(error))?;
+        let imported = self.request_space_if_full(self.runtime.import(archive).await, 0).await?;
         imported.iter().for_each(|image| self.inventory.record_present(&image.id));
         Ok(imported)
     }
@@ -188,17 +188,24 @@ impl ImageManager {
         credentials: &[Credentials],
         fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError> {
-        self.runtime
-            .pull(reference, credentials, fetched)
-            .await
-            .inspect_err(|error| self.trigger_gc_if_disk_full(error))
+        let pulled = self.runtime.pull(reference, credentials, fetched).await;
+        let required = fetched.borrow().required_space;
+        self.request_space_if_full(pulled, required).await
     }
 
-    /// Triggers image garbage collection before the next attempt if the disk was full.
-    fn trigger_gc_if_disk_full(&self, error: &RuntimeError) {
-        if error.cause() == Some(FailureCause::DiskFull) {
-            self.disk_full.notify_one();
+    /// Passes on the result of a transfer. If the disk was full, it asks the garbage collector for the
+    /// space that the next attempt needs. `required` is a lower bound of that.
+    async fn request_space_if_full<T>(
+        &self,
+        result: Result<T, RuntimeError>,
+        required: u64,
+    ) -> Result<T, RuntimeError> {
+        if result.as_ref().is_err_and(|error| error.cause() == Some(FailureCause::DiskFull)) {
+            let free = self.runtime.image_disk_space().await?.free;
+            // If the queue is full, the next attempt asks again.
+            let _ = self.space_requests.try_send(gc::space_to_request(required, free));
         }
+        result
     }
 
     /// Fetches an image from a peer unless it is already present. Returns the image and the name of
@@ -224,9 +231,13 @@ impl ImageManager {
         let stopping = || RuntimeError::Rejected("this node is shutting down".to_owned());
         let cluster = self.cluster.upgrade().ok_or_else(stopping)?;
         let fetched = transfer::fetch(&*self.runtime, &*cluster.peers, id, received).await;
-        let (image, node) = fetched.inspect_err(|error| self.trigger_gc_if_disk_full(error))?;
+        let (image, node) = self.request_space_if_full(fetched, 0).await?;
         self.inventory.record_present(&image.id);
         Ok((image, Some(node)))
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&self.snapshots.borrow())
     }
 
     /// Returns the current pins of a container with the image `image`.

@@ -267,8 +267,11 @@ impl BoundPod {
     /// Returns whether a restarted container keeps its files, as those of Compose do under Docker. A new
     /// user namespace would see them with other owners.
     pub(crate) fn keeps_files(&self) -> bool {
-        let is_of_compose = self.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVICE_LABEL));
-        is_of_compose && self.spec.host_users != Some(false)
+        self.is_of_compose() && self.spec.host_users != Some(false)
+    }
+
+    pub(crate) fn is_of_compose(&self) -> bool {
+        self.metadata.labels.as_ref().is_some_and(|labels| labels.contains_key(SERVICE_LABEL))
     }
 
     /// Returns the grace period of the deletion if there is one, or else the pod's own, which a stop may shorten.

@@ -229,6 +229,7 @@ pub(crate) struct ContainerHealth {
     startup: Option<Probe>,
     liveness: Option<Probe>,
     readiness: Option<Probe>,
+    is_terminating: bool,
 }
 
 impl ContainerHealth {
@@ -240,6 +241,7 @@ impl ContainerHealth {
             startup: probe(ProbeKind::Startup),
             liveness: probe(ProbeKind::Liveness),
             readiness: probe(ProbeKind::Readiness),
+            is_terminating: false,
         }
     }
 
@@ -280,11 +282,18 @@ impl ContainerHealth {
         (due, next)
     }
 
+    /// Ends the probes that could restart the container, for a pod that is terminating. Its readiness still
+    /// decides whether it is serving.
+    pub(crate) const fn keep_only_readiness(&mut self) {
+        self.is_terminating = true;
+    }
+
     /// Returns the startup probe until it passes, and the other probes after that.
     fn active(&self) -> impl Iterator<Item = &Probe> {
         let started = self.started();
         let startup = self.startup.iter().filter(move |_| !started);
-        startup.chain(self.liveness.iter().chain(&self.readiness).filter(move |_| started))
+        let probes = startup.chain(self.liveness.iter().chain(&self.readiness).filter(move |_| started));
+        probes.filter(|probe| !self.is_terminating || probe.kind == ProbeKind::Readiness)
     }
 
     /// Returns the probe of this kind.

@@ -526,8 +526,7 @@ impl SyncLoop {
     /// Starts the probes that are due and returns when the next one is due.
     fn start_due_probes(&self, worker: &mut PodWorker, observed: &[&Container], now: Instant) -> Option<Instant> {
         let is_stopping = worker.state.node_shutdown.is_some();
-        let bound =
-            worker.bound.clone().filter(|bound| !is_stopping && !bound.is_deleting() && !bound.is_finished())?;
+        let bound = worker.bound.clone().filter(|bound| !is_stopping && !bound.is_finished())?;
         let host = self.config.host_address.to_string();
         let address: Ipv4Addr = pod_ip(&bound, current_sandbox(observed), &host).parse().ok()?;
         let mut wake_at = None;
@@ -538,6 +537,9 @@ impl SyncLoop {
             }
             let Some(memory) = worker.state.containers.get_mut(name) else { continue };
             let Some((_, health)) = memory.health.as_mut().filter(|(id, _)| *id == container.id) else { continue };
+            if bound.is_deleting() {
+                health.keep_only_readiness();
+            }
             let (due, next) = health.due(now);
             for kind in due {
                 if let Some(probe) = health.probe(kind) {
@@ -588,6 +590,11 @@ impl SyncLoop {
                     self.pods.insert(pod.uid, worker);
                 }
                 return false;
+            }
+            SyncMessage::ImagePending { uid, container, message } => {
+                if let Some(worker) = self.pods.get_mut(&uid) {
+                    worker.record_pending_image(&container, message);
+                }
             }
             SyncMessage::MountPending { uid, message } => {
                 if let Some(worker) = self.pods.get_mut(&uid) {

@@ -115,6 +115,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Cluster(identity::reconcile_default_policy),
     Controller::Each(Scope::Kind(&CLUSTERROLES), identity::aggregate_role),
     Controller::Cluster(identity::reconcile_api_service),
+    Controller::Cluster(identity::reconcile_service_range),
     Controller::Cluster(standard_objects::reconcile_namespaces),
     Controller::Each(Scope::Kind(&NODES), standard_objects::reconcile_pod_ranges),
     Controller::Observer(autoscaler::reconcile),
@@ -163,6 +164,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&DISRUPTIONBUDGETS), disruption::reconcile),
     Controller::Each(Scope::Matching(deferred_pod::is_deferred), deferred_pod::reconcile),
     Controller::Each(Scope::Kind(&JOINTOKENS), ttl::reconcile_join_token),
+    Controller::Each(Scope::Kind(&PERSISTENTVOLUMECLAIMS), ttl::reconcile_claim_hold),
     Controller::Each(Scope::Kind(&EVENTS), ttl::reconcile_event),
 ];
 

@@ -15,7 +15,7 @@ use std::{
 
 use quorate_objects::{
     image::{Variants, pod_images},
-    kinds::{DAEMONSETS, NODES, PODS, REPLICASETS},
+    kinds::{DAEMONSETS, PODS, REPLICASETS},
     object::Object,
     pod::run_state,
     snapshot::{Snapshot, Stored},
@@ -156,7 +156,7 @@ impl Outage<'_> {
             let name = reference.parse::<ImageName>().ok();
             let variants = name.and_then(|name| Variants::find(&name, &self.objects));
             let Some(id) = variants.as_ref().and_then(|variants| variants.id_for(architecture)) else { return false };
-            let mut ready_nodes = self.objects.list(&NODES).filter(|node| node.object.as_node().is_ready());
+            let mut ready_nodes = self.objects.nodes().filter(|node| node.object.as_node().is_ready());
             // A node lists only its largest images, so the absence from all lists means nothing.
             lists_image(self.lost, id) && !ready_nodes.any(|node| lists_image(&node.object, id))
         };

@@ -9,12 +9,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::{
-    kinds::{NAMESPACES, NODES},
-    object::Object,
-    pod::REBALANCE_TO,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::NAMESPACES, object::Object, pod::REBALANCE_TO, snapshot::Snapshot};
 use quorate_policy::workload::disruption_budget::{self, DisruptionReason};
 use quorate_proto::{
     clock::{Timestamp, distance},
@@ -65,7 +60,7 @@ pub fn reconcile(objects: &Snapshot, context: &ReconcileContext<'_>) -> Decision
         let since = condition_field(node, "Ready", "lastTransitionTime");
         node.as_node().is_ready() && is_recent(since, NODE_SETTLE_PERIOD, context.wall)
     };
-    if objects.list(&NODES).any(|node| is_settling(&node.object)) {
+    if objects.nodes().any(|node| is_settling(&node.object)) {
         return decision;
     }
     let plan = Plan::new(objects, 1, |pod| !is_recent(pod.creation_timestamp(), MIN_POD_AGE, context.wall));

@@ -7,7 +7,7 @@
 //!
 //! - no switch of the pod's replicated volumes
 //! - enough free disk space for the pod's new local volumes
-//! - fewest untolerated `PreferNoSchedule` taints
+//! - fewest untolerated `PreferNoSchedule` taints, of which a failing self-test is one
 //! - highest affinity preference
 //! - most even topology spread
 //! - fewest pods of the same controller in the zone, then on the node

@@ -256,7 +256,7 @@ impl Cluster {
     }
 
     fn send_heartbeats(&mut self) {
-        for node in self.objects.list(&NODES) {
+        for node in self.objects.nodes() {
             if !self.partitioned.iter().any(|cut| cut == node.object.name()) {
                 let before = self.last_heartbeat.insert(node.object.name().to_owned(), self.now);
                 if before.is_some_and(|before| self.now.since(before) >= self.settings.unknown_after / 2) {
@@ -291,7 +291,7 @@ impl Cluster {
                 acted = true;
             }
         }
-        let nodes: Vec<_> = self.objects.list(&NODES).cloned().collect();
+        let nodes: Vec<_> = self.objects.nodes().cloned().collect();
         for node in nodes {
             let own = quorate_storage::persistent_volume::on_node(&self.objects, &node.object)
                 .filter(|volume| quorate_storage::replicated_volume::Slot::of(&volume.object).is_none())

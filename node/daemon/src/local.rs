@@ -15,6 +15,7 @@ pub(crate) mod probe_tls;
 mod resend_backoff;
 pub(crate) mod resolv_conf;
 pub(crate) mod revocation;
+pub(crate) mod self_test;
 pub(crate) mod service_sync;
 pub(crate) mod status_reporter;
 

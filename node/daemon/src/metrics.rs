@@ -25,7 +25,6 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use quorate_agent::Agent;
 use quorate_objects::{
-    kinds::NODES,
     node_role::{self, NodeRole},
     object::Object,
     snapshot::Snapshot,
@@ -98,7 +97,7 @@ impl MetricsReader {
     /// Reads the usage counters of all nodes, ordered by node name.
     pub(crate) async fn read_all(&self) -> Vec<MetricsSample> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
-        let reads = snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)).map(async |stored| {
+        let reads = snapshot.nodes().filter(|node| !node_role::is_witness(&node.object)).map(async |stored| {
             let node = stored.object.name().to_owned();
             let read = match stored.object.as_node().id() {
                 Some(id) if id == self.local.node => return self.read_local().await,
@@ -141,6 +140,7 @@ fn restrict_to_node(mut sample: MetricsSample, node: &Object, snapshot: &Snapsho
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_objects::kinds::PODS;
     use quorate_proto::rpc::metrics::ContainerCounters;
     use serde_json::json;

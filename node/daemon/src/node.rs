@@ -188,7 +188,8 @@ impl Node {
         let (trigger, timing_source) = (Trigger::new(), store.clone());
         let heartbeats =
             Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
-        let host = PodHost::new(&deps, snapshots.clone(), Arc::new(objects.clone()), spawner, shutdown);
+        let host =
+            PodHost::new(&deps, snapshots.clone(), upstream.clone(), Arc::new(objects.clone()), spawner, shutdown);
         let (agent, images) = (Arc::clone(&host.agent), host.images.clone());
         let reports =
             NodeReports::new(host.metrics.clone(), Some(store.clone()), spawner.registry.clone(), Arc::clone(clock));
@@ -202,7 +203,11 @@ impl Node {
             deps.upgrades.clone(),
             Some(Arc::new(objects.clone())),
         );
-        if let Some(installer) = Installer::new(&upgrades, settings.cluster_id, snapshots.clone(), upstream.clone()) {
+        let self_test = host.self_test.clone();
+        let outcomes = (deps.pod_network.is_some() && !is_witness).then(|| self_test.settled());
+        if let Some(installer) =
+            Installer::new(&upgrades, settings.cluster_id, snapshots.clone(), upstream.clone(), outcomes)
+        {
             spawner.spawn_until(installer::TASK_NAME, shutdown, |task| installer.run(task));
         }
         let cluster_backend = NodeClusterBackend {
@@ -369,6 +374,7 @@ impl Node {
             tokens,
             volume_calls: (!is_witness).then_some(volume_calls),
             volume_host,
+            self_test,
             tunnels: Arc::default(),
             clock,
             watch_limiter: WatchLimiter::default(),

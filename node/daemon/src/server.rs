@@ -43,6 +43,7 @@ use quorate_proto::{
     rpc::{Request, Response, cluster::NodeRole},
 };
 use quorate_raft::Store;
+use quorate_routing::network_settings::NetworkSettings;
 use quorate_upgrade::service::UpgradeService;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -58,7 +59,10 @@ use crate::{
     backend::{images::ImageService, kv::frame_cache::FrameCache, objects::RaftObjectStore},
     cache::Snapshots,
     leader::heartbeats::NodeHeartbeats,
-    local::endpoint_drain::{self, RouteProgress},
+    local::{
+        endpoint_drain::{self, RouteProgress},
+        self_test::SelfTest,
+    },
     membership::registration,
     metrics::reports::NodeReports,
     peer::raft_transport,
@@ -95,6 +99,8 @@ pub struct Services {
     pub(crate) upgrades: UpgradeService,
     /// Serves this node's metrics to peers.
     pub(crate) reports: NodeReports,
+    /// Answers `quorate doctor`, and takes part in the self-tests of other nodes.
+    pub(crate) self_test: SelfTest,
     /// Node heartbeats.
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     /// The store's objects.
@@ -156,8 +162,10 @@ impl Services {
         // Any peer stream counts as a heartbeat. Record it first, so that a following Ready report
         // is not rejected for a missing heartbeat. Address lookups do not count: their sender has
         // no leader and does not act on committed state, so its pods should be rescheduled soon.
-        // A node asks for the time in that state too.
-        if class == ConnectionClass::Peer && !matches!(header, StreamHeader::AddressLookup | StreamHeader::Clock) {
+        // A node asks for the time and tests itself in that state too.
+        if class == ConnectionClass::Peer
+            && !matches!(header, StreamHeader::AddressLookup | StreamHeader::Clock | StreamHeader::SelfTest)
+        {
             self.heartbeats.record_by_id(&self.snapshots.borrow(), from, self.clock.now());
         }
         match (class, header) {
@@ -215,6 +223,12 @@ impl Services {
                 respond(writer, &self.links.peer_addresses(&sought)).await
             }
             (ConnectionClass::Peer, StreamHeader::Clock) => respond(writer, &ClockReading::take(&*self.clock)).await,
+            (ConnectionClass::Peer, StreamHeader::SelfTest) => {
+                let request = peer::receive(&mut reader, cap::CONTROL).await?;
+                let settings = NetworkSettings::read(&self.snapshots.borrow());
+                respond(writer, &Box::pin(self.self_test.serve_peer(from, request, &*self.links, &settings)).await)
+                    .await
+            }
             (ConnectionClass::Data, StreamHeader::Tunnel) => {
                 let caller = self.name_of(from).unwrap_or_else(|| from.to_string());
                 if let Some(proxy) = &self.proxy
@@ -308,6 +322,9 @@ impl Services {
             drop((permit, counted));
             // Box this future so that it does not enlarge the future of every other request.
             return Box::pin(self.pods.serve(&caller, connect, writer, reader)).await;
+        }
+        if request == Request::SelfTest && caller == Caller::local(unix_socket::ROOT_USER) {
+            return respond(writer, &Box::pin(self.self_test.run_once()).await.unwrap_or_else(Response::Error)).await;
         }
         let counted = match counted.classify(&request, connection, &self.watch_limiter) {
             Ok(counted) => counted,

@@ -96,12 +96,21 @@ impl Worker {
             Arc::clone(&deps.clock),
         );
         let client = Arc::new(client);
-        let host = PodHost::new(&deps, snapshots.clone(), Arc::new(ViewStore(snapshots.clone())), spawner, shutdown);
+        let host = PodHost::new(
+            &deps,
+            snapshots.clone(),
+            upstream.clone(),
+            Arc::new(ViewStore(snapshots.clone())),
+            spawner,
+            shutdown,
+        );
         let (agent, images, metrics) = (Arc::clone(&host.agent), host.images.clone(), host.metrics.clone());
         let reports = NodeReports::new(metrics.clone(), None, spawner.registry.clone(), Arc::clone(&deps.clock));
         let (local, cluster, simulated) = (deps.local.clone(), deps.settings.cluster_id, deps.simulated);
         let upgrades = UpgradeService::new(local.node, local.version, Arc::clone(&links), deps.upgrades.clone(), None);
-        if let Some(installer) = Installer::new(&upgrades, cluster, snapshots.clone(), upstream.clone()) {
+        let self_test = host.self_test.clone();
+        let outcomes = deps.pod_network.is_some().then(|| self_test.settled());
+        if let Some(installer) = Installer::new(&upgrades, cluster, snapshots.clone(), upstream.clone(), outcomes) {
             spawner.spawn_until(installer::TASK_NAME, shutdown, |task| installer.run(task));
         }
         if let Some(data_dir) = &deps.data_dir {
@@ -131,6 +140,7 @@ impl Worker {
             upstream: upstream.clone(),
             member_state: member_state.clone(),
             links,
+            self_test,
             task_registry: spawner.registry.clone(),
         };
         let services = WorkerServices {

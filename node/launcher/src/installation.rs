@@ -338,24 +338,13 @@ impl Installation {
         self.update(|state| Ok(state.expire_trial(launch)))
     }
 
-    /// Records that the program of a launch has survived its startup.
-    ///
-    /// # Errors
-    /// Fails on an I/O error.
-    pub fn record_stable(&self, launch: &Launch) -> Result<(), InstallError> {
-        self.update(|state| {
-            state.record_stable(launch);
-            Ok(())
-        })
-    }
-
     /// Records that the program of a launch has ended without being asked to, and decides what
     /// follows. `how` completes the sentence "the new version …".
     ///
     /// # Errors
     /// Fails on an I/O error.
-    pub fn record_exit(&self, launch: &Launch, how: &str, is_startup_crash: bool) -> Result<AfterExit, InstallError> {
-        self.update(|state| Ok(state.record_exit(launch, how, is_startup_crash)))
+    pub fn record_exit(&self, launch: &Launch, how: &str, is_crash: bool) -> Result<AfterExit, InstallError> {
+        self.update(|state| Ok(state.record_exit(launch, how, is_crash)))
     }
 
     fn program_dir(&self, name: &str) -> PathBuf {

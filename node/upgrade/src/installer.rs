@@ -16,7 +16,7 @@ use quorate_peer::Upstream;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
-    rpc::upgrade::PackageInfo,
+    rpc::{self_test::SettledOutcomes, upgrade::PackageInfo},
     task_health::TaskHandle,
 };
 use tokio::{
@@ -27,6 +27,7 @@ use tokio::{
 use super::{
     local_step::{Step, next_step, packages_to_keep},
     report::{NodeReport, Setback, Stage},
+    self_test::{Baseline, Verdict},
     service::{CurrentRecord, UpgradeService, local_error, store_error, unavailable},
 };
 
@@ -57,6 +58,8 @@ pub struct Installer {
     cluster: ClusterId,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     upstream: Upstream,
+    /// `None` on a node that runs no real pods.
+    self_test: Option<watch::Receiver<SettledOutcomes>>,
     /// The time since which this daemon has been Ready without interruption, during its trial.
     ready_since: Option<Instant>,
     /// The number of consecutive passes that failed.
@@ -71,9 +74,18 @@ impl Installer {
         cluster: ClusterId,
         snapshots: watch::Receiver<Arc<Snapshot>>,
         upstream: Upstream,
+        self_test: Option<watch::Receiver<SettledOutcomes>>,
     ) -> Option<Self> {
         service.machine.as_ref()?;
-        Some(Self { service: service.clone(), cluster, snapshots, upstream, ready_since: None, error_count: 0 })
+        Some(Self {
+            service: service.clone(),
+            cluster,
+            snapshots,
+            upstream,
+            self_test,
+            ready_since: None,
+            error_count: 0,
+        })
     }
 
     /// Runs until the snapshots end.
@@ -159,28 +171,17 @@ impl Installer {
             }
             Step::BeginTrial(id) => {
                 tracing::info!(id, "restarting with the new version");
+                let baseline = self.self_test.as_ref().map(|outcomes| Baseline::new(&id, &outcomes.borrow()));
                 let begun = service.on_machine(move |machine| {
+                    if let Some(baseline) = baseline {
+                        baseline.save(machine.installation.directory()).map_err(|error| local_error(&error))?;
+                    }
                     machine.installation.begin_trial(&id, ready_timeout).map_err(|error| local_error(&error))
                 });
                 begun.await?;
             }
-            Step::Confirm(id) => {
-                let period = READY_PERIOD.min(ready_timeout / 10);
-                if self.ready_since.is_none_or(|since| since.elapsed() < period) {
-                    return Ok(STEP_DELAY);
-                }
-                tracing::info!(id, "the new version is Ready");
-                let confirmed = service
-                    .on_machine(move |machine| machine.installation.confirm(&id).map_err(|error| local_error(&error)));
-                confirmed.await?;
-            }
-            Step::Revert(id) => {
-                tracing::info!(id, "restarting with the previous version");
-                let reverted = service.on_machine(move |machine| {
-                    machine.installation.revert(&id, "the upgrade was rolled back").map_err(|error| local_error(&error))
-                });
-                reverted.await?;
-            }
+            Step::Confirm(id) => self.judge_trial(id, ready_timeout).await?,
+            Step::Revert(id) => self.revert(id, "the upgrade was rolled back".to_owned()).await?,
             Step::Finalize(id) => {
                 tracing::info!(id, "finalizing the upgrade");
                 let finalized = service
@@ -194,6 +195,38 @@ impl Installer {
             }
         }
         Ok(STEP_DELAY)
+    }
+
+    /// Ends the trial once this version has proven to work, or not to.
+    async fn judge_trial(&self, id: String, ready_timeout: Duration) -> Result<(), ApiError> {
+        if let Some(outcomes) = &self.self_test {
+            let attempt_id = id.clone();
+            let baseline = self.service.on_machine(move |machine| {
+                Baseline::load(machine.installation.directory(), &attempt_id).map_err(|error| local_error(&error))
+            });
+            let verdict = baseline.await?.judge(&outcomes.borrow());
+            match verdict {
+                Verdict::Pending => return Ok(()),
+                Verdict::Regressed(reason) => return self.revert(id, reason).await,
+                Verdict::Passed => {}
+            }
+        }
+        let period = READY_PERIOD.min(ready_timeout / 10);
+        if self.ready_since.is_none_or(|since| since.elapsed() < period) {
+            return Ok(());
+        }
+        tracing::info!(id, "the new version is Ready");
+        self.service
+            .on_machine(move |machine| machine.installation.confirm(&id).map_err(|error| local_error(&error)))
+            .await
+    }
+
+    async fn revert(&self, id: String, reason: String) -> Result<(), ApiError> {
+        tracing::info!(id, reason, "restarting with the previous version");
+        let reverted = self
+            .service
+            .on_machine(move |machine| machine.installation.revert(&id, &reason).map_err(|error| local_error(&error)));
+        reverted.await
     }
 
     /// Asks the daemon to stop, which cancels this task.

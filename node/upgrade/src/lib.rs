@@ -13,6 +13,7 @@ mod packages;
 pub mod plan;
 pub mod progress;
 mod report;
+mod self_test;
 pub mod service;
 mod settings;
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub(super) enum Step {
     Download(PackageInfo),
     Stage(PackageInfo),
     BeginTrial(String),
-    /// Waits until this daemon is Ready, and then ends the trial.
+    /// Waits until this daemon is Ready and has tested itself, and then ends the trial.
     Confirm(String),
     Revert(String),
     Restart,

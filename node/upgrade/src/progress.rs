@@ -2,7 +2,6 @@
 
 use quorate_objects::{
     capability::Capability,
-    kinds::NODES,
     node_role::{self, NodeRole},
     release::Release,
     snapshot::Snapshot,
@@ -54,7 +53,7 @@ impl NodeFacts {
     /// Lists the nodes by name, without reports.
     pub fn list(snapshot: &Snapshot) -> Vec<Self> {
         let mut nodes = Vec::new();
-        for stored in snapshot.list(&NODES) {
+        for stored in snapshot.nodes() {
             let node = stored.object.as_node();
             let Some(id) = node.id() else { continue };
             let readiness = match node.ready_status() {

@@ -31,6 +31,9 @@ use self::{
     yaml::{Node, Options},
 };
 
+/// The start of the message for a key that occurs twice in one map. The quoted key follows.
+pub const DUPLICATE_KEY: &str = "duplicate key";
+
 /// Maximum size in bytes of a single value or object.
 pub const MAX_BYTES: usize = 3 << 19;
 

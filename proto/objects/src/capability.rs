@@ -37,6 +37,8 @@ pub enum Capability {
     ExtendedSpecs,
     /// Replaces the ID of a demoted member, and derives a new ID so that any member finds it again.
     IdReplacement,
+    /// Stops a pod at once whose object was removed by force, and holds its shared claims meanwhile.
+    ImmediateDeletion,
     /// Enforces the settings and annotations that restrict the access to an Ingress.
     IngressAccessControl,
     /// Knows the kubelet API, and that its port may be in `status.daemonEndpoints`.
@@ -61,6 +63,8 @@ pub enum Capability {
     PodFeatures,
     /// Reports the metrics of probes.
     ProbeMetrics,
+    /// Ignores the Nodes that have no machine.
+    PlaceholderNodes,
     /// Enforces RBAC and revocations, and issues and verifies service account tokens.
     Rbac,
     /// Provisions replicated volumes, and protects the annotation that declares support for them.
@@ -73,6 +77,8 @@ pub enum Capability {
     Sctp,
     /// Applies the cluster's security settings.
     SecuritySettings,
+    /// Tests itself, maintains the conditions with the results, and helps its peers to do so.
+    SelfTest,
     /// Takes part in `quorate upgrade`.
     Upgrades,
     /// Verifies and deletes backups, orders them without a clock, keeps them by the calendar, and undoes restores.
@@ -116,7 +122,11 @@ impl Capability {
             | Self::Upgrades
             | Self::VolumeOperations
             | Self::VolumeUsage => V0_3,
-            Self::ComposeProjects | Self::VerifiedBackups => V0_4,
+            Self::ComposeProjects
+            | Self::ImmediateDeletion
+            | Self::PlaceholderNodes
+            | Self::SelfTest
+            | Self::VerifiedBackups => V0_4,
         }
     }
 

@@ -50,8 +50,6 @@ pub struct Kind {
 pub enum Access {
     /// Users create, change and delete it.
     Full,
-    /// Users can read, update and delete objects, but only the cluster creates them (nodes).
-    NoCreate,
     /// Not served: the cluster's own records.
     Internal,
 }

@@ -10,6 +10,7 @@ pub mod accessors;
 pub mod address_request;
 pub mod backstop;
 pub mod capability;
+pub mod closed_port;
 pub mod compose;
 pub mod daemon_ports;
 pub mod diagnosis;

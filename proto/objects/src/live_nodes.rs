@@ -5,7 +5,6 @@ use std::sync::Arc;
 use quorate_proto::ids::NodeId;
 
 use crate::{
-    kinds::NODES,
     node_role,
     snapshot::{Snapshot, Stored},
 };
@@ -19,7 +18,7 @@ pub fn live_members(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
 /// Returns the other nodes that run pods and whose heartbeats reach the leader.
 #[must_use]
 pub fn live_hosts(snapshot: &Snapshot, own: NodeId) -> Vec<NodeId> {
-    live(snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)), own)
+    live(snapshot.nodes().filter(|node| !node_role::is_witness(&node.object)), own)
 }
 
 fn live<'a>(nodes: impl Iterator<Item = &'a Arc<Stored>>, own: NodeId) -> Vec<NodeId> {

@@ -3,7 +3,7 @@
 //! Each is a condition of the Node that exists only while the fault does, so `quorate status`,
 //! `explain why` and `kubectl describe` all show it.
 
-use crate::object::Object;
+use crate::{accessors::Condition, capability::Capability, object::Object};
 
 /// The condition that is set while the machine has devices that cannot be allocated to containers.
 pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
@@ -11,7 +11,7 @@ pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
 /// The reason of [`DEVICES_WITHHELD`] if a device plugin is not connected or has unhealthy devices.
 pub const DEVICE_PLUGIN_FAULT: &str = "DevicePluginFault";
 
-/// A fault of a node's machine.
+/// A fault of a node's machine. The variants are in the order of their releases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeFault {
     /// The machine's clock is wrong.
@@ -36,11 +36,26 @@ pub enum NodeFault {
     DiskFailed,
     /// Queries for names outside the cluster keep failing, and none of the machine's name servers answers.
     UpstreamDnsUnavailable,
+    /// The runtime responds, but the self-test's container does not start or run a command.
+    ContainersFailing,
+    /// The self-test cannot write a file where volumes live.
+    VolumeDiskFailing,
+    /// The self-test's pod does not reach cluster DNS or the API server.
+    ServicesUnreachable,
+    /// The self-test's two pods do not reach each other.
+    PodTrafficBlocked,
+    /// The self-test's pod does not reach the pods of another node.
+    PeersUnreachable,
+    /// A port that the node publishes accepts only the node's own connections.
+    PublishedPortsUnreachable,
+    /// Ready pods refuse connections to their published ports. The message is a list of
+    /// [`ClosedPort`](crate::closed_port::ClosedPort), and each is a problem of its pod.
+    PortsNotListening,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 18] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -52,7 +67,23 @@ impl NodeFault {
         Self::HostPathFull,
         Self::DiskFailed,
         Self::UpstreamDnsUnavailable,
+        Self::ContainersFailing,
+        Self::VolumeDiskFailing,
+        Self::ServicesUnreachable,
+        Self::PodTrafficBlocked,
+        Self::PeersUnreachable,
+        Self::PublishedPortsUnreachable,
+        Self::PortsNotListening,
     ];
+
+    /// The faults for which the scheduler prefers other nodes. Many pods work despite them, and all nodes may
+    /// have them, so they forbid nothing.
+    pub const DISCOURAGING: [Self; 3] = [Self::VolumeDiskFailing, Self::ServicesUnreachable, Self::PodTrafficBlocked];
+
+    /// Returns the faults that are the administrator's to fix, and so raise an alarm.
+    pub fn of_machine() -> impl Iterator<Item = Self> {
+        Self::ALL.into_iter().filter(|fault| *fault != Self::PortsNotListening)
+    }
 
     /// Returns the type of the fault's condition, which is also its reason.
     #[must_use]
@@ -69,13 +100,20 @@ impl NodeFault {
             Self::HostPathFull => "HostPathFull",
             Self::DiskFailed => "DiskFailed",
             Self::UpstreamDnsUnavailable => "UpstreamDnsUnavailable",
+            Self::ContainersFailing => "ContainersFailing",
+            Self::VolumeDiskFailing => "VolumeDiskFailing",
+            Self::ServicesUnreachable => "ServicesUnreachable",
+            Self::PodTrafficBlocked => "PodTrafficBlocked",
+            Self::PeersUnreachable => "PeersUnreachable",
+            Self::PublishedPortsUnreachable => "PublishedPortsUnreachable",
+            Self::PortsNotListening => "PortsNotListening",
         }
     }
 
     /// Returns whether a node with this fault is not Ready.
     #[must_use]
     pub const fn prevents_readiness(self) -> bool {
-        matches!(self, Self::HostUnfit | Self::DiskFailed | Self::SafeMode)
+        matches!(self, Self::HostUnfit | Self::DiskFailed | Self::SafeMode | Self::ContainersFailing)
     }
 
     /// Returns what an operator can do about this fault.
@@ -84,6 +122,15 @@ impl NodeFault {
         match self {
             Self::ClockSkew | Self::HostDegraded | Self::HostUnfit | Self::KubeletPortUnavailable => {
                 "run `quorate doctor` on the machine"
+            }
+            Self::ContainersFailing
+            | Self::VolumeDiskFailing
+            | Self::ServicesUnreachable
+            | Self::PodTrafficBlocked
+            | Self::PeersUnreachable
+            | Self::PublishedPortsUnreachable => "the node tests this again by itself; so does `quorate doctor` there",
+            Self::PortsNotListening => {
+                "publish the port on which the program listens, and let it listen on 0.0.0.0 instead of 127.0.0.1"
             }
             Self::SafeMode => "this is a bug: delete the objects that were applied last, and report the daemon's log",
             Self::ObjectsSkipped | Self::IngressDegraded => {
@@ -105,10 +152,18 @@ impl NodeFault {
         }
     }
 
+    /// Returns the condition of this fault, if `node` reports it.
+    #[must_use]
+    pub fn condition(self, node: &Object) -> Option<Condition<'_>> {
+        let condition = node.as_node().status().condition(self.condition_type()).filter(|found| found.is_true())?;
+        // After a rollback, the earlier release leaves the conditions that it does not know in place.
+        let is_outdated = self >= Self::SafeMode && !node.supports(Capability::SelfTest);
+        (!is_outdated).then_some(condition)
+    }
+
     /// Returns the message of this fault, if `node` reports it.
     #[must_use]
     pub fn message(self, node: &Object) -> Option<&str> {
-        let condition = node.as_node().status().condition(self.condition_type())?;
-        condition.is_true().then(|| condition.message().unwrap_or_default())
+        Some(self.condition(node)?.message().unwrap_or_default())
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use quorate_proto::rpc::cluster::NodeRole;
 
-pub use crate::object::field_cache::{DOCKER_RUNTIME, NATIVE_RUNTIME};
+pub use crate::object::field_cache::{DOCKER_RUNTIME, NATIVE_RUNTIME, PLACEHOLDER_LABEL};
 use crate::{object::Object, release::Release};
 
 /// The label that names the role of a node that is not a member.
@@ -60,6 +60,12 @@ pub fn set_role(node: &mut Object, role: NodeRole) {
         NodeRole::Member => node.unset(&["metadata", "labels", ROLE_LABEL]),
         role => node.set(&["metadata", "labels", ROLE_LABEL], role.name()),
     }
+}
+
+/// Returns whether a Node has the [`PLACEHOLDER_LABEL`].
+#[must_use]
+pub fn is_placeholder(node: &Object) -> bool {
+    node.label(PLACEHOLDER_LABEL).is_some()
 }
 
 /// Returns whether a node is a witness, which has neither pods nor a data plane.

@@ -24,6 +24,9 @@ pub use crate::{
 /// running.
 pub const CONTAINERS_ENDED: &str = "ContainersEnded";
 
+/// The reason of a Node's `Ready` condition while its runtime fails, and its containers may still run.
+pub const RUNTIME_NOT_READY: &str = "RuntimeNotReady";
+
 /// The not-ready reason of a node that is stopping its pods because its machine shuts down.
 pub const NODE_SHUTDOWN: &str = "NodeShutdown";
 

@@ -187,6 +187,11 @@ impl Snapshot {
         (!node.as_node().is_retired()).then_some(node)
     }
 
+    /// Iterates over the Nodes by name, without the placeholders, which have no machine.
+    pub fn nodes(&self) -> impl Iterator<Item = &Arc<Stored>> {
+        self.list(&NODES).filter(|node| !crate::node_role::is_placeholder(&node.object))
+    }
+
     /// Returns the PersistentVolume that a claim names. The volume need not name the claim in return.
     #[must_use]
     pub fn named_volume(&self, claim: &Object) -> Option<&Arc<Stored>> {

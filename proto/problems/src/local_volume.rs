@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_objects::{
     compose::{self, FILL_SOURCE},
     diagnosis::{Finding, Inspector},
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS},
+    kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
 };
 use quorate_proto::{clock::Timestamp, rpc::volume::Phase};
@@ -52,7 +52,7 @@ pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut
         report.add(&claim, check_usage(inspector, &claim));
         report.add(&claim, check_measurement(inspector, warnings, &claim));
     }
-    for stored in snapshot.list(&NODES) {
+    for stored in snapshot.nodes() {
         let node = stored.object.unparsed();
         report.add(&node, check_disk_rollback(&node));
     }

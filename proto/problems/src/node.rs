@@ -1,8 +1,9 @@
 //! Node checks: readiness, resource pressure and faults of the machine.
 
 use quorate_objects::{
+    closed_port::ClosedPort,
     diagnosis::{Finding, Inspector, explain_command},
-    kinds::NODES,
+    kinds::PODS,
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::{Object, PRESSURE_CONDITIONS},
     ports::Protocol,
@@ -13,10 +14,28 @@ use quorate_routing::endpoints::host_ports;
 use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message};
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
-    for stored in inspector.snapshot.list(&NODES) {
+    for stored in inspector.snapshot.nodes() {
         let node = stored.object.unparsed();
         report.add(&node, check(&node));
         report.add(&node, check_sctp_host_ports(&node, inspector.snapshot));
+        report_closed_ports(&node, inspector.snapshot, report);
+    }
+}
+
+/// Reports the published ports on which a node has found no listener, as problems of their pods.
+fn report_closed_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) {
+    if !node.as_node().is_ready() {
+        return;
+    }
+    for closed in ClosedPort::reported_by(node) {
+        let Some(stored) = snapshot.find(&PODS, Some(&closed.namespace), &closed.pod) else { continue };
+        let pod = stored.object.as_pod();
+        // A node speaks only for its own pods, and one that is not ready has a problem of its own.
+        if pod.node_name() == Some(node.name()) && pod.is_ready() {
+            let cause = format!("its TCP port {} is published, but nothing listens on it", closed.port);
+            let finding = Finding::warning("PortNotListening", cause).hint(NodeFault::PortsNotListening.hint());
+            report.add(&stored.object, [finding]);
+        }
     }
 }
 
@@ -45,12 +64,10 @@ fn check(node: &Object) -> Vec<Finding> {
     }
     let mut findings = Vec::new();
     let mut is_explained = false;
-    for fault in NodeFault::ALL {
-        let Some(condition) = status.condition(fault.condition_type()).filter(|found| found.is_true()) else {
-            continue;
-        };
+    for fault in NodeFault::of_machine() {
+        let Some(condition) = fault.condition(node) else { continue };
         is_explained |= fault.prevents_readiness();
-        let finding = if fault.prevents_readiness() {
+        let finding = if fault.prevents_readiness() || NodeFault::DISCOURAGING.contains(&fault) {
             Finding::error(fault.condition_type(), message(condition))
         } else {
             Finding::warning(fault.condition_type(), message(condition))

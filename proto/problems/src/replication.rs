@@ -4,7 +4,7 @@
 
 use quorate_objects::{
     diagnosis::{Finding, Inspector, enumerate},
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES},
+    kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STORAGECLASSES},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -68,7 +68,7 @@ fn check_support(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
     if !persistent_volume::is_replicated_class(&class.object) {
         return None;
     }
-    let nodes = || snapshot.list(&NODES).map(|stored| &stored.object);
+    let nodes = || snapshot.nodes().map(|stored| &stored.object);
     let supported = nodes().filter(|node| replicated_volume::is_supported(node)).count();
     if supported >= 2 {
         return None;
@@ -126,7 +126,7 @@ fn check_spare(snapshot: &Snapshot, volume: &ReplicatedVolume, copies: &[CopySta
         let is_usable = replicated_volume::is_supported(node) && node.as_node().is_ready() && !is_cordoned;
         is_usable && volume.record.replica(node.name()).is_none()
     };
-    if volume.record.replacement.is_some() || snapshot.list(&NODES).any(|stored| is_spare(&stored.object)) {
+    if volume.record.replacement.is_some() || snapshot.nodes().any(|stored| is_spare(&stored.object)) {
         return None;
     }
     let cause = format!("no other node can take the place of node {} for its second copy", away.node);

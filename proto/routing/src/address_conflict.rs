@@ -172,7 +172,7 @@ pub fn settings_warnings(settings: &NetworkSettings, snapshot: &Snapshot) -> Vec
             warnings.push(format!("the part of the `address-pool` in the cluster's range {range} is skipped"));
         }
     }
-    let of_nodes = snapshot.list(&NODES).flat_map(|node| node.object.as_node().addresses());
+    let of_nodes = snapshot.nodes().flat_map(|node| node.object.as_node().addresses());
     for address in of_nodes.filter(|address| pool.iter().any(|part| part.contains(address))).take(MAX_WARNINGS) {
         warnings.extend(check.conflict(address).map(|conflict| format!("{conflict}, so the `address-pool` skips it")));
     }

@@ -58,6 +58,9 @@ pub(crate) use self::{
 /// does not list.
 pub const ALL_PORTS: &str = "quorate.dev/all-ports";
 
+/// The labels with which kube-proxy ignores a Service, whatever their values.
+const FOREIGN_LABELS: [&str; 2] = ["service.kubernetes.io/headless", "service.kubernetes.io/service-proxy-name"];
+
 /// Maximum number of endpoints of all ports of one Service together. Every node holds them all.
 pub const MAX_PORT_ENDPOINTS: usize = 1 << 16;
 
@@ -112,6 +115,8 @@ pub struct Routing {
     pub preference: Preference,
     /// Unlisted ports and protocols of the cluster IP lead to the same port of a pod ([`ALL_PORTS`]).
     pub all_ports: bool,
+    /// A label leaves the Service's addresses to another proxy. DNS and the Ingress still use it.
+    pub is_foreign: bool,
 }
 
 /// The default timeout of session affinity in seconds, as in Kubernetes.
@@ -390,6 +395,7 @@ fn service_endpoints(
             _ => Preference::None,
         },
         all_ports: false,
+        is_foreign: service.metadata.labels.iter().flatten().any(|(key, _)| FOREIGN_LABELS.contains(&key.as_str())),
     };
     let selected: Vec<(&Object, Endpoint)> =
         pods.iter().filter_map(|pod| Some((&pod.object, endpoint(&name, &pod.object, dual_stack)?))).collect();

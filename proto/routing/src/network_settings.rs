@@ -29,7 +29,10 @@ const KEYS: &str = "address-pool, cluster-address, dns-hosts, dns-stub-domains, 
     ingress-http-port, ingress-https-port, ingress-access-log, acme-directory, acme-email, acme-ca, \
     ingress-ports-service, ingress-trusted-proxies, ingress-proxy-protocol, ingress-default-certificate, \
     ingress-hsts-max-age, ingress-hsts-include-subdomains, ingress-hsts-preload, acme-proxy, acme-eab-secret, \
-    acme-dns-secret, kubelet-port";
+    acme-dns-secret, kubelet-port, ingress-upstream-keepalive-timeout";
+
+/// The longest time for which the Ingress controller keeps an idle connection to a backend, and the default.
+pub const MAX_KEEP_ALIVE_SECONDS: u8 = 60;
 
 /// One year, in seconds.
 const DEFAULT_HSTS_MAX_AGE: u32 = 31_536_000;
@@ -63,6 +66,8 @@ pub struct NetworkSettings {
     pub ingress_default_certificate: Option<(String, String)>,
     /// The value of the header `Strict-Transport-Security`.
     pub ingress_hsts: Option<String>,
+    /// The idle time after which a connection to a backend is not reused.
+    pub ingress_keep_alive_seconds: u8,
     /// The URL of the ACME server's directory.
     pub acme_directory: String,
     /// The contact address of the ACME account.
@@ -124,6 +129,7 @@ impl Default for NetworkSettings {
             ingress_proxy_protocol: Vec::new(),
             ingress_default_certificate: None,
             ingress_hsts: Hsts::DEFAULT.header_value(),
+            ingress_keep_alive_seconds: MAX_KEEP_ALIVE_SECONDS,
             acme_directory: DEFAULT_ACME_DIRECTORY.to_owned(),
             acme_email: None,
             acme_ca: String::new(),
@@ -188,6 +194,10 @@ impl NetworkSettings {
             "ingress-default-certificate" => {
                 let name = optional.map(system_secret).transpose()?;
                 self.ingress_default_certificate = name.map(|name| (NAMESPACE.to_owned(), name));
+            }
+            "ingress-upstream-keepalive-timeout" => {
+                let seconds = value.parse().ok().filter(|seconds| *seconds <= MAX_KEEP_ALIVE_SECONDS);
+                self.ingress_keep_alive_seconds = seconds.ok_or_else(|| invalid("0 to 60 seconds", value))?;
             }
             "kubelet-port" => self.kubelet_port = optional.map(port).transpose()?,
             "acme-proxy" => self.acme_proxy = optional.map(proxy_url).transpose()?,
@@ -361,6 +371,7 @@ mod tests {
             ("acme-proxy", "socks5://proxy.example"),
             ("acme-dns-secret", "shop/dns"),
             ("kubelet-port", "true"),
+            ("ingress-upstream-keepalive-timeout", "61"),
         ] {
             assert!(parse(key, value).unwrap_err().to_string().ends_with(&format!("not `{value}`")), "{key}");
         }

@@ -5,5 +5,6 @@
 //!
 //! The crate is pure: it does no I/O, reads no clock and draws no random numbers.
 
+pub mod go_types;
 pub mod patch;
 pub mod schema;

@@ -20,6 +20,7 @@ use quorate_objects::kinds::{Kind, Registry};
 use serde_json::{Map, Value};
 
 use self::field_table::{Rule, TABLE, TypeRow};
+pub(crate) use self::quantities::parse as parse_quantity;
 pub use self::{
     field_path::{Path, Step},
     field_table::{FieldType, MergeStrategy, SupportLevel},

@@ -146,7 +146,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("node/launcher", &["proto", "node/sys/host", "node/sys/fs", "node/sys/process", "node/sys/tar"]),
-    ("node/upgrade", &["proto", "proto/objects", "node/launcher", "node/net/peer", "node/api/server"]),
+    ("node/upgrade", &["proto", "proto/objects", "node/sys/fs", "node/launcher", "node/net/peer", "node/api/server"]),
     ("tests/repo", &[]),
     (
         "node/daemon",
@@ -362,7 +362,7 @@ const CONFINED_CRATES: &[(&str, &[&str])] = &[
     ("openraft", &["raft/"]),
     ("rocksdb", &["raft/"]),
     ("quinn", &["node/net/mesh/"]),
-    ("rustls", &["node/net/mesh/", "node/runtime/pull/src/tls.rs"]),
+    ("rustls", &["node/net/mesh/", "node/runtime/pull/src/tls"]),
     ("rcgen", &["node/net/mesh/"]),
     ("bollard", &["node/runtime/docker/"]),
     ("bincode", &["proto/src/codec.rs"]),

@@ -1,24 +1,26 @@
 //! Chaos test of an unattended site: power cuts, wrong clocks, changed hosts and upgrades, under a
 //! workload with an Ingress, floating addresses and a volume.
 //!
-//! Invariant: the test undoes only what the world would undo: it restores the power and sets the
-//! clocks. Everything else is the cluster's job.
+//! Invariant: the test undoes only what the world would undo: it restores the power, sets the
+//! clocks and removes its firewalls. Everything else is the cluster's job.
 
 mod faults;
 mod load;
+mod oracle;
 mod workload;
 
 use std::{env, sync::atomic::AtomicBool, thread, time::Duration};
 
 use quorate_tests::e2e::{
     cluster::DevCluster,
-    wait::{format_elapsed, now, sleep_for, wait_for},
+    wait::{ensure, format_elapsed, now, sleep_for, wait_for},
 };
 use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
 use self::{
     faults::{FaultKind, Injector},
     load::{Acknowledged, StopOnDrop},
+    oracle::Oracle,
 };
 
 /// Time that the site has to become healthy after a fault. It includes the pods' restart backoff.
@@ -37,13 +39,15 @@ fn site_recovers_from_every_fault() {
 
     let acknowledged = Acknowledged::default();
     let is_stopped = AtomicBool::new(false);
-    let mut injector = Injector::new(&cluster);
+    let oracle = Oracle::default();
+    let mut injector = Injector::new(&cluster, &oracle);
     let mut rounds = 0;
     let started = now();
     thread::scope(|scope| {
         let _stop = StopOnDrop(&is_stopped);
         scope.spawn(|| acknowledged.write_to_volume(&is_stopped));
         scope.spawn(|| acknowledged.write_to_store(&cluster, &is_stopped));
+        scope.spawn(|| oracle.watch(&cluster, &is_stopped));
         let mut remaining = Vec::new();
         while rounds < FaultKind::ALL.len() || started.elapsed() < duration {
             if remaining.is_empty() {
@@ -58,19 +62,23 @@ fn site_recovers_from_every_fault() {
             let injected = now();
             wait_until_healthy(&cluster);
             println!("  healthy after {}", format_elapsed(injected));
+            oracle.expect(Vec::new());
             acknowledged.wait_for_new_writes();
             acknowledged.assert_nothing_is_lost(&cluster);
             workload::assert_cron_job_never_ran(&cluster);
         }
     });
     println!("{rounds} rounds in {}; none of {acknowledged} was lost", format_elapsed(started));
+    println!("`problems` explained all {} outages of a minute", oracle.explained_outages());
 }
 
 fn wait_until_healthy(cluster: &DevCluster) {
     wait_for("a healthy site", RECOVERY_TIMEOUT, || {
         // Each check starts several processes, and the recovering hosts need the CPU.
         sleep_for(Duration::from_millis(500));
-        workload::check_health(cluster)
+        workload::check_health(cluster)?;
+        let problems = crate::self_test::problems(cluster)?;
+        ensure(problems.is_empty(), format!("{problems:#?}"))
     });
 }
 

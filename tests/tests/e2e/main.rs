@@ -57,6 +57,7 @@ mod prometheus;
 mod restart;
 mod rollout;
 mod scheduling;
+mod self_test;
 mod service_host;
 mod service_routing;
 mod services;

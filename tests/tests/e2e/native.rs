@@ -1,5 +1,6 @@
 //! Hosts with the native runtime, alone and beside hosts with Docker.
 
+mod images;
 mod mixed;
 mod network;
 mod node;

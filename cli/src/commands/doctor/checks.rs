@@ -28,12 +28,16 @@ const SLOW_FSYNC: Duration = Duration::from_millis(50);
 const MIN_FREE_BYTES: u64 = 128 << 20;
 const LOW_FREE_BYTES: u64 = 2 << 30;
 
+/// The number of files that one large image can have.
+const LOW_FREE_INODES: u64 = 50_000;
+
 /// Measurements of the data directory's file system.
 #[derive(Debug)]
 pub(super) struct DiskFacts {
     /// The duration of each synchronous write.
     pub(super) latencies: Vec<Duration>,
     pub(super) free_bytes: u64,
+    pub(super) free_inodes: Option<u64>,
     pub(super) is_in_memory: bool,
 }
 
@@ -203,7 +207,7 @@ pub(super) fn mtu(interfaces: io::Result<Vec<Interface>>, pod_mtu: u16) -> Vec<F
 
 pub(super) fn disk(data: &Path, facts: io::Result<DiskFacts>) -> Vec<Finding> {
     let data = data.display();
-    let DiskFacts { mut latencies, free_bytes, is_in_memory } = match facts {
+    let DiskFacts { mut latencies, free_bytes, free_inodes, is_in_memory } = match facts {
         Ok(facts) => facts,
         Err(error) => {
             let fix = "run the command as root, or choose a writable --data-dir";
@@ -231,7 +235,11 @@ pub(super) fn disk(data: &Path, facts: io::Result<DiskFacts>) -> Vec<Finding> {
         MIN_FREE_BYTES..LOW_FREE_BYTES => Finding::warning("disk", space, fix),
         _ => Finding::ok("disk", space),
     };
-    vec![latency, space]
+    let inodes = free_inodes.filter(|free| *free < LOW_FREE_INODES).map(|free| {
+        let fix = "delete files, or move --data-dir; `df -i` shows the usage";
+        Finding::warning("disk", format!("{data} has room for only {free} more files"), fix)
+    });
+    [latency, space].into_iter().chain(inodes).collect()
 }
 
 #[cfg(test)]
@@ -262,7 +270,7 @@ mod tests {
         let interface = |mtu, is_default| Interface { name: "eth0".to_owned(), mtu, is_default };
         let measured = |millis, free_bytes, is_in_memory| {
             let latencies = vec![Duration::from_millis(millis), Duration::from_millis(1)];
-            disk(Path::new("/data"), Ok(DiskFacts { latencies, free_bytes, is_in_memory }))
+            disk(Path::new("/data"), Ok(DiskFacts { latencies, free_bytes, free_inodes: None, is_in_memory }))
         };
         let cgroups = |unified, legacy| cgroups(requirements::cgroups(unified, legacy, &[]));
         let old_unit = UnitState { runs_other_command: true, path: "/etc/old".to_owned(), ..UnitState::default() };

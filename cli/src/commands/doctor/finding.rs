@@ -11,6 +11,8 @@ use quorate_proto::error::ApiError;
 pub(super) enum Level {
     /// The check passed.
     Ok,
+    /// There was nothing to check.
+    Skipped,
     /// An optional feature is unavailable.
     Note,
     /// A node runs, but with a limitation or a risk.
@@ -31,6 +33,10 @@ pub(super) struct Finding {
 impl Finding {
     pub(super) fn ok(check: &'static str, message: impl Into<String>) -> Self {
         Self { level: Level::Ok, check, message: message.into(), fix: None }
+    }
+
+    pub(super) fn skipped(check: &'static str, message: impl Into<String>) -> Self {
+        Self { level: Level::Skipped, ..Self::ok(check, message) }
     }
 
     pub(super) fn warning(check: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Self {
@@ -57,6 +63,7 @@ pub(super) fn print(findings: &[Finding], out: &mut dyn Write) -> io::Result<()>
     for Finding { level, check, message, fix } in findings {
         let level = match level {
             Level::Ok => "ok",
+            Level::Skipped => "skip",
             Level::Note => "note",
             Level::Warning => "WARN",
             Level::Failure => "FAIL",

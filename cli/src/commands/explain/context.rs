@@ -15,6 +15,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector},
     kinds::{EVENTS, INGRESSES, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PODS, SERVICES},
     meta::age,
+    node_fault::NodeFault,
     object::Object,
     snapshot::Snapshot,
 };
@@ -26,6 +27,14 @@ use super::{ingress, listening::PortTests, network_policy, node, pod, service, w
 /// Maximum number of warning events shown per object, newest first.
 const MAX_WARNINGS: usize = 2;
 
+/// The faults with which a node's self-test reports traffic that does not arrive.
+const NETWORK_FAULTS: [NodeFault; 4] = [
+    NodeFault::PublishedPortsUnreachable,
+    NodeFault::ServicesUnreachable,
+    NodeFault::PodTrafficBlocked,
+    NodeFault::PeersUnreachable,
+];
+
 /// A snapshot of all objects that an explanation may refer to.
 pub(super) struct ExplainContext {
     pub(super) objects: Snapshot,
@@ -34,7 +43,7 @@ pub(super) struct ExplainContext {
     pub(super) client: Option<Object>,
     /// The leader's latest reasons why the object is pending.
     pub(super) leader_reasons: Vec<String>,
-    /// The problems that the cluster reports. Fetched only for an Ingress of the built-in class, and for claims.
+    /// The problems that the cluster reports. Fetched only for Services, claims and the built-in Ingress class.
     pub(super) reported_problems: Vec<Problem>,
     /// The tests of the ports to which the object leads.
     pub(super) port_tests: PortTests,
@@ -98,6 +107,20 @@ impl ExplainContext {
     /// Records something that the explanation leaves out.
     pub(super) fn mark_unchecked(&mut self, what: &str, because: &str) {
         self.unchecked.entry(because.to_owned()).or_default().insert(what.to_owned());
+    }
+
+    /// Returns the nodes' problems that stand in the way of requests, and those with one of `other_reasons`.
+    /// They are only warnings, because other nodes may still serve the object.
+    pub(super) fn node_findings(&self, other_reasons: &[&'static str]) -> Vec<Finding> {
+        let reasons = || NETWORK_FAULTS.map(NodeFault::condition_type).into_iter().chain(other_reasons.iter().copied());
+        let mut findings = Vec::new();
+        for problem in &self.reported_problems {
+            let cause = || format!("node/{}: {}", problem.object.name, problem.cause);
+            findings.extend(
+                reasons().find(|reason| *reason == problem.reason).map(|reason| Finding::warning(reason, cause())),
+            );
+        }
+        findings
     }
 
     /// Appends the problems of a claim's replication. The claim is in the namespace of `object`.

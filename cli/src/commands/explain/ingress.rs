@@ -58,10 +58,8 @@ pub(super) fn explain(context: &ExplainContext, object: &Object, explanation: &m
     if let Some(finding) = ingress::check_class(inspector, object) {
         trace.add(1, &finding);
     }
-    for problem in context.reported_problems.iter().filter(|problem| problem.reason == PROXY_FAILING) {
-        // It is only a warning, because other nodes may still serve the Ingress.
-        let cause = format!("node/{}: {}", problem.object.name, problem.cause);
-        trace.add(1, &Finding::warning(PROXY_FAILING, cause));
+    for finding in context.node_findings(&[PROXY_FAILING]) {
+        trace.add(1, &finding);
     }
     for entry in ingress::own_tls_entries(inspector, object) {
         trace_certificate(context, object, &entry, &mut trace);

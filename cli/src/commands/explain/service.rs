@@ -20,6 +20,9 @@ pub(super) fn explain(context: &ExplainContext, object: &Object, explanation: &m
     if object.as_service().alias_target().is_none() && object.as_service().cluster_ip().is_none() {
         explanation.line(1, "it has no cluster IP yet");
     }
+    for finding in context.node_findings(&[]) {
+        explanation.finding(1, &finding);
+    }
     let mut is_tested = false;
     for port in object.as_service().ports() {
         match context.port_tests.state(object, port, &pods) {

@@ -20,9 +20,6 @@ use tokio::{
 use super::{RESTART_CODE, StopSignals, handover::Handover};
 use crate::service::notify::{self, Relay};
 
-/// Time after which a crash no longer counts as one at startup.
-const STARTUP_PERIOD: Duration = Duration::from_secs(60);
-
 /// Time that a program has to stop after its trial has expired.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -69,9 +66,7 @@ pub(super) async fn supervise(installation: &Installation, launch: &Launch) -> i
     };
 
     let mut trial = pin!(sleep(launch.trial_timeout.unwrap_or_default()));
-    let mut startup = pin!(sleep(STARTUP_PERIOD));
     let mut relaying = pin!(Relay::run(relay.as_ref()));
-    let mut is_starting = true;
     let mut is_stopping = false;
     let status = loop {
         tokio::select! {
@@ -92,12 +87,6 @@ pub(super) async fn supervise(installation: &Installation, launch: &Launch) -> i
                     return end_trial(&mut child, &mut signals, &handover).await;
                 }
             }
-            () = &mut startup, if is_starting => {
-                is_starting = false;
-                if let Err(error) = installation.record_stable(launch) {
-                    tracing::warn!(error = chain(&error), "failed to save the upgrade state");
-                }
-            }
             never = &mut relaying => match never {},
         }
     };
@@ -112,7 +101,7 @@ pub(super) async fn supervise(installation: &Installation, launch: &Launch) -> i
     if code == RESTART_CODE {
         return Ok(Outcome::Relaunch);
     }
-    Ok(after_failure(installation, launch, &describe_exit(status, error), is_starting && code != 0, code))
+    Ok(after_failure(installation, launch, &describe_exit(status, error), code != 0, code))
 }
 
 fn spawn(program: &Path, handover: &File, relay: Option<&Relay>) -> io::Result<Child> {
@@ -164,11 +153,11 @@ fn receive_reply(handover: &File) -> Option<String> {
     reply.error
 }
 
-fn after_failure(installation: &Installation, launch: &Launch, how: &str, is_startup_crash: bool, code: u8) -> Outcome {
+fn after_failure(installation: &Installation, launch: &Launch, how: &str, is_crash: bool, code: u8) -> Outcome {
     if code != 0 {
         tracing::error!("the staged version {how}");
     }
-    match installation.record_exit(launch, how, is_startup_crash) {
+    match installation.record_exit(launch, how, is_crash) {
         Ok(AfterExit::Relaunch) => Outcome::Relaunch,
         Ok(AfterExit::Exit) => Outcome::Exit(code),
         Err(error) => {

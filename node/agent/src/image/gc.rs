@@ -1,9 +1,8 @@
 //! Image garbage collection: the policy (pure) and the task that applies it.
 //!
 //! As in the kubelet, collection starts above 85% disk usage and removes the least recently used
-//! images until usage is 80%. After a pull or import fails for lack of space, all eligible images
-//! are removed: the runtime has already deleted the partial image, so the disk looks emptier than it
-//! was.
+//! images until usage is 80%. After an image did not fit, it frees the space that the image needs, but
+//! only if it can free that much.
 //!
 //! Unlike the kubelet, the agent keeps every image that the cluster may still start, because its
 //! registry may no longer have it. A loaded image has no registry, so its last copy is kept even if
@@ -37,7 +36,7 @@ use quorate_proto::{
 };
 use quorate_runtime::{Container, DiskSpace, LocalImage, RunState, Runtime, RuntimeError};
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use crate::image::ImagePeers;
 
@@ -49,6 +48,33 @@ const LOW_THRESHOLD: u64 = 80;
 const GC_INTERVAL: Duration = Duration::from_secs(300);
 /// Minimum time since last use. A more recently used image may be needed again soon.
 const MIN_UNUSED_AGE: Duration = Duration::from_secs(120);
+
+/// Maximum number of waiting requests for space.
+pub(crate) const MAX_SPACE_REQUESTS: usize = 16;
+
+/// Returns the free space to ask for after an image did not fit into `free` bytes. `required` is a
+/// lower bound. If it says nothing new, each attempt gets a quarter more than the last.
+pub(crate) const fn space_to_request(required: u64, free: u64) -> u64 {
+    if required > free { required } else { free.saturating_add(free / 4 + 1) }
+}
+
+/// The point at which a collection stops.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// Usage is at [`LOW_THRESHOLD`].
+    LowUsage,
+    /// This many bytes are free.
+    FreeBytes(u64),
+}
+
+impl Goal {
+    const fn is_reached(self, disk: DiskSpace) -> bool {
+        match self {
+            Self::LowUsage => !usage_exceeds(disk, LOW_THRESHOLD),
+            Self::FreeBytes(bytes) => disk.free >= bytes,
+        }
+    }
+}
 
 /// The images that the cluster may still start.
 #[derive(Debug, Default)]
@@ -193,29 +219,27 @@ fn removable<'a>(
     images
 }
 
-/// Waits until the next collection is due. Returns its high and low thresholds in percent.
-async fn wait_for_next_run(disk_full: &Notify) -> (u64, u64) {
-    tokio::select! {
-        () = disk_full.notified() => (0, 0),
-        () = tokio::time::sleep(GC_INTERVAL) => (HIGH_THRESHOLD, LOW_THRESHOLD),
-    }
-}
-
-/// Runs garbage collection periodically, and whenever `disk_full` is notified.
+/// Runs garbage collection periodically, whenever `disk_pressure` is notified, and for each request
+/// for free bytes.
 pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
     peers: Arc<dyn ImagePeers>,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     clock: Arc<dyn Clock>,
-    disk_full: Arc<Notify>,
+    disk_pressure: Arc<Notify>,
+    mut requested_space: mpsc::Receiver<u64>,
     task: TaskHandle,
 ) {
     // When each image was last seen in use, or else first seen.
     let mut last_used = BTreeMap::new();
     loop {
-        let thresholds = wait_for_next_run(&disk_full).await;
+        let requested = tokio::select! {
+            Some(bytes) = requested_space.recv() => Some(bytes),
+            () = disk_pressure.notified() => None,
+            () = tokio::time::sleep(GC_INTERVAL) => None,
+        };
         let snapshot = Arc::clone(&snapshots.borrow());
-        match collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, thresholds).await {
+        match collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, requested).await {
             Ok(()) => task.succeeded(),
             Err(error) => {
                 tracing::warn!(%error, "image garbage collection failed");
@@ -231,17 +255,35 @@ async fn collect_garbage(
     snapshot: &Snapshot,
     last_used: &mut BTreeMap<String, Instant>,
     clock: &dyn Clock,
-    (high, low): (u64, u64),
+    requested: Option<u64>,
 ) -> Result<(), RuntimeError> {
+    runtime.prune_downloads(clock.system_wall()).await?;
     let (images, listed, now) = (runtime.images().await?, runtime.list().await?, clock.now());
-    let (finished_at, first) = (offload(|| finish_times(&listed, snapshot, clock)), last_used.is_empty());
+    let (mut finished_at, first) = (offload(|| finish_times(&listed, snapshot, clock)), last_used.is_empty());
     update_last_used(last_used, &images, &listed, &finished_at, now);
+    let disk = runtime.image_disk_space().await?;
+    let is_almost_full = usage_exceeds(disk, HIGH_THRESHOLD);
+    let requested = requested.filter(|bytes| *bytes > disk.free);
     // The referenced images are unknown until a snapshot is loaded.
-    if !usage_exceeds(runtime.image_disk_space().await?, high) || snapshot.revision() == Revision(0) {
+    if (!is_almost_full && requested.is_none()) || snapshot.revision() == Revision(0) {
         return Ok(());
     }
     let referenced = offload(|| ReferencedImages::from_snapshot(snapshot));
-    let cleanup = GcRun { runtime, peers, referenced, last_used, now, low };
+    // An image of finished pods counts as unused here. Its last use is when they finished.
+    let released: Vec<_> = images.iter().map(|image| LocalImage { in_use: false, ..image.clone() }).collect();
+    let reclaimable = removable(&released, &referenced, last_used, now);
+    let attainable = disk.free.saturating_add(reclaimable.iter().map(|image| image.size).sum());
+    let goal = match requested.filter(|bytes| *bytes <= attainable) {
+        Some(bytes) => Goal::FreeBytes(bytes),
+        None if is_almost_full => Goal::LowUsage,
+        None => return Ok(()),
+    };
+    if goal != Goal::LowUsage {
+        // A pod's logs are given up only for the sake of its image.
+        let frees_image = |container: &Container| reclaimable.iter().any(|image| image.id == container.image_id);
+        finished_at.retain(|uid, _| listed.iter().any(|container| container.pod.uid == *uid && frees_image(container)));
+    }
+    let cleanup = GcRun { runtime, peers, referenced, last_used, now, goal };
     // Defer to the next run if images were removed, since that may suffice. Also do so on the first
     // run, when last-used times are not known yet.
     if cleanup.remove_images(&images).await? || first {
@@ -249,7 +291,7 @@ async fn collect_garbage(
     }
     cleanup.remove_finished_pods(&listed, finished_at).await?;
     let disk = runtime.image_disk_space().await?;
-    if usage_exceeds(disk, LOW_THRESHOLD) {
+    if !goal.is_reached(disk) {
         let (size, free) = (disk.size >> 20, disk.free >> 20);
         tracing::warn!(%size, %free, "image disk is almost full (sizes in MiB) and no unused image is left to remove");
     }
@@ -263,15 +305,15 @@ struct GcRun<'a> {
     referenced: ReferencedImages,
     last_used: &'a BTreeMap<String, Instant>,
     now: Instant,
-    low: u64,
+    goal: Goal,
 }
 
 impl GcRun<'_> {
     async fn is_done(&self) -> Result<bool, RuntimeError> {
-        Ok(!usage_exceeds(self.runtime.image_disk_space().await?, self.low))
+        Ok(self.goal.is_reached(self.runtime.image_disk_space().await?))
     }
 
-    /// Removes eligible images until the low threshold is reached. Returns whether any was removed.
+    /// Removes eligible images until the goal is reached. Returns whether any was removed.
     async fn remove_images(&self, images: &[LocalImage]) -> Result<bool, RuntimeError> {
         let mut removed = false;
         for image in removable(images, &self.referenced, self.last_used, self.now) {
@@ -291,8 +333,7 @@ impl GcRun<'_> {
         Ok(removed)
     }
 
-    /// Removes the containers of finished pods, and the images that this frees, until the low
-    /// threshold is reached.
+    /// Removes the containers of finished pods, and the images that this frees, until the goal is reached.
     async fn remove_finished_pods(
         &self,
         listed: &[Container],

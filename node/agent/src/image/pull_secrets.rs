@@ -18,6 +18,7 @@ use quorate_objects::{
 };
 use quorate_proto::rpc::image::ImageName;
 use quorate_runtime::Credentials;
+use quorate_runtime::registry_pattern::{DOCKER_HUB_HOSTS, match_len};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
@@ -35,8 +36,6 @@ struct SecretFormat {
 const CONFIG_JSON: SecretFormat = SecretFormat { type_: "kubernetes.io/dockerconfigjson", key: ".dockerconfigjson" };
 /// The format of the older `~/.dockercfg`, which consists of the entries.
 const LEGACY_CONFIG: SecretFormat = SecretFormat { type_: "kubernetes.io/dockercfg", key: ".dockercfg" };
-/// Host names of Docker Hub, the default registry.
-const DOCKER_HUB_HOSTS: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
 /// The server address of Docker Hub that every engine version recognises.
 const DOCKER_HUB_ADDRESS: &str = "https://index.docker.io/v1/";
 
@@ -107,7 +106,7 @@ fn from_secrets<'a>(
             }
         };
         for (registry, entry) in entries {
-            let Some(prefix_len) = match_len(&registry, image) else { continue };
+            let Some(prefix_len) = match_len(&registry, image.registry(), image.repository()) else { continue };
             match credentials(image, &entry) {
                 Entry::Valid(credentials) => candidates.push(Candidate { prefix_len, credentials }),
                 Entry::Empty => {}
@@ -148,37 +147,6 @@ fn entries(snapshot: &Snapshot, namespace: &str, name: &str) -> Result<Map<Strin
     })?;
     let entries = if format == CONFIG_JSON { &content["auths"] } else { &content };
     entries.as_object().cloned().ok_or(PullSecretError::NoRegistries { secret, key })
-}
-
-/// Returns the length of the repository prefix that `registry` matches, or `None` if it does not
-/// match the image.
-fn match_len(registry: &str, image: &ImageName) -> Option<usize> {
-    let registry = registry.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/');
-    let (host, path) = registry.split_once('/').unwrap_or((registry, ""));
-    // `docker login` may record the URL of the registry's API, whose path is not a repository.
-    let prefix = if matches!(path, "v1" | "v2") { "" } else { path };
-    let same_host = if DOCKER_HUB_HOSTS.contains(&host) {
-        DOCKER_HUB_HOSTS.contains(&image.registry())
-    } else {
-        host_matches(host, image.registry())
-    };
-    (same_host && image.repository().starts_with(prefix)).then_some(prefix.len())
-}
-
-/// Returns whether `host` matches `pattern`, which may contain one `*` in each label.
-fn host_matches(pattern: &str, host: &str) -> bool {
-    // A `*` never spans a dot, so `*.example.com` does not match `a.b.example.com`.
-    if pattern.split('.').count() != host.split('.').count() {
-        return false;
-    }
-    pattern.split('.').zip(host.split('.')).all(|(pattern, label)| label_matches(pattern, label))
-}
-
-fn label_matches(pattern: &str, label: &str) -> bool {
-    match pattern.split_once('*') {
-        Some((start, end)) => label.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)),
-        None => pattern == label,
-    }
 }
 
 /// The content of a Secret's entry for one registry.

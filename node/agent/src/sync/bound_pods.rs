@@ -38,8 +38,8 @@ impl SyncLoop {
             }
         }
         for (uid, worker) in &mut self.pods {
-            if !bound_here.contains(uid.as_str()) {
-                worker.bound = None;
+            if !bound_here.contains(uid.as_str()) && worker.bound.take().is_some() {
+                worker.record_removal();
             }
         }
         self.outbox.retain(|uid| bound_here.contains(uid));

@@ -20,7 +20,7 @@ use quorate_runtime::{
     RuntimeInfo, SandboxSpec, StorageUsage,
 };
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -57,6 +57,7 @@ use crate::{
 mod image_choice;
 mod image_pull;
 mod mount;
+mod shared_pull;
 
 /// Number of namespaces that can each pull an image, however slow the pulls of the others are.
 const PULLING_NAMESPACES: usize = 8;
@@ -103,6 +104,8 @@ pub(crate) enum SyncMessage {
     PodEvent { pod: PodRef, event: Event },
     /// A mount is still running, and waits for what the message says.
     MountPending { uid: String, message: String },
+    /// A container is still waiting for its image, as the message says.
+    ImagePending { uid: String, container: String, message: String },
     /// A probe has returned a result.
     ProbeFinished {
         uid: String,
@@ -139,6 +142,7 @@ impl SyncMessage {
         match self {
             Self::ActionFinished { uid, .. }
             | Self::MountPending { uid, .. }
+            | Self::ImagePending { uid, .. }
             | Self::ProbeFinished { uid, .. }
             | Self::StorageMeasured { uid, .. }
             | Self::Evict(Eviction { uid, .. })
@@ -163,8 +167,8 @@ pub(crate) struct ActionExecutor {
     pub(crate) volumes: Volumes,
     pub(crate) replicated_mounts: watch::Receiver<ReplicatedMounts>,
     pub(crate) messages: mpsc::Sender<SyncMessage>,
-    /// Notified when a sandbox fails, which may be a fault of the node.
-    pub(crate) sandbox_suspected: Arc<Notify>,
+    /// Requested when a sandbox fails, which may be a fault of the node.
+    pub(crate) sandbox_check: Arc<super::sandbox_health::SandboxCheck>,
     pub(crate) images: ImageManager,
     pub(crate) tokens: Arc<dyn TokenSource>,
     pub(crate) withdrawal: Arc<dyn EndpointDrain>,
@@ -266,7 +270,7 @@ impl ActionExecutor {
                 sandbox.hostname_override().map_err(ActionError::sandbox)?;
                 let started = self.start_sandbox(&sandbox).await;
                 if started.is_err() {
-                    self.sandbox_suspected.notify_one();
+                    self.sandbox_check.request();
                 }
                 started.map_err(ActionError::sandbox)?;
                 Ok(Outcome::SandboxStarted)

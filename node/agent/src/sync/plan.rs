@@ -235,6 +235,8 @@ fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, con
         plan.wake(*reject_at);
         return plan;
     }
+    let settling = memory.containers.values().filter_map(|container| container.outdated_at);
+    settling.filter(|at| *at > context.now).for_each(|at| plan.wake(at));
     remove_obsolete(bound, observed, context, &mut plan);
     run_state::plan_freezer(bound, observed, memory, context, &mut plan);
     run_state::plan_signal(bound, observed, memory, context, &mut plan);
@@ -362,7 +364,10 @@ fn decide_container(
         RunState::Running { .. } => {
             let pending_kill = remembered.and_then(|memory| memory.pending_kill.as_ref());
             let stop = |why, replaced| ContainerAction::Stop { why, grace: bound.grace(), replaced };
-            if !same {
+            let is_settling = remembered.and_then(|memory| memory.outdated_at).is_some_and(|at| at > context.now);
+            if is_settling {
+                ContainerAction::Keep { limits: None }
+            } else if !same {
                 stop(format!("Container {name} definition changed, will be restarted"), true)
             } else if let Some(pending_kill) = pending_kill.filter(|pending_kill| pending_kill.id == current.id) {
                 let grace = pending_kill.grace.unwrap_or_else(|| bound.grace());

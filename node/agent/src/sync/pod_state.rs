@@ -29,6 +29,10 @@ use crate::{
     volume::replicated::PodMounts,
 };
 
+/// Time for which a container keeps running after its definition has changed. Clients follow such an update with
+/// others, and rely on the kubelet being no faster.
+const CHANGE_SETTLING_TIME: Duration = Duration::from_secs(2);
+
 /// A pending kill of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PendingKill {
@@ -59,6 +63,8 @@ pub(crate) struct ContainerTracker {
     pub(crate) pending_kill: Option<PendingKill>,
     /// ID of the instance that is being stopped in order to be replaced.
     pub(crate) replaced: Option<String>,
+    /// When the running instance will be stopped because its definition has changed.
+    pub(crate) outdated_at: Option<Instant>,
     /// Whether it has been stopped on request since its last start. The next start is then no restart.
     pub(crate) was_stopped: bool,
     /// ID of the instance that is frozen on request.
@@ -106,6 +112,8 @@ pub(crate) struct PodState {
     pub(crate) failures: FailureBackoff,
     /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
+    /// Whether this agent has seen the pod's object disappear.
+    pub(crate) was_removed: bool,
     /// When a graceful node shutdown reached the pod.
     pub(crate) node_shutdown: Option<Instant>,
     /// Whether the pod was locally ready at either time.
@@ -139,6 +147,10 @@ impl PodState {
         for (container, _) in bound.containers() {
             let memory = self.containers.entry(container.name.clone()).or_default();
             let Some(current) = current(observed, &container.name) else { continue };
+            let has_changed =
+                matches!(&current.role, Role::Container { hash, .. } if !bound.matches_hash(&container.name, hash));
+            let outdated_at = memory.outdated_at.unwrap_or(now + CHANGE_SETTLING_TIME);
+            memory.outdated_at = (has_changed && current.is_running()).then_some(outdated_at);
             match &current.state {
                 RunState::Created => {}
                 RunState::Running { started } => {

@@ -142,6 +142,13 @@ impl PodWorker {
         }
     }
 
+    /// Records that the pod's object has gone. If containers still run, it was removed by force, and its
+    /// successor may be waiting. Stops that are in flight are reissued without the grace period.
+    pub(crate) fn record_removal(&mut self) {
+        self.state.was_removed = true;
+        std::mem::take(&mut self.stop_token).cancel();
+    }
+
     /// Returns the token that cancels an action.
     pub(crate) fn cancellation_for(&self, action: &Action) -> CancellationToken {
         if matches!(action, Action::Stop { .. }) { self.stop_token.clone() } else { self.pod_token.clone() }
@@ -265,6 +272,11 @@ impl PodWorker {
         if self.volume_backoff.is_none() {
             self.set_waiting(MOUNT_SLOT, Waiting::new(WaitingReason::ContainerCreating, message));
         }
+    }
+
+    /// Records how far a container's image has come.
+    pub(crate) fn record_pending_image(&mut self, container: &str, message: String) {
+        self.set_waiting(container, Waiting::new(WaitingReason::ContainerCreating, message));
     }
 
     fn set_waiting(&mut self, slot: &str, waiting: Waiting) {

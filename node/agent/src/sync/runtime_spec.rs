@@ -247,6 +247,7 @@ pub(crate) fn container_spec(
         huge_pages: huge_pages::limits(container),
         runs_to_completion: bound.runs_to_completion(&container.name),
         keeps_files: bound.keeps_files(),
+        is_of_compose: bound.is_of_compose(),
         unmasked_proc: own.proc_mount.as_deref() == Some("Unmasked"),
         read_only_root: own.read_only_root_filesystem == Some(true),
         runtime_handler: runtime_handler(bound, snapshot)?,

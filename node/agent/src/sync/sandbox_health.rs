@@ -1,16 +1,14 @@
 //! Detection of a node that cannot start pod sandboxes.
 //!
-//! A pod's failure only triggers the runtime's own check, and that check alone decides. It repeats
-//! until it passes, because a node that is not ready gets no new pods to try.
-//!
-//! Invariant: a healthy node without failing pods runs no check.
+//! A pod's failure or the node's self-test only triggers the runtime's own check, and that check alone
+//! decides. It repeats until it passes, because a node that is not ready gets no new pods to try.
 
 use std::{sync::Arc, time::Duration};
 
 use quorate_proto::task_health::TaskHandle;
 use quorate_runtime::{FailureCause, Runtime, RuntimeError};
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch},
     time::sleep,
 };
 
@@ -25,19 +23,54 @@ const FAILURES: u32 = 3;
 /// The same for a full disk. One pod can fill it, so eviction gets a minute to free space first.
 const DISK_FULL_FAILURES: u32 = 30;
 
-/// Checks the runtime whenever `suspected` is notified, and reports faults to the sync loop.
+/// Triggers the runtime's check, and carries its results.
+#[derive(Debug)]
+pub(crate) struct SandboxCheck {
+    requested: Notify,
+    last_result: watch::Sender<Result<(), RuntimeError>>,
+}
+
+impl Default for SandboxCheck {
+    fn default() -> Self {
+        Self { requested: Notify::new(), last_result: watch::Sender::new(Ok(())) }
+    }
+}
+
+impl SandboxCheck {
+    /// Starts a check, unless one is due anyway.
+    pub(crate) fn request(&self) {
+        self.requested.notify_one();
+    }
+
+    /// Returns the result of the next check that ends.
+    pub(crate) async fn next_result(&self) -> Result<(), RuntimeError> {
+        let mut results = self.last_result.subscribe();
+        self.request();
+        // The sender is a part of `self`, so the channel cannot close.
+        let _ = results.changed().await;
+        results.borrow().clone()
+    }
+
+    async fn run_once(&self, runtime: &dyn Runtime) -> Result<(), RuntimeError> {
+        let result = runtime.check_sandbox().await;
+        self.last_result.send_modify(|last| last.clone_from(&result));
+        result
+    }
+}
+
+/// Checks the runtime on request, and reports faults to the sync loop.
 pub(crate) async fn run(
     runtime: Arc<dyn Runtime>,
-    suspected: Arc<Notify>,
+    check: Arc<SandboxCheck>,
     messages: mpsc::Sender<SyncMessage>,
     task: TaskHandle,
 ) {
     loop {
         task.succeeded();
-        suspected.notified().await;
+        check.requested.notified().await;
         let mut failures: u32 = 0;
         let mut is_reported = false;
-        while let Err(error) = runtime.check_sandbox().await {
+        while let Err(error) = check.run_once(&*runtime).await {
             failures = failures.saturating_add(1);
             // Later errors differ in their container IDs, and each would be a write to the store.
             if !is_reported && is_fault(&error, failures) {

@@ -26,6 +26,7 @@ use quorate_storage::{
     in_place::{HOST_PATH, InPlace},
     persistent_volume,
     replicated_volume::SLOT,
+    stopping_pod,
     volume_operation::create::held_reason,
 };
 
@@ -202,6 +203,12 @@ pub(crate) fn hash_csi_prerequisites(snapshot: &Snapshot, bound: &BoundPod, hash
         let Some(own) = snapshot.find(&NODES, None, node) else { continue };
         (is_granted(&own.object, &name), is_in_use(&own.object, &name)).hash(hasher);
     }
+}
+
+/// Returns whether another node is still stopping a force-deleted pod on one of the pod's claims.
+pub(crate) fn is_held_by_other_node(snapshot: &Snapshot, bound: &BoundPod, node: &str) -> bool {
+    let mut claims = bound.spec.volumes.iter().flatten().filter_map(|volume| find_claim(snapshot, bound, volume));
+    claims.any(|claim| stopping_pod::holder(claim).is_some_and(|holder| holder != node))
 }
 
 /// A pod that is still terminating on this node.

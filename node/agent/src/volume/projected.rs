@@ -130,7 +130,7 @@ impl<'a> Projector<'a> {
         let Some(items) = items.filter(|items| !items.is_empty()) else {
             for key in source.keys() {
                 let content = self.value(source, key)?.unwrap_or_default();
-                self.add_file(files, key, File { content, mode: default })?;
+                self.add_file(files, key, File { content, mode: default, owner: 0 })?;
             }
             return Ok(());
         };
@@ -138,7 +138,7 @@ impl<'a> Projector<'a> {
             match self.value(source, &item.key)? {
                 Some(content) => {
                     let mode = item.mode.map_or(default, |given| mode(Some(given)));
-                    self.add_file(files, &item.path, File { content, mode })?;
+                    self.add_file(files, &item.path, File { content, mode, owner: 0 })?;
                 }
                 None if optional == Some(true) => {}
                 None => return Err(VolumeError::KeyNotFound { key: item.key.clone() }),
@@ -162,7 +162,7 @@ impl<'a> Projector<'a> {
                 (None, None) => return Err(VolumeError::DownwardApiWithoutSource { path: item.path.clone() }),
             };
             let mode = item.mode.map_or(default, |given| mode(Some(given)));
-            self.add_file(files, &item.path, File { content: Bytes::from(text), mode })?;
+            self.add_file(files, &item.path, File { content: Bytes::from(text), mode, owner: 0 })?;
         }
         Ok(())
     }

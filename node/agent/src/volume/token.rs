@@ -15,6 +15,7 @@ use quorate_objects::{
     },
     k8s::api::core::v1::{ServiceAccountTokenProjection, Volume as PodVolume},
     kinds::{NODES, SERVICEACCOUNTS},
+    pod::container_options,
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -38,12 +39,15 @@ const MAX_ROTATION_PERIOD: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of tokens in the volumes of a pod. Each costs a signature or a request.
 const MAX_TOKENS: usize = 64;
 
+const PRIVATE_MODE: u32 = 0o600;
+
 /// A token that is to be signed and written into a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TokenFile {
     volume: String,
     path: String,
     mode: u32,
+    owner: u32,
     claims: Claims,
     requested_seconds: u64,
 }
@@ -93,12 +97,12 @@ pub(crate) async fn add_tokens(
     volumes: &mut [Volume],
 ) -> Result<Option<Instant>, ApiError> {
     let mut retry_at = None;
-    for TokenFile { volume, path, mode, claims, requested_seconds } in tokens {
+    for TokenFile { volume, path, mode, owner, claims, requested_seconds } in tokens {
         let token = source.issue(claims, requested_seconds).await?;
         retry_at = retry_at.or(token.retry_at);
         let source = volumes.iter_mut().find(|found| found.name == volume).map(|found| &mut found.source);
         if let Some(VolumeSource::Files { files, secret }) = source {
-            files.insert(path, File { content: token.text.into(), mode });
+            files.insert(path, File { content: token.text.into(), mode, owner });
             *secret = true;
         }
     }
@@ -110,6 +114,10 @@ pub(crate) async fn add_tokens(
 /// # Errors
 /// Fails if the pod's service account does not exist, if a token's path is invalid, or if there are too many.
 pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result<Vec<TokenFile>, MountError> {
+    // As in the kubelet, a token is private if the pod says who reads it. An `fsGroup` adds the group's access.
+    let user = common_user(bound);
+    let has_group = bound.spec.security_context.as_ref().is_some_and(|security| security.fs_group.is_some());
+    let is_private = user.is_some() || has_group;
     let file = |(volume, source): (&PodVolume, &ServiceAccountTokenProjection)| {
         let failed = |source| MountError { volume: volume.name.clone(), source };
         let name = pod_service_account(bound.spec.service_account_name.as_deref());
@@ -121,10 +129,12 @@ pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result
         let node_uid = NODES.key(None, node).ok().and_then(|key| snapshot.uid(&key));
         claims.binding.node = node_uid.map(|uid| BoundObject { name: node.to_owned(), uid: uid.to_owned() });
         let requested_seconds = source.expiration_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        let default_mode = volume.projected.as_ref().and_then(|projected| projected.default_mode);
         Ok(TokenFile {
             volume: volume.name.clone(),
             path: projected::validate_path(&source.path).map_err(failed)?,
-            mode: projected::mode(volume.projected.as_ref().and_then(|projected| projected.default_mode)),
+            mode: if is_private { PRIVATE_MODE } else { projected::mode(default_mode) },
+            owner: user.unwrap_or(0),
             claims,
             requested_seconds: requested_seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS),
         })
@@ -136,6 +146,19 @@ pub(crate) fn files(bound: &BoundPod, snapshot: &Snapshot, node: &str) -> Result
         });
     }
     projections(bound).map(file).collect()
+}
+
+/// Returns the `runAsUser` of the pod's containers, if it is the same for all.
+fn common_user(bound: &BoundPod) -> Option<u32> {
+    // An option can name another user, whose ID only the image knows.
+    if bound.annotation(container_options::ANNOTATION).is_some() {
+        return None;
+    }
+    let of_pod = bound.spec.security_context.as_ref().and_then(|security| security.run_as_user);
+    let containers = bound.spec.containers.iter().chain(bound.spec.init_containers.iter().flatten());
+    let mut users = containers.map(|own| own.security_context.as_ref().and_then(|own| own.run_as_user).or(of_pod));
+    let first = users.next()??;
+    users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok())?
 }
 
 /// Returns whether a volume contains a token.

@@ -175,7 +175,7 @@ mod tests {
             ("cel.bind(a, a, true)", "undeclared reference to `a`"),
             ("cel.bind(a, true, a) && a", "undeclared reference to `a`"),
             ("device.attributes['gpu.test'].index", "the result has the type int, not bool"),
-            ("lists.range(2000).all(a, lists.range(2000).all(b, true))", "cost limit"),
+            ("lists.range(2000).all(a, lists.range(2000).all(b, true))", "cost exceeds limit"),
         ] {
             let error = run(source).unwrap_err();
             assert!(error.contains(expected), "{source}: {error}");

@@ -17,7 +17,7 @@ pub struct CompileError {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum EvaluationError {
     /// The evaluation was stopped because it is too expensive.
-    #[error("the cost limit of {MAX_EXPRESSION_COST} per expression or {MAX_TOTAL_COST} per object was exceeded")]
+    #[error("call cost exceeds limit of {MAX_EXPRESSION_COST} per expression or {MAX_TOTAL_COST} per object")]
     CostLimit,
     /// An operation failed, for the given reason.
     #[error("{0}")]

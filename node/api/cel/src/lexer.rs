@@ -30,7 +30,8 @@ pub(super) fn tokenize(source: &str) -> Result<Vec<(usize, Token<'_>)>, CompileE
             rest = rest.split_once('\n').unwrap_or_default().1.trim_start();
             continue;
         }
-        let (token, after) = token(rest).map_err(|message| CompileError { message: message.to_owned(), offset })?;
+        let (token, after) =
+            token(rest).map_err(|message| CompileError { message: format!("Syntax error: {message}"), offset })?;
         tokens.push((offset, token));
         rest = after.trim_start();
     }

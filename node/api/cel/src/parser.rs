@@ -132,7 +132,7 @@ impl<'a> Parser<'a> {
     }
 
     fn require(&mut self, symbol: &'static str) -> Result<(), CompileError> {
-        if self.skip(symbol) { Ok(()) } else { Err(self.error(format!("expected `{symbol}`"))) }
+        if self.skip(symbol) { Ok(()) } else { Err(self.error(format!("Syntax error: expected `{symbol}`"))) }
     }
 
     fn error(&self, message: impl Into<String>) -> CompileError {
@@ -218,7 +218,9 @@ impl<'a> Parser<'a> {
     }
 
     fn identifier(&mut self) -> Result<&'a str, CompileError> {
-        let Token::Identifier(name) = *self.peek(0) else { return Err(self.error("expected an identifier")) };
+        let Token::Identifier(name) = *self.peek(0) else {
+            return Err(self.error("Syntax error: expected an identifier"));
+        };
         self.position += 1;
         Ok(name)
     }
@@ -238,7 +240,7 @@ impl<'a> Parser<'a> {
             Token::Symbol(open @ ("[" | "{")) => self.collection(open == "{"),
             _ => {
                 self.position -= 1;
-                Err(self.error("expected an operand"))
+                Err(self.error("Syntax error: expected an operand"))
             }
         }
     }

@@ -44,7 +44,8 @@ fn language_and_libraries_follow_the_specification() {
 #[test]
 fn errors_name_their_cause() {
     for (source, message) in [
-        ("self.a +", "expected an operand at offset 8"),
+        ("self.a +", "Syntax error: expected an operand at offset 8"),
+        ("self = 42", "Syntax error: unexpected character"),
         ("other.a", "undeclared reference to `other`"),
         ("self.frobnicate()", "undeclared reference to `frobnicate`"),
         ("size(1, 2)", "wrong number of arguments for `size`"),

@@ -46,6 +46,9 @@ pub(crate) struct Delegation {
     ca_bundle: Option<ByteString>,
     #[serde(default, rename = "insecureSkipTLSVerify")]
     insecure_skip_tls_verify: bool,
+    /// Whether the APIService's status says that the server has passed its check.
+    #[serde(skip)]
+    pub(crate) is_available: bool,
 }
 
 /// The reason why an aggregated API server is not available.
@@ -82,7 +85,8 @@ pub(crate) fn delegations(snapshot: &Snapshot, kinds: &Registry) -> Vec<Delegati
 
 impl Delegation {
     fn of(api: &Object, kinds: &Registry) -> Option<Self> {
-        let delegation = Self::deserialize(api.at(&["spec"])?).ok()?;
+        let spec = Self::deserialize(api.at(&["spec"])?).ok()?;
+        let delegation = Self { is_available: api.is_true("Available"), ..spec };
         let group = delegation.group.as_str();
         (!VIRTUAL_GROUPS.contains(&group) && kinds.iter().all(|kind| kind.group != group)).then_some(delegation)
     }

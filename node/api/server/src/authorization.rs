@@ -66,6 +66,7 @@ pub(crate) fn authorize(
         | Request::Cluster(_)
         | Request::Problems { .. }
         | Request::NodeLoss { .. }
+        | Request::SelfTest
         | Request::Volume(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
@@ -100,31 +101,10 @@ pub(crate) fn authorize_write(caller: &Caller) -> Result<(), ApiError> {
 
 /// Checks whether users may apply `verb` to objects of `kind`.
 pub(crate) fn authorize_verb(verb: Verb, kind: &Kind, subject: &ErrorSubject) -> Result<(), ApiError> {
-    let changes = match verb {
-        Verb::Read | Verb::Connect => return Ok(()),
-        Verb::Create => false,
-        // An apply of a missing object is a create, and is authorized again as one.
-        Verb::Apply
-        | Verb::Replace
-        | Verb::Update
-        | Verb::Patch
-        | Verb::Delete
-        | Verb::Evict
-        | Verb::Scale
-        | Verb::Leave => true,
-    };
-    match (kind.access, changes) {
-        (Access::Full, _) | (Access::NoCreate, true) => Ok(()),
-        (Access::NoCreate, false) => Err(subject
-            .error(
-                Reason::Forbidden,
-                format!("a {} is created when a machine joins, and cannot be created from a manifest", kind.singular),
-            )
-            .hint("run `quorate join` on the machine, or patch an existing node")),
-        (Access::Internal, _) => {
-            Err(subject.error(Reason::Forbidden, format!("{} are internal to the cluster", kind.plural)))
-        }
+    if kind.access == Access::Internal && !matches!(verb, Verb::Read | Verb::Connect) {
+        return Err(subject.error(Reason::Forbidden, format!("{} are internal to the cluster", kind.plural)));
     }
+    Ok(())
 }
 
 /// Returns the calling node's Node object, matched by ID and not by name.

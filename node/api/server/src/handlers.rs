@@ -103,6 +103,7 @@ struct Shared {
     definition: Option<Key>,
     version_cache: VersionCache,
     replays: Arc<ReplayCounter>,
+    page_revisions: Arc<list::PageRevisions>,
     access: Arc<AccessControl>,
     admission_rules: Arc<RulesCache>,
     report_permits: Arc<Semaphore>,
@@ -143,6 +144,7 @@ impl Api {
                 definition: None,
                 version_cache,
                 replays: Arc::default(),
+                page_revisions: Arc::default(),
                 access,
                 admission_rules: Arc::default(),
                 report_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_REPORTS)),
@@ -373,6 +375,10 @@ impl Shared {
                 }
                 Request::Backup { read } => Ok(logs::responses(self.cluster.backup(read).await?).boxed()),
                 Request::Store(request) => kv::handle(&*self.store, request).await,
+                Request::SelfTest => {
+                    let because = "a node runs it on request only for root on its own machine";
+                    Err(ApiError::new(Reason::Forbidden, "failed to run the self-test", because))
+                }
                 Request::Connect(connect) => {
                     let because = "this stream does not support bidirectional pod connections";
                     Err(ApiError::new(Reason::BadRequest, connect.failure_summary(), because))

@@ -23,7 +23,7 @@ mod service_allocator;
 pub(crate) mod status;
 pub(crate) mod subresources;
 mod uid;
-mod update;
+pub(crate) mod update;
 
 use quorate_objects::{
     kinds::{Kind, PODS},
@@ -199,6 +199,7 @@ pub(crate) fn apply(
 ) -> Result<WritePlan, StatusError> {
     let mut incoming = decode::object(Verb::Apply, document, snapshot, context)?;
     let Some(stored) = snapshot.find(incoming.kind, incoming.object.namespace(), incoming.object.name()) else {
+        admission::placeholder_node::check_apply(incoming.kind, &incoming.subject)?;
         record_last_applied(&mut incoming.object);
         return plan_create(incoming, snapshot, context);
     };
@@ -398,6 +399,7 @@ fn plan_create(
     warnings.extend(inventory::ineffective_key_warnings(kind, None, &object));
     // This follows validation, which rejects a provisioned volume instead of making it a static one.
     warnings.extend(inventory::enforce(kind, None, &mut object));
+    warnings.extend(admission::placeholder_node::mark(kind, &subject, &mut object, snapshot)?);
     warnings.extend(admission::isolation::check(kind, &subject, None, &object, snapshot, context)?);
     metadata::create(strategy, &mut object, context);
     defaults::explicit::set_initial(kind, &mut object);

@@ -4,8 +4,8 @@
 //! pointer. Clients that read plain JSON index those keys, and JSON patches address them. They are
 //! listed in `zero_values/fields.txt`, and added when an object leaves the server.
 //!
-//! Invariant: [`remove_added`] undoes [`add`], so an object that is read and written back is
-//! unchanged, and so is the hash of its pod template.
+//! Invariant: Go cannot tell an object with these keys from one without them, so an update that sends them
+//! back changes nothing.
 
 mod scanner;
 
@@ -110,38 +110,6 @@ fn add_to(fields: &[Field], value: &mut Value) {
                 }
             }
         }
-        _ => {}
-    }
-}
-
-/// Removes the keys that [`add`] gives to `original` from a changed copy, if they are still unset.
-pub(crate) fn remove_added(original: &Map<String, Value>, changed: &mut Value) {
-    if let Value::Object(changed) = changed {
-        remove_from_map(fields_of_object(original), original, changed);
-    }
-}
-
-fn remove_from_map(fields: &[Field], original: &Map<String, Value>, changed: &mut Map<String, Value>) {
-    for field in fields {
-        let Some(after) = changed.get_mut(field.name) else { continue };
-        if let Some(before) = original.get(field.name) {
-            remove_from(field.inner.as_deref().unwrap_or_default(), before, after);
-        } else if field.zero.as_ref().is_some_and(|zero| zero.value == *after) {
-            changed.remove(field.name);
-        }
-    }
-}
-
-fn remove_from(fields: &[Field], original: &Value, changed: &mut Value) {
-    match (original, changed) {
-        // Items that have moved are paired wrongly. That is harmless, because a zero value means the
-        // same as an absent one.
-        (Value::Array(original), Value::Array(changed)) => {
-            for (before, after) in original.iter().zip(changed) {
-                remove_from(fields, before, after);
-            }
-        }
-        (Value::Object(original), Value::Object(changed)) => remove_from_map(fields, original, changed),
         _ => {}
     }
 }

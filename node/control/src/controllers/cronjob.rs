@@ -20,7 +20,7 @@ use quorate_proto::{
     clock::{Timestamp, is_set, rfc3339, time_between},
     kv::txn::Txn,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use thiserror::Error;
 
 use self::{
@@ -106,6 +106,13 @@ fn reconcile_cronjob(
             }
             Err(error) => decision.explain(&cron.key, error.to_string()),
         }
+    }
+    let was_deleted = |listed: &&Value| jobs.iter().all(|job| listed["uid"] != job.object.uid());
+    if let Some(name) = cron.object.as_cron_job().active().iter().find(was_deleted).and_then(|job| job["name"].as_str())
+    {
+        let message = format!("Active job went missing: {name}");
+        let event = Event { kind: "Normal", reason: "MissingJob", message: &message, component: "cronjob-controller" };
+        txn = event::record(txn, &cron.object, event, context);
     }
     let active = history.active(cron.object.namespace());
     if active.is_empty() {

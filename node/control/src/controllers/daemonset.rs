@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    kinds::{CONTROLLERREVISIONS, NODES, PODS},
+    kinds::{CONTROLLERREVISIONS, PODS},
     node_role,
     object::Object,
     snapshot::Stored,
@@ -89,7 +89,7 @@ fn reconcile_set(
     revisions: Result<RevisionHistory<'_>, CreateError>,
     decision: &mut Decision,
 ) {
-    let nodes = state.objects.list(&NODES).map(|node| &node.object).filter(|node| !node_role::is_witness(node));
+    let nodes = state.objects.nodes().map(|node| &node.object).filter(|node| !node_role::is_witness(node));
     let (mut node_pods, strays) = node_pods::group_by_node(nodes, spec, pods);
     let may_create = namespace_accepts_objects(state.objects, &set.object);
     let mut actions: BTreeMap<&str, NodeAction<'_>> = BTreeMap::new();

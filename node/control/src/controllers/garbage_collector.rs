@@ -116,11 +116,17 @@ fn pod_cidr_unused(objects: &Snapshot, range: &Object) -> Option<Txn> {
 }
 
 /// Returns compares which assert that no agent will ever report on a pod: its node is deleted, or
-/// it was deleted before being bound.
+/// it was deleted before being bound to a machine.
 fn node_absent(objects: &Snapshot, pod: &Object) -> Option<Txn> {
     match pod.as_pod().node_name() {
         Some(node) => {
             let key = NODES.key(None, node).ok()?;
+            if pod.is_terminating()
+                && let Some(node) =
+                    objects.get(&key).filter(|node| quorate_objects::node_role::is_placeholder(&node.object))
+            {
+                return Some(Txn::new().expect(key, Some(node.modified)));
+            }
             objects.uid(&key).is_none().then(|| Txn::new().expect(key, None))
         }
         None => pod.is_terminating().then(Txn::new),

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
+    dual_stack::DualStack,
     identity::{self, API_SERVICE, DEFAULT_SERVICE_ACCOUNT, FRONT_PROXY_NAME, ROOT_CA_CONFIG_MAP},
     json_list::items,
-    kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, SERVICEACCOUNTS, SERVICES},
+    kinds::{CONFIGMAPS, ENDPOINTS, Kind, NAMESPACES, SERVICEACCOUNTS, SERVICECIDRS, SERVICES},
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -19,7 +20,7 @@ use serde_json::{Value, json};
 use crate::{
     admission::propose_separably,
     decision::{Decision, ReconcileContext},
-    object::edit::update,
+    object::edit::{Condition, set_condition, update},
     state::ClusterState,
 };
 
@@ -132,6 +133,25 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
             }));
         }
     }
+    decision
+}
+
+/// Publishes the cluster's service ranges as the ServiceCIDR `kubernetes`.
+pub(crate) fn reconcile_service_range(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
+    let (objects, mut decision) = (state.objects, Decision::default());
+    let Some(ipv4) = objects.cluster().and_then(|cluster| cluster.object.text(&["spec", "serviceRange"])) else {
+        return decision;
+    };
+    let ipv6 = ipv4.parse().ok().and_then(|range| DualStack::read(objects).to_ipv6_network(range));
+    let mut ranges = vec![ipv4.to_owned()];
+    ranges.extend(ipv6.map(|range| range.to_string()));
+    let metadata = json!({"name": API_SERVICE});
+    let initial = json!({"apiVersion": SERVICECIDRS.api_version(), "kind": SERVICECIDRS.kind, "metadata": metadata});
+    decision.propose_each(ensure(objects, context, &SERVICECIDRS, &initial, |object| {
+        object.set(&["spec", "cidrs"], ranges);
+        let message = "Service IPs are allocated from this range";
+        set_condition(object, Condition { kind: "Ready", status: "True", reason: "Ready", message }, context.wall);
+    }));
     decision
 }
 

@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use quorate_objects::{
     dual_stack::Family,
-    kinds::{NODES, PODS},
+    kinds::PODS,
     meta::selector::Selector,
     object::Object,
     ports::Protocol,
@@ -104,7 +104,7 @@ fn exposure(objects: &Snapshot, service: &Stored) -> Exposure {
         let node = pod.as_pod().node_name().unwrap_or_default();
         format!("port {port} on node {node} is used by pod {}", pod.namespaced_name())
     });
-    let api_conflict = objects.list(&NODES).find_map(|node| {
+    let api_conflict = objects.nodes().find_map(|node| {
         let port = requested_api_port(&node.object, &requested)?;
         Some(format!("port {port} is the API port of node {}", node.key.name()))
     });
@@ -130,7 +130,7 @@ fn abandoned_address(objects: &Snapshot, service: &Object) -> Option<String> {
 /// Returns the reason why the nodes may not announce a Service's floating addresses.
 fn unannounced(objects: &Snapshot, addresses: &[IpAddr]) -> Option<String> {
     let mut has_candidate = false;
-    for node in objects.list(&NODES).map(|node| &node.object) {
+    for node in objects.nodes().map(|node| &node.object) {
         if is_excluded_from_load_balancers(node) || node.is_true("PodNetworkRelayed") {
             continue;
         }
@@ -197,7 +197,7 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
 /// Returns the addresses of the ready nodes that accept external traffic and pass a filter: one for
 /// each of `families`. A node that has none of those contributes its IPv6 address.
 pub(super) fn node_addresses(objects: &Snapshot, families: &[Family], filter: impl Fn(&Object) -> bool) -> Vec<Value> {
-    let nodes = objects.list(&NODES).map(|node| &node.object).filter(|node| !is_excluded_from_load_balancers(node));
+    let nodes = objects.nodes().map(|node| &node.object).filter(|node| !is_excluded_from_load_balancers(node));
     let open = nodes.filter(|node| node.as_node().is_ready() && filter(node));
     let mut addresses = Vec::new();
     for node in open {

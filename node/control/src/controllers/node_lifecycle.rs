@@ -12,7 +12,7 @@ pub(crate) mod mass_outage;
 
 use std::time::Duration;
 
-use quorate_objects::{kinds::NODES, node_role::RUNTIME_LABEL, object::Object};
+use quorate_objects::{node_role::RUNTIME_LABEL, object::Object};
 use quorate_proto::{
     clock::{Instant, Timestamp, time_between},
     kv::txn::Txn,
@@ -41,7 +41,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
     let mut decision = Decision::default();
     let unknown_after = state.settings.unknown_after;
     let outage = NodeLiveness::evaluate(state, context);
-    for stored in state.objects.list(&NODES) {
+    for stored in state.objects.nodes() {
         let (name, mut node) = (stored.object.name(), stored.object.clone());
         taint::set_time_added(&mut node, context.wall);
         mark_pressures(&mut node, context.wall);

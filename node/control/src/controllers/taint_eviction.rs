@@ -10,7 +10,7 @@
 //! relies on the default for an unreachable node is displaced in the meantime, so that its
 //! replacement starts immediately (see `node/control/src/workload/displacement.rs`). After a cold
 //! start of the cluster, displacement waits for slow nodes to boot. It also waits for a daemon that an
-//! upgrade restarts.
+//! upgrade restarts. A ready pod stays on a node that only cannot start new containers.
 //!
 //! An evicted pod remains until its agent confirms termination or the Node is deleted. Pods on an
 //! unreachable node get a `NodeLost` status. They are removed without confirmation if the user
@@ -30,9 +30,9 @@ use std::{
 
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
-    kinds::NODES,
+    node_fault::NodeFault,
     object::Object,
-    pod::{CONTAINERS_ENDED, FORCED, NODE_SHUTDOWN},
+    pod::{CONTAINERS_ENDED, FORCED, NODE_SHUTDOWN, RUNTIME_NOT_READY},
     snapshot::Stored,
     upgrade::Upgrade,
 };
@@ -96,7 +96,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         node.as_node().ready_status() == Some("Unknown")
             || node.as_node().taints().any(|taint| taint.effect() == Some(NO_EXECUTE))
     };
-    let candidates: Vec<_> = state.objects.list(&NODES).filter(|node| is_candidate(&node.object)).collect();
+    let candidates: Vec<_> = state.objects.nodes().filter(|node| is_candidate(&node.object)).collect();
     if candidates.is_empty() {
         return decision;
     }
@@ -209,9 +209,28 @@ impl<'a> TaintedNode<'a> {
         !self.taints.is_empty() || self.unreachable.is_some()
     }
 
+    /// Returns whether the node is not ready because of its self-test. Its running pods are unaffected.
+    fn only_fails_to_start_containers(&self) -> bool {
+        let node = &self.node.object;
+        let reason = node.as_node().status().condition("Ready").and_then(|ready| ready.reason());
+        let is_unfit = NodeFault::HostUnfit.condition(node).is_some();
+        NodeFault::ContainersFailing.condition(node).is_some() && reason == Some(RUNTIME_NOT_READY) && !is_unfit
+    }
+
     /// Returns a pod's tolerations, plus the defaults that apply on this node.
     fn effective_tolerations(&self, pod: &Object) -> Vec<Toleration> {
         let mut all = tolerations(pod);
+        if self.only_fails_to_start_containers() && pod.as_pod().is_ready() {
+            // The first toleration that matches decides, so this one also overrides a chart's 300 s.
+            all.insert(
+                0,
+                Toleration {
+                    key: Some(NOT_READY.to_owned()),
+                    operator: Some("Exists".to_owned()),
+                    ..Toleration::default()
+                },
+            );
+        }
         // Older agents report neither `MemoryPressure` nor whether their containers have stopped.
         let status = self.node.object.as_node().status();
         let reports_containers = status.condition("MemoryPressure").is_some();

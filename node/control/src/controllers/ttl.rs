@@ -1,13 +1,14 @@
-//! TTL controller for join tokens and events.
+//! TTL controller for join tokens, events and the holds on claims.
 
 use std::time::Duration;
 
 use quorate_objects::{object::EventTimes, snapshot::Stored};
 use quorate_proto::{clock::Timestamp, kv::txn::Txn};
+use quorate_storage::stopping_pod;
 
 use crate::{
     decision::{Decision, ReconcileContext},
-    object::edit::time,
+    object::edit::{time, update},
     state::ClusterState,
 };
 
@@ -26,6 +27,24 @@ pub(crate) fn reconcile_join_token(
     }
     if let Some(expires) = time(&token.object, &["spec", "expires"]) {
         delete_at(expires, token, context, decision);
+    }
+}
+
+/// Releases a claim whose force-deleted pod has had the time to stop.
+pub(crate) fn reconcile_claim_hold(
+    _: &ClusterState<'_>,
+    context: &ReconcileContext<'_>,
+    claim: &Stored,
+    decision: &mut Decision,
+) {
+    match stopping_pod::time_left(&claim.object, context.wall) {
+        None => {}
+        Some(Duration::ZERO) => {
+            let mut released = claim.object.clone();
+            released.unset(&["metadata", "annotations", stopping_pod::STOPPING_ON]);
+            decision.propose(update(Txn::new(), claim, &released));
+        }
+        Some(left) => decision.wake_at(context.now + left),
     }
 }
 

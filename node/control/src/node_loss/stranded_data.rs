@@ -2,7 +2,7 @@
 
 use quorate_objects::{
     compose,
-    kinds::{NODES, PERSISTENTVOLUMES, PODS},
+    kinds::{PERSISTENTVOLUMES, PODS},
     meta::age::human_duration,
     object::Object,
     snapshot::Snapshot,
@@ -45,7 +45,7 @@ fn is_stranded(objects: &Snapshot, volume: &Object, claim: &Object, lost: &Objec
         return persistent_volume::is_on(volume, lost) && !can_fail_over(objects, volume, lost);
     }
     if volume.as_volume().required_node_affinity().is_some() {
-        let mut others = objects.list(&NODES).filter(|node| node.object.name() != lost.name());
+        let mut others = objects.nodes().filter(|node| node.object.name() != lost.name());
         return persistent_volume::is_accessible_from(volume, lost)
             && !others.any(|node| persistent_volume::is_accessible_from(volume, &node.object));
     }

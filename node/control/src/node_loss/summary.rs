@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    kinds::{NODES, PERSISTENTVOLUMES, PODS},
+    kinds::{PERSISTENTVOLUMES, PODS},
     snapshot::Snapshot,
 };
 use quorate_proto::{
@@ -31,7 +31,7 @@ struct Cost {
 #[must_use]
 pub fn summarize(objects: &Snapshot, keeps_quorum: impl Fn(&str) -> bool, now: Timestamp) -> LossSummary {
     let pods = objects.list(&PODS).filter(|pod| !pod.object.as_pod().is_finished());
-    if objects.list(&NODES).chain(objects.list(&PERSISTENTVOLUMES)).chain(pods).nth(MAX_OBJECTS).is_some() {
+    if objects.nodes().chain(objects.list(&PERSISTENTVOLUMES)).chain(pods).nth(MAX_OBJECTS).is_some() {
         let message = format!(
             "not predicted for more than {MAX_OBJECTS} nodes, pods and volumes: run `quorate explain loss node/NAME`"
         );
@@ -39,7 +39,7 @@ pub fn summarize(objects: &Snapshot, keeps_quorum: impl Fn(&str) -> bool, now: T
     }
     let mut scheduler = SimulatedScheduler::default();
     let mut costly = Vec::new();
-    for node in objects.list(&NODES) {
+    for node in objects.nodes() {
         let name = node.object.name();
         let cost = Cost::from_loss(&simulate(&mut scheduler, objects, node, keeps_quorum(name), now));
         if cost != Cost::default() {

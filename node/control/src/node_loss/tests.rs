@@ -1,5 +1,6 @@
 //! Tests of the predictions that the simulation of whole clusters does not cover.
 
+use quorate_objects::kinds::NODES;
 use quorate_proto::rpc::node_loss::LossSummary;
 use quorate_storage::replicated_volume::{CLASS, Health};
 use serde_json::json;

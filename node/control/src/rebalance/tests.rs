@@ -1,7 +1,7 @@
 //! Tests of the rebalancing plan and controller.
 
 use proptest::prelude::*;
-use quorate_objects::kinds::PODS;
+use quorate_objects::kinds::{NODES, PODS};
 use quorate_storage::persistent_volume;
 use serde_json::{Value, json};
 

@@ -22,7 +22,7 @@ use quorate_objects::{
         RESOURCECLAIMS, RESOURCESLICES, SERVICES, STORAGECLASSES,
     },
     node_role,
-    object::ControllerId,
+    object::{ControllerId, Object},
     pod::{features::PodFeatures, resources::is_best_effort},
     snapshot::{Difference, Snapshot, Stored},
 };
@@ -108,7 +108,8 @@ impl SchedulerCache {
             if is(&PODS) {
                 self.update_pod(key, after);
             } else if is(&NODES) {
-                self.update_node(key.name(), after.filter(|node| !node_role::is_witness(&node.object)));
+                let runs_pods = |node: &Object| !node_role::is_witness(node) && !node_role::is_placeholder(node);
+                self.update_node(key.name(), after.filter(|node| runs_pods(&node.object)));
             } else if is(&IMAGES) {
                 self.images.update_imported(before.map(|image| &image.object), after.map(|image| &image.object));
             } else if is(&NAMESPACES) {

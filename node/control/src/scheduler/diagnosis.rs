@@ -2,7 +2,7 @@
 //!
 //! As in Kubernetes, a pending pod records why nodes were rejected only as a sentence.
 
-use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
+use quorate_objects::{object::Object, snapshot::Snapshot};
 
 use super::{
     filter::{FitError, node_constraints::NodeConstraints},
@@ -17,7 +17,7 @@ pub fn node_rejected_for_pressure<'a>(snapshot: &'a Snapshot, pod: &Object) -> O
     if constraints.problem.is_some() {
         return None; // The scheduler tries no node for such a pod.
     }
-    for node in snapshot.list(&NODES) {
+    for node in snapshot.nodes() {
         let (_, rejection) = constraints.evaluate(&RegisteredNode::new(node));
         if matches!(rejection, Some(FitError::DiskPressure | FitError::MemoryPressure)) {
             return Some(&node.object);

@@ -5,7 +5,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_objects::{
-    capability::Capability, k8s::api::core::v1::Taint, object::Object, pod::features::PodFeatures, snapshot::Stored,
+    capability::Capability, k8s::api::core::v1::Taint, node_fault::NodeFault, object::Object,
+    pod::features::PodFeatures, snapshot::Stored,
 };
 
 use super::{
@@ -44,6 +45,8 @@ pub(super) struct RegisteredNode {
     pub(super) lacks_extended_specs: bool,
     pub(super) features: PodFeatures,
     pub(super) taints: Vec<Taint>,
+    /// Whether it fails a part of its self-test, which counts like a `PreferNoSchedule` taint.
+    pub(super) is_discouraged: bool,
     pub(super) allocatable: Resources,
 }
 
@@ -59,6 +62,7 @@ impl RegisteredNode {
             lacks_extended_specs: !node.supports(Capability::ExtendedSpecs),
             features: PodFeatures::supported_by(node),
             taints: taints(node),
+            is_discouraged: NodeFault::DISCOURAGING.iter().any(|fault| fault.condition(node).is_some()),
             allocatable: Resources::from_node(node),
         }
     }
@@ -74,7 +78,8 @@ impl RegisteredNode {
         let is = |registered: &Self| (registered.ready, registered.cordoned, registered.lacks_extended_specs);
         let has_same_architecture = self.object().as_node().architecture() == other.object().as_node().architecture();
         let runs_the_same_pods = has_same_architecture && self.features == other.features;
-        runs_the_same_pods && is(self) == is(other) && self.taints == other.taints && self.has_same_labels(other)
+        let has_same_taints = self.taints == other.taints && self.is_discouraged == other.is_discouraged;
+        runs_the_same_pods && is(self) == is(other) && has_same_taints && self.has_same_labels(other)
     }
 
     /// Returns whether both versions have the same labels.

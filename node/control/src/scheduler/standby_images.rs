@@ -64,7 +64,7 @@ pub fn standby_images(objects: &Snapshot) -> BTreeSet<StandbyImage> {
     let loaded: BTreeSet<String> =
         objects.list(&IMAGES).flat_map(|record| Variants::from_record(&record.object).ids.into_values()).collect();
     let mut nodes: Vec<RegisteredNode> = Vec::new();
-    for stored in objects.list(&NODES) {
+    for stored in objects.nodes() {
         let node = &stored.object;
         let may_keep = match node_role::role(node) {
             NodeRole::Member => true,

@@ -7,7 +7,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
-    kinds::NODES,
     meta::ZONE_LABEL,
     node_fault::NodeFault,
     node_role::{self, NodeRole},
@@ -116,8 +115,8 @@ pub(crate) fn from_local_state(
 /// Returns an alarm for each fault that a node reports, up to [`MAX_FAULT_ALARMS`].
 fn fault_alarms(snapshot: &Snapshot) -> Vec<String> {
     let mut alarms = Vec::new();
-    for node in snapshot.list(&NODES) {
-        let messages = NodeFault::ALL.into_iter().filter_map(|fault| fault.message(&node.object));
+    for node in snapshot.nodes() {
+        let messages = NodeFault::of_machine().filter_map(|fault| fault.message(&node.object));
         alarms.extend(messages.map(|message| format!("{}: {message}", node.object.name())));
     }
     if alarms.len() > MAX_FAULT_ALARMS {
@@ -129,7 +128,7 @@ fn fault_alarms(snapshot: &Snapshot) -> Vec<String> {
 }
 
 fn count_workers(snapshot: &Snapshot) -> Option<WorkerCounts> {
-    let workers = || snapshot.list(&NODES).filter(|node| node_role::role(&node.object) == NodeRole::Worker);
+    let workers = || snapshot.nodes().filter(|node| node_role::role(&node.object) == NodeRole::Worker);
     let ready = workers().filter(|node| node.object.as_node().is_ready()).count();
     Some(WorkerCounts { total: workers().count(), ready }).filter(|counts| counts.total > 0)
 }
@@ -252,7 +251,7 @@ fn add_waits(overview: &mut ClusterHealth, plan: &Plan, snapshot: &Snapshot) {
         }
         overview.waits.push(wait);
     }
-    for node in snapshot.list(&NODES).filter(|node| node_leave::is_leaving(&node.object)) {
+    for node in snapshot.nodes().filter(|node| node_leave::is_leaving(&node.object)) {
         let name = node.object.name();
         let is_learner = overview.members.iter().all(|member| member.name != name || member.role == Role::Learner);
         let has_volumes = !single_writer::volumes_in_use(&node.object).is_empty();

@@ -16,7 +16,7 @@ use quorate_docker::maintenance;
 pub use quorate_docker::maintenance::EngineSettings;
 use quorate_fs::{if_exists, list_paths};
 use quorate_host::clock::{SystemClock, SystemRandom};
-pub use quorate_network::host::Violation;
+pub use quorate_network::host::{Blocker, ForeignRules, Traffic, Violation};
 use quorate_network::{
     PodNetwork,
     host::{self, Extent, HostConfig},

@@ -7,7 +7,6 @@
 
 use quorate_objects::{
     capability::Capability,
-    kinds::NODES,
     node_role::{self, NodeRole},
     object::Object,
     snapshot::Snapshot,
@@ -32,7 +31,7 @@ pub(crate) fn decrypt(snapshot: &Snapshot) -> Result<Txn, ApiError> {
         return Err(refuse("a CA rotation is in progress".to_owned()).hint(hint));
     }
     // Release 0.1 cannot work beside these roles, and a witness's disk must never hold a Secret.
-    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let mut nodes = snapshot.nodes().map(|stored| &stored.object);
     if let Some(node) = nodes.find(|node| node_role::role(node) != NodeRole::Member) {
         let because =
             format!("node {} is a {}, which release 0.1 does not support", node.name(), node_role::role(node));

@@ -16,7 +16,7 @@ use data_encoding::BASE64;
 use quorate_mesh::{ClusterKey, MAX_BRIDGES};
 use quorate_objects::{
     capability::Capability,
-    kinds::{JOINTOKENS, NODES},
+    kinds::JOINTOKENS,
     node_role::{ISSUER, PUBLIC_KEY},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -136,7 +136,7 @@ pub(crate) fn start(
     let (authority, bridge) = sealer.authority(snapshot)?.successor(wall, &**random).map_err(SecretError::Authority)?;
     let next = SecretSealer::new(ClusterKey::generate(&**random), Arc::clone(random));
     let encryption = rotatable(WHAT, snapshot, &mut state)?;
-    if let Some(node) = snapshot.list(&NODES).find(|node| node.object.annotation(PUBLIC_KEY).is_none()) {
+    if let Some(node) = snapshot.nodes().find(|node| node.object.annotation(PUBLIC_KEY).is_none()) {
         let because = format!("node {} has not recorded its key, and would be locked out", node.object.name());
         return Err(ApiError::new(Reason::Conflict, WHAT, because).hint("start that node, or delete it"));
     }
@@ -267,7 +267,7 @@ fn progress<'a>(
 
     let mut progress = Progress { nodes: 0, renewed: 0, waits: Vec::new() };
     let mut awaited = Vec::new();
-    for node in snapshot.list(&NODES).map(|stored| &stored.object) {
+    for node in snapshot.nodes().map(|stored| &stored.object) {
         progress.nodes += 1;
         if is_renewed(node) {
             progress.renewed += 1;

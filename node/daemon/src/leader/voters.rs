@@ -16,7 +16,6 @@ use std::{
 use parking_lot::Mutex;
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
-    kinds::NODES,
     meta::ZONE_LABEL,
     node_role,
     object::Object,
@@ -226,7 +225,7 @@ fn is_lost(node: &Object, wall: Timestamp) -> bool {
 /// releases its volumes, and pods that were deleted by force or tolerate the leave may still write to them.
 /// A node also stays until the moves of its volumes have ended, and while it has the only current copy of one.
 fn departures<'a>(snapshot: &'a Snapshot, voters: &BTreeSet<NodeId>) -> Vec<&'a Stored> {
-    let leaving = snapshot.list(&NODES).filter(|stored| node_leave::is_leaving(&stored.object));
+    let leaving = snapshot.nodes().filter(|stored| node_leave::is_leaving(&stored.object));
     let free = leaving.filter(|stored| {
         stored.object.as_node().id().is_none_or(|id| !voters.contains(&id))
             && blocking_pod_count(snapshot, stored.object.name()) == 0
@@ -256,6 +255,7 @@ fn tolerates_leaving(pod: &Object) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_objects::kinds::{CLUSTERS, PODS};
     use serde_json::{Value, json};
 

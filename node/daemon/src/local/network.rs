@@ -27,7 +27,9 @@ use quorate_objects::{
 use quorate_operations::replicated::ReplicationNetwork;
 use quorate_proto::{error::chain, kv::txn::Revision, random::Random};
 use quorate_routing::{
-    address_conflict::AddressUses, dns_client::DnsClient, endpoints::is_excluded_from_load_balancers,
+    address_conflict::AddressUses,
+    dns_client::DnsClient,
+    endpoints::{ServiceEndpoints, is_excluded_from_load_balancers},
     network_policy::selecting_policies,
 };
 use quorate_runtime::{PodRef, RuntimeError};
@@ -206,6 +208,8 @@ pub(crate) struct Enforced {
     pub(crate) replication_peers: BTreeSet<String>,
     /// The address of each [`DnsClient`] in the published zone, by UID. It does not depend on the kernel.
     pub(crate) dns_clients: BTreeMap<String, Ipv4Addr>,
+    /// The Services of the last pass, whether or not the kernel has accepted them. `None` before the first.
+    pub(crate) services: Option<Arc<[Arc<ServiceEndpoints>]>>,
 }
 
 /// The pod network as replicated volumes use it. It has no rules on a simulated node.

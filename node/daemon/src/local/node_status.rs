@@ -12,7 +12,7 @@ use quorate_objects::{
     meta::quantity::Quantity,
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::Object,
-    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, features, huge_pages},
+    pod::{CONTAINERS_ENDED, NODE_SHUTDOWN, RUNTIME_NOT_READY, features, huge_pages},
 };
 use quorate_proto::clock::{Timestamp, rfc3339};
 use quorate_routing::address_conflict;
@@ -251,7 +251,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
             None => ["Ready", "True", "NodeReady", "node is ready to run pods"],
         },
         Some(trouble) if own.containers_ended => ["Ready", "False", CONTAINERS_ENDED, trouble],
-        Some(trouble) => ["Ready", "False", "RuntimeNotReady", trouble],
+        Some(trouble) => ["Ready", "False", RUNTIME_NOT_READY, trouble],
     };
     let ready = condition(node, ready, wall);
     let withheld = own.devices.and_then(|devices| withheld_condition(node, devices, wall));

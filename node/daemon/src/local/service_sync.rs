@@ -41,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     faults::NodeFaults,
     network::{Enforced, node_info},
+    self_test::SelfTest,
 };
 use crate::{
     backstop::resumed, cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile_loop::sleep_until,
@@ -77,6 +78,8 @@ pub(crate) struct ServiceSync {
     pub routed: watch::Sender<Revision>,
     /// Reports the state whose policies are enforced, and the pods that DNS knows.
     pub enforced: watch::Sender<Enforced>,
+    /// Learns of changes to the host.
+    pub self_test: SelfTest,
     /// The clock.
     pub clock: Arc<dyn Clock>,
 }
@@ -152,6 +155,7 @@ impl ServiceSync {
             self.enforced.send_modify(|enforced| {
                 let clients = derived.dns_clients.values();
                 enforced.dns_clients = clients.map(|client| (client.uid.clone(), client.address)).collect();
+                enforced.services = Some(Arc::clone(&derived.desired.services));
                 if is_applied {
                     enforced.revision = revision;
                     enforced.pods.clone_from(&derived.local_pods);
@@ -174,7 +178,10 @@ impl ServiceSync {
                 () = sleep_until(&*self.clock, next_poll) => {}
                 Ok(()) = self.blocked_ingress_ports.changed() => {}
                 () = resumed(Component::DnsZone), if is_zone_outdated => {}
-                () = host_changed(self.data_plane.as_mut()) => poll_at = self.clock.now(),
+                () = host_changed(self.data_plane.as_mut()) => {
+                    poll_at = self.clock.now();
+                    self.self_test.note_host_change();
+                }
             }
         }
     }

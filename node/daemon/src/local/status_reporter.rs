@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, future::OptionFuture};
 use quorate_agent::{Agent, NodeShutdown, ReportError, Reporter};
 use quorate_apiserver::{Api, Caller};
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{kinds::NODES, node_fault::NodeFault, object::Object};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     error::chain,
@@ -127,6 +127,10 @@ pub(crate) async fn sync_node_status(
         let (runtime_error, known) = (health.borrow_and_update().clone(), info.borrow_and_update().clone());
         let (images, short) = (inventory.borrow_and_update().clone(), pressure.borrow_and_update().clone());
         let capture_error = capture_error.borrow_and_update().clone();
+        let mut current_faults = faults.borrow_and_update().clone();
+        if let Some(health) = runtime_error.as_ref().filter(|health| health.is_responding) {
+            current_faults.insert(NodeFault::ContainersFailing, health.message.clone());
+        }
         let containers_ended = runtime_error.as_ref().is_some_and(|runtime_error| runtime_error.containers_exited);
         let runtime_error = runtime_error.as_ref().map(|runtime_error| runtime_error.message.as_str());
         let runtime_error = runtime_error.or_else(|| known.is_none().then_some("the node is still starting"));
@@ -135,7 +139,6 @@ pub(crate) async fn sync_node_status(
         let addresses_in_use = address_conflict::encode(&address_uses.borrow_and_update());
         let version = own.version;
         let current_devices = devices.borrow_and_update().clone();
-        let current_faults = faults.borrow_and_update().clone();
         let state = LocalStatus {
             hostname,
             version,

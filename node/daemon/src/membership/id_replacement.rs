@@ -20,7 +20,6 @@ use quorate_mesh::join::DiskCopy;
 use quorate_objects::{
     capability::Capability,
     feature_gate,
-    kinds::NODES,
     node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -150,7 +149,7 @@ fn find_awaiting_node<'a>(
         let successor = IdReplacement { request, ..*replacement }.new_id();
         node.as_node().id() == Some(successor) && disk_rollback::awaits_copy(node, last_index)
     };
-    let node: &Stored = snapshot.list(&NODES).find(|node| is_awaiting(&node.object.unparsed()))?;
+    let node: &Stored = snapshot.nodes().find(|node| is_awaiting(&node.object.unparsed()))?;
     Some(node)
 }
 
@@ -196,6 +195,7 @@ fn retired_error(old: NodeId) -> ApiError {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_objects::kinds::PERSISTENTVOLUMES;
     use quorate_storage::{disk_rollback::OUTDATED_VOLUMES, persistent_volume::NODE_UID};
 

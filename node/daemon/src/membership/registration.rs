@@ -122,7 +122,7 @@ pub fn find_existing(snapshot: &Snapshot, candidate: &JoinCandidate<'_>, key: &s
         let has_other_key = node.annotation(node_role::PUBLIC_KEY).is_some_and(|recorded| recorded != key);
         node.annotation(JOINED_WITH) == Some(&joined_with) && !has_reported && !has_other_key
     };
-    let node = snapshot.list(&NODES).find(|stored| is_same_join(&stored.object))?;
+    let node = snapshot.nodes().find(|stored| is_same_join(&stored.object))?;
     let pod_range = pod_range(&node.object)?;
     Some(Registration {
         node: node.object.as_node().id()?,
@@ -211,7 +211,12 @@ pub(crate) fn allocate_node(
 ) -> Result<Registration, ApiError> {
     let name = candidate.requested_name;
     check_name(name, JOIN_FAILED)?;
-    if snapshot.find(&NODES, None, name).is_some() {
+    if let Some(taken) = snapshot.find(&NODES, None, name) {
+        if node_role::is_placeholder(&taken.object) {
+            let because = format!("a Node named `{name}` was created without a machine");
+            let hint = format!("choose another name with `--name`, or run `quorate delete node {name}`");
+            return Err(ApiError::new(Reason::AlreadyExists, JOIN_FAILED, because).hint(hint));
+        }
         return Err(errors::name_taken(name));
     }
     let pod_range = free_range(snapshot, settings)?;
@@ -418,7 +423,7 @@ mod tests {
         let mut snapshot = bootstrapped(2);
         assert_eq!(join(&mut snapshot, 2, "n2", 0).unwrap().pod_range.to_string(), "10.214.2.0/24");
         assert_eq!(join(&mut snapshot, 3, "n3", 0).unwrap().pod_range.to_string(), "10.214.3.0/24");
-        let ids: Vec<_> = snapshot.list(&NODES).filter_map(|stored| stored.object.as_node().id()).collect();
+        let ids: Vec<_> = snapshot.nodes().filter_map(|stored| stored.object.as_node().id()).collect();
         assert_eq!(ids, [NodeId(1), NodeId(2), NodeId(3)]);
     }
 

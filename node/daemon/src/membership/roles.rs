@@ -131,7 +131,7 @@ pub(crate) fn admit(
     let refuse = |because: &str, hint: &str| Err(ApiError::new(Reason::Conflict, JOIN_FAILED, because).hint(hint));
     let workers_only = token.text(&["spec", "role"]).is_some();
     if !Capability::NodeRoles.is_in_version(build) {
-        let has_roles = snapshot.members().count() < snapshot.list(&NODES).count();
+        let has_roles = snapshot.members().count() < snapshot.nodes().count();
         let is_rotating = crate::keys::state::KeyState::read(snapshot).is_ok_and(|state| state.rotation.is_some());
         if workers_only || has_roles || is_rotating {
             return refuse("release 0.1 supports no workers, witnesses or CA rotation", "upgrade this machine");
@@ -217,7 +217,7 @@ pub(crate) fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Optio
     };
     let members = snapshot.members().filter(|node| !is_lost(&node.object)).count();
     let workers = || {
-        let ready = snapshot.list(&NODES).filter(|node| node.object.as_node().is_ready());
+        let ready = snapshot.nodes().filter(|node| node.object.as_node().is_ready());
         ready.filter(|node| !node_leave::is_leaving(&node.object))
     };
     let with = |state| workers().filter(move |node| node.object.annotation(PROMOTION) == Some(state));

@@ -7,11 +7,7 @@ use procfs::{
     process::{LimitValue, Process},
 };
 use quorate_agent::MeasuredVolume;
-use quorate_objects::{
-    kinds::{APISERVICES, NODES},
-    node_fault::NodeFault,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::APISERVICES, node_fault::NodeFault, snapshot::Snapshot};
 use quorate_proto::{clock::Timestamp, task_health::TaskRegistry};
 use quorate_raft::Store;
 
@@ -52,12 +48,12 @@ pub(super) fn collect(
     metrics.add("kubelet_node_name", "The node's name", [(labels([("node", &local.name)]), 1.0)]);
     let pods = snapshot.pods_on_node(&local.name).count();
     metrics.add_one("kubelet_desired_pods", "Pods that are bound to this node", pods as f64);
-    let ready = snapshot.list(&NODES).filter(|node| node.object.as_node().is_ready()).count();
-    let nodes = [("true", ready), ("false", snapshot.list(&NODES).count() - ready)];
+    let ready = snapshot.nodes().filter(|node| node.object.as_node().is_ready()).count();
+    let nodes = [("true", ready), ("false", snapshot.nodes().count() - ready)];
     let nodes = nodes.map(|(ready, count)| (labels([("ready", ready)]), count as f64));
     metrics.add("quorate_nodes", "The cluster's nodes, as this node sees them", nodes);
     let faults = NodeFault::ALL.map(|fault| {
-        let count = snapshot.list(&NODES).filter(|node| fault.message(&node.object).is_some()).count();
+        let count = snapshot.nodes().filter(|node| fault.message(&node.object).is_some()).count();
         (labels([("condition", fault.condition_type())]), count as f64)
     });
     metrics.add("quorate_faulty_nodes", "The nodes that report a fault, as this node sees them", faults);

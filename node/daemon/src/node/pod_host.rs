@@ -19,8 +19,9 @@ use quorate_operations::{
     replicated::{HostMachine, Replicator},
     runner,
 };
+use quorate_peer::Upstream;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState, task_health::TaskHandle};
-use quorate_runtime::ReplicatedMounts;
+use quorate_runtime::{ReplicatedMounts, host::volume::volumes_dir};
 use tokio::sync::{OnceCell, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -29,11 +30,13 @@ use crate::{
     backend::images::{ImageService, ImageServiceDeps},
     backstop,
     cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
+    data_dir,
     local::{
         endpoint_drain::{DrainCoordinator, RouteProgress},
         host_path_space,
         network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork, first_of_each_family},
         node_status,
+        self_test::{SelfTest, Subject},
         service_sync::ServiceSync,
         status_reporter::{self, AgentlessSources, StatusSources, sync_agentless_status},
     },
@@ -54,7 +57,9 @@ pub(crate) struct PodHost<'a> {
     pub metrics: MetricsReader,
     /// Set once the agent has started, unless the node is simulated.
     pub volume_host: Arc<OnceCell<VolumeHost>>,
+    pub self_test: SelfTest,
     snapshots: Snapshots,
+    upstream: Upstream,
     spawner: &'a Spawner,
     shutdown: &'a CancellationToken,
 }
@@ -63,6 +68,7 @@ impl<'a> PodHost<'a> {
     pub(crate) fn new(
         deps: &NodeDeps,
         snapshots: Snapshots,
+        upstream: Upstream,
         objects: Arc<dyn ObjectStore>,
         spawner: &'a Spawner,
         shutdown: &'a CancellationToken,
@@ -91,7 +97,9 @@ impl<'a> PodHost<'a> {
             images: ImageService::new(images, &spawner.tracker, shutdown),
             metrics,
             volume_host: Arc::default(),
+            self_test: SelfTest::default(),
             snapshots,
+            upstream,
             spawner,
             shutdown,
         }
@@ -106,7 +114,7 @@ impl<'a> PodHost<'a> {
         volume_calls: VolumeCalls,
         workers: Option<WorkerHub>,
     ) -> Result<(LocalOverlay, RouteProgress), StartError> {
-        let Self { agent, images, volume_host, snapshots, spawner, shutdown, .. } = self;
+        let Self { agent, images, volume_host, self_test, snapshots, upstream, spawner, shutdown, .. } = self;
         let NodeDeps { local, links, .. } = &deps;
         let (data_plane, proxy, network) = match &deps.pod_network {
             Some(setup) => {
@@ -156,6 +164,7 @@ impl<'a> PodHost<'a> {
                     faults: deps.faults.clone(),
                     routed: route,
                     enforced,
+                    self_test: self_test.clone(),
                     clock,
                 };
                 let registered = wait_until_registered(local.node, snapshots.clone());
@@ -189,6 +198,8 @@ impl<'a> PodHost<'a> {
             firewall,
             volume_calls,
             volume_host,
+            self_test,
+            upstream,
             spawner: spawner.clone(),
         };
         spawner.spawn("node_status", |task| agent_task.run(deps, snapshots, task, shutdown.clone()));
@@ -248,6 +259,8 @@ struct AgentTask {
     firewall: Option<watch::Receiver<Enforced>>,
     volume_calls: VolumeCalls,
     volume_host: Arc<OnceCell<VolumeHost>>,
+    self_test: SelfTest,
+    upstream: Upstream,
     spawner: Spawner,
 }
 
@@ -278,7 +291,7 @@ impl AgentTask {
                 name: deps.local.name.clone(),
                 machine,
                 network_obstacle: relay_reason.map(|reason| format!("the node has no kernel networking: {reason}")),
-                network: Box::new(VolumeNetwork(self.firewall)),
+                network: Box::new(VolumeNetwork(self.firewall.clone())),
                 calls: self.volume_calls.clone(),
                 snapshots: self.agent_snapshots.clone(),
                 mounts,
@@ -304,6 +317,22 @@ impl AgentTask {
         };
         let agent = Agent::start(for_agent, &self.spawner.tracker, &shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
+        if let (Some(setup), Some(data_dir), Some(enforced)) = (&deps.pod_network, &deps.data_dir, self.firewall) {
+            let subject = Subject {
+                own: deps.local.clone(),
+                agent: agent.clone(),
+                volumes_dir: volumes_dir(&data_dir::pods_dir(data_dir)),
+                network: setup.network.clone(),
+                pod_mtu: setup.mtu,
+                zone: deps.settings.zone.clone(),
+                snapshots: snapshots.clone(),
+                enforced,
+                upstream: self.upstream,
+                links: Arc::clone(&deps.links),
+                faults: deps.faults.clone(),
+            };
+            self.spawner.spawn_until("self_test", &shutdown, |task| self.self_test.run(subject, task));
+        }
         if let Some(data_dir) = deps.data_dir.clone() {
             let host = VolumeHost {
                 own: deps.local.node,

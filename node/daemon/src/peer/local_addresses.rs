@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use ipnet::Ipv4Net;
 use nix::{
     ifaddrs::{InterfaceAddress, getifaddrs},
     net::if_::InterfaceFlags,
@@ -91,6 +92,15 @@ pub(crate) fn is_external(interface: &str) -> bool {
 fn external_addresses() -> Vec<IpAddr> {
     let is_loopback = |interface: &InterfaceAddress| interface.flags.contains(InterfaceFlags::IFF_LOOPBACK);
     interface_addresses(|interface| !is_loopback(interface) && is_external(&interface.interface_name))
+}
+
+/// Returns the IPv4 subnets of external interfaces.
+pub(crate) fn external_subnets() -> Vec<Ipv4Net> {
+    let subnet = |interface: InterfaceAddress| {
+        let (address, mask) = (interface.address?.as_sockaddr_in()?.ip(), interface.netmask?.as_sockaddr_in()?.ip());
+        Ipv4Net::with_netmask(address, mask).ok().filter(|_| is_external(&interface.interface_name))
+    };
+    getifaddrs().into_iter().flatten().filter_map(subnet).collect()
 }
 
 /// Returns the stable IPv6 addresses of external interfaces. The file is missing without IPv6.

@@ -110,7 +110,7 @@ fn former_nodes<'a>(
     successor: &SuccessorNode<'_>,
 ) -> impl Iterator<Item = &'a Stored> + use<'a> {
     let (own, keeps_workers) = (successor.node, *successor.kind == RecoveryKind::Recovered);
-    let nodes = snapshot.list(&NODES).map(AsRef::as_ref);
+    let nodes = snapshot.nodes().map(AsRef::as_ref);
     let stays = move |node: &Object| {
         node.as_node().id() == Some(own) || keeps_workers && node_role::role(node) == NodeRole::Worker
     };

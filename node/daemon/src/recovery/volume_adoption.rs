@@ -17,7 +17,7 @@ use std::{
 
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{
-    kinds::{NODES, PERSISTENTVOLUMES},
+    kinds::PERSISTENTVOLUMES,
     object::Object,
     snapshot::{Snapshot, Stored},
 };
@@ -127,7 +127,7 @@ async fn adopt_all(
 /// Returns the local volumes whose node no longer exists. The directory of a replicated one predates its
 /// migration, and only its record shows which copy is current.
 fn orphaned_volumes(snapshot: &Snapshot) -> Vec<&Stored> {
-    let has_node = |volume: &Object| snapshot.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
+    let has_node = |volume: &Object| snapshot.nodes().any(|node| persistent_volume::is_on(volume, &node.object));
     let is_local = |volume: &Object| persistent_volume::is_provisioned(volume) && Slot::of(volume).is_none();
     let is_orphaned = |volume: &Object| is_local(volume) && !has_node(volume);
     snapshot.list(&PERSISTENTVOLUMES).filter(|volume| is_orphaned(&volume.object)).map(AsRef::as_ref).collect()
@@ -160,6 +160,7 @@ fn adopt(volume: &Stored, node: &Object) -> Txn {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_storage::{persistent_volume::NODE_UID, replicated_volume::SLOT};
     use serde_json::json;
 

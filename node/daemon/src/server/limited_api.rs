@@ -24,7 +24,7 @@ use super::{respond, unix_socket::LocalService};
 use crate::{
     backend::{cluster_status, task_status},
     cache::Snapshots,
-    local::LocalNode,
+    local::{LocalNode, self_test::SelfTest},
     membership::registration,
     peer::api_call,
 };
@@ -42,13 +42,18 @@ pub(crate) struct LimitedApi {
     pub upstream: Upstream,
     pub member_state: watch::Receiver<MemberState>,
     pub links: Arc<dyn PeerTransport>,
+    pub self_test: SelfTest,
     pub task_registry: TaskRegistry,
 }
 
 impl LocalService for LimitedApi {
     async fn serve_local(&self, writer: Writer, mut reader: Reader) -> Result<(), LinkError> {
         let request = peer::receive(&mut reader, cap::API).await?;
-        respond(writer, &self.handle(request).await.unwrap_or_else(Response::Error)).await
+        let response = match request {
+            Request::SelfTest => self.self_test.run_once().await,
+            request => self.handle(request).await,
+        };
+        respond(writer, &response.unwrap_or_else(Response::Error)).await
     }
 }
 

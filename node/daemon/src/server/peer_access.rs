@@ -19,9 +19,11 @@ pub(super) fn may_open(role: NodeRole, header: StreamHeader) -> bool {
         | StreamHeader::HttpsClient
         | StreamHeader::Upgrade => true,
         StreamHeader::RaftCall | StreamHeader::RaftPipe => role != NodeRole::Worker,
-        StreamHeader::Tunnel | StreamHeader::Withdrawal | StreamHeader::Image | StreamHeader::VolumeTransfer => {
-            role != NodeRole::Witness
-        }
+        StreamHeader::Tunnel
+        | StreamHeader::Withdrawal
+        | StreamHeader::Image
+        | StreamHeader::VolumeTransfer
+        | StreamHeader::SelfTest => role != NodeRole::Witness,
         StreamHeader::WorkerSync | StreamHeader::PodToken | StreamHeader::VolumeCall => role == NodeRole::Worker,
         StreamHeader::KubeletClient => role != NodeRole::Member,
         StreamHeader::Report | StreamHeader::WorkerHeartbeats => role == NodeRole::Member,

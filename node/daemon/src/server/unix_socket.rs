@@ -38,7 +38,7 @@ use crate::server::{Services, until_cancelled};
 const REJECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// User name of local callers.
-const ROOT_USER: &str = "root";
+pub(super) const ROOT_USER: &str = "root";
 
 /// The service behind the socket.
 pub(crate) trait LocalService: Clone + Send + Sync + 'static {

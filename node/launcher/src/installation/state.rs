@@ -13,7 +13,7 @@ use crate::package::PackageFormat;
 /// Number of times that a trial is started. Only a stop or a power failure leads to another start.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// Number of consecutive crashes at startup after which a confirmed program is abandoned.
+/// Number of crashes after which a confirmed program is abandoned, however long it has run between them.
 const MAX_CRASHES: u32 = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -279,21 +279,15 @@ impl State {
         }
     }
 
-    pub(super) fn record_stable(&mut self, launch: &Launch) {
-        if let Some(Phase::Confirmed { crashes }) = self.phase_of(launch) {
-            *crashes = 0;
-        }
-    }
-
-    pub(super) fn record_exit(&mut self, launch: &Launch, how: &str, is_startup_crash: bool) -> AfterExit {
+    pub(super) fn record_exit(&mut self, launch: &Launch, how: &str, is_crash: bool) -> AfterExit {
         let Some(phase) = self.phase_of(launch) else { return AfterExit::Exit };
         match *phase {
             Phase::Trial { .. } => *phase = Phase::Reverted { reason: format!("the new version {how}") },
-            Phase::Confirmed { crashes } if is_startup_crash && crashes + 1 < MAX_CRASHES => {
+            Phase::Confirmed { crashes } if is_crash && crashes + 1 < MAX_CRASHES => {
                 *phase = Phase::Confirmed { crashes: crashes + 1 };
             }
-            Phase::Confirmed { .. } if is_startup_crash => {
-                let reason = format!("the new version failed {MAX_CRASHES} times at startup, and last {how}");
+            Phase::Confirmed { .. } if is_crash => {
+                let reason = format!("the new version failed {MAX_CRASHES} times, and last {how}");
                 *phase = Phase::Reverted { reason };
             }
             Phase::Reverted { .. } => {}

@@ -129,8 +129,13 @@ struct Peer {
 impl Controller {
     fn new(config: Config) -> io::Result<Self> {
         let Config { directory, max_connections, tls, clock, random, .. } = config;
-        let dialer =
-            Dialer { tls, clock: Arc::clone(&clock) as _, tasks: TaskTracker::new(), snapshot: ArcSwap::default() };
+        let dialer = Dialer {
+            tls,
+            clock: Arc::clone(&clock) as _,
+            tasks: TaskTracker::new(),
+            snapshot: ArcSwap::default(),
+            keep_alive_seconds: quorate_routing::network_settings::MAX_KEEP_ALIVE_SECONDS.into(),
+        };
         let opened = Directory::open(&directory)?;
         let proxy = Proxy::new(dialer, max_connections, Spool::new(directory), &*random);
         Ok(Self {
@@ -233,6 +238,8 @@ impl Controller {
         proxy.dialer.snapshot.store(Arc::new(snapshot.clone()));
         let update = || self.router.update(snapshot, &self.greeting.instance.node, &*proxy.dialer.tls);
         self.is_paused = backstop::run_pass(Component::IngressTable, update).is_none();
+        let keep_alive_seconds = self.router.table.settings.ingress_keep_alive_seconds;
+        proxy.dialer.keep_alive_seconds.store(keep_alive_seconds, std::sync::atomic::Ordering::Relaxed);
         proxy.table.store(Arc::clone(&self.router.table));
         self.greeting.revision = snapshot.revision();
 

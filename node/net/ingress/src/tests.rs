@@ -88,7 +88,13 @@ impl Fixture {
 
     async fn with_limits(max_connections: usize, idle_timeout: Duration) -> Self {
         let (tasks, clock) = (TaskTracker::new(), Arc::new(FakeClock::new(Timestamp::UNIX_EPOCH)));
-        let dialer = Dialer { tls: Arc::new(Plaintext), clock, tasks: tasks.clone(), snapshot: ArcSwap::default() };
+        let dialer = Dialer {
+            tls: Arc::new(Plaintext),
+            clock,
+            tasks: tasks.clone(),
+            snapshot: ArcSwap::default(),
+            keep_alive_seconds: quorate_routing::network_settings::MAX_KEEP_ALIVE_SECONDS.into(),
+        };
         let proxy = Proxy::new(dialer, 64, Spool::new(std::env::temp_dir()), &SeededRandom::new(1));
         let server = Arc::new(Server::new(proxy, max_connections, idle_timeout));
         let (listener, address) = listen().await;

@@ -7,6 +7,7 @@
 mod connection;
 mod dialer;
 mod endpoint;
+mod keep_alive;
 mod presence;
 mod stream;
 
@@ -31,6 +32,7 @@ use tokio::time::sleep;
 use self::{
     connection::SendError,
     endpoint::Endpoint,
+    keep_alive::Reuse,
     presence::{Presence, Status},
 };
 pub(crate) use self::{
@@ -164,7 +166,8 @@ impl Backend {
             }
 
             // After one stale connection, the rest of the pool is probably stale too.
-            let pooled = if is_retry { None } else { endpoint.checkout() };
+            let copy = copy_for_retry(&request);
+            let pooled = if is_retry { None } else { endpoint.checkout(copy.is_some(), clock.now()) };
             let is_reused = pooled.is_some();
             let connected = match pooled {
                 Some(connection) => Ok(connection),
@@ -190,10 +193,13 @@ impl Backend {
                 }
             };
 
-            let copy = copy_for_retry(&request);
             let upload = request.body().upload();
             let again = match connection.send(request, copy.is_some()).await {
-                Ok(response) => return Ok((response, Lease::new(connection, endpoint, upload))),
+                Ok(response) => {
+                    let limit = Duration::from_secs(dialer.keep_alive_seconds.load(Relaxed).into());
+                    let reuse = Reuse::after(response.headers(), limit, clock.now());
+                    return Ok((response, Lease::new(connection, reuse, endpoint, upload)));
+                }
                 Err(SendError::Replaced) => {
                     failure = UpstreamError::Removed(endpoint.address.to_string());
                     copy

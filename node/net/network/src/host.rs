@@ -6,6 +6,7 @@
 
 mod check;
 mod firewall;
+mod foreign_rules;
 mod health;
 mod originals;
 mod reconcile;
@@ -21,6 +22,7 @@ pub(crate) use self::{
 };
 pub use self::{
     check::{HostConfig, Violation},
+    foreign_rules::{Blocker, ForeignRules, Traffic},
     health::HostFaults,
     originals::start_recording,
     reconcile::HostReconciler,

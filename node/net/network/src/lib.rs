@@ -33,6 +33,7 @@ pub use kernel::{events::NetworkChanges, iptables::ApiRedirect, local_route, tun
 pub use metrics::register_metrics;
 pub use pod_network::PodNetwork;
 pub use reconciler::{DataPlane, Plan};
+pub use ruleset::UNTRANSLATED_MARK;
 pub use service_table::{ListenAddr, ServiceConfig};
 pub use topology::{Mode, NodeInfo, gateway};
 pub use tunnel::{PacketTransport, Tunnel};

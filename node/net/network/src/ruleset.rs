@@ -48,6 +48,9 @@ pub(crate) const TRANSLATE_CHAIN: &str = "translate";
 pub(crate) const SERVICE_MARK: u32 = 0x5100_0000;
 pub(crate) const SERVICE_MARK_MASK: u32 = 0xff00_0000;
 
+/// The socket mark with which a connection of the daemon leaves the node without a translation.
+pub const UNTRANSLATED_MARK: u32 = 0x5300_0000;
+
 /// The inputs of a ruleset.
 pub(crate) struct Inputs<'a> {
     pub(crate) network: &'a PodNetwork,
@@ -115,7 +118,7 @@ fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {
     let key = |listen: &ListenAddr| (listen.family() == family).then(|| services::key(listen));
     ruleset.add_set("relayed_ports", services::PORT_SET, inputs.relayed.iter().filter_map(key));
     ruleset.add_set("builtin_ports", services::PORT_SET, inputs.builtin.iter().filter_map(key));
-    services::add(&mut ruleset, inputs.frontends);
+    services::add(&mut ruleset, inputs.frontends, ranges.own);
     policies::add(&mut ruleset, inputs.policies);
     inputs.guard.add_sets(&mut ruleset);
     let replicates = family == Family::Ipv4 && !inputs.replication_peers.is_empty();
@@ -166,13 +169,7 @@ fn add_nat_chains(
     ]);
     let jump = vec![format!("jump {}", ruleset.add_chain(TRANSLATE_CHAIN.to_owned(), || translate))];
     ruleset.add_hook("nat_prerouting", ChainType::Nat, "prerouting", -105, jump.clone());
-    ruleset.add_hook(
-        "nat_output",
-        ChainType::Nat,
-        "output",
-        -105,
-        guard.output_rule().into_iter().chain(jump).collect(),
-    );
+    ruleset.add_hook("nat_output", ChainType::Nat, "output", -105, guard.output_rules().chain(jump).collect());
     ruleset.add_hook("nat_postrouting", ChainType::Nat, "postrouting", 95, source);
 }
 

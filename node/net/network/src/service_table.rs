@@ -77,6 +77,9 @@ pub(crate) struct ServicePort {
     pub(crate) port: u16,
     /// The endpoints. Those that are marked as ready receive new connections.
     pub(crate) endpoints: Vec<PodPort>,
+    /// With `externalTrafficPolicy: Local`, the endpoints for this node's own processes and pods, whose traffic
+    /// is not external. Only the kernel data plane uses them.
+    pub(crate) internal_endpoints: Vec<PodPort>,
     pub(crate) affinity: Option<Affinity>,
     /// The only clients that may connect.
     pub(crate) source_ranges: Option<Vec<IpNet>>,

@@ -83,6 +83,8 @@ pub enum StreamHeader {
     VolumeCall,
     /// The copy of a moving volume, which its new node requests. Release 0.2 cannot decode it.
     VolumeTransfer,
+    /// Asks a member for its part in the opening node's self-test. Releases before 0.4 cannot decode it.
+    SelfTest,
 }
 
 /// The node that this one follows: the leader for a replica, and its member for a worker. `None`

@@ -7,6 +7,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use crate::{
     digest::Digest,
     document::{self, DocumentError, MAX_LAYERS},
+    go_json,
     platform::LINUX,
 };
 
@@ -51,11 +52,28 @@ struct RawConfig {
 struct RawDefaults {
     user: Option<String>,
     env: Option<Vec<String>>,
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
+    entrypoint: Option<RawCommand>,
+    cmd: Option<RawCommand>,
     working_dir: Option<String>,
     stop_signal: Option<String>,
     volumes: Option<BTreeMap<String, IgnoredAny>>,
+}
+
+/// The Docker Engine takes a string for a list of one.
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "`Entrypoint` and `Cmd` must be lists of strings")]
+enum RawCommand {
+    Program(String),
+    List(Vec<String>),
+}
+
+impl RawCommand {
+    fn into_list(self) -> Vec<String> {
+        match self {
+            Self::Program(program) => vec![program],
+            Self::List(list) => list,
+        }
+    }
 }
 
 #[derive(Deserialize)]
@@ -69,7 +87,7 @@ impl ImageConfig {
     /// # Errors
     /// Fails if it is malformed, exceeds a limit, or is not for Linux.
     pub fn parse(raw: Vec<u8>) -> Result<Self, DocumentError> {
-        let parsed: RawConfig = document::parse("image config", &raw)?;
+        let parsed: RawConfig = document::parse_as_go("image config", &raw)?;
         let os = parsed.os.unwrap_or_default();
         if !os.is_empty() && os != LINUX {
             return Err(DocumentError::OperatingSystem(document::excerpt(&os)));
@@ -79,19 +97,28 @@ impl ImageConfig {
             return Err(DocumentError::TooManyLayers(diff_ids.len()));
         }
         let defaults = parsed.config.unwrap_or_default();
+        // `ENTRYPOINT [""]` clears that of the base image.
+        let entrypoint = defaults.entrypoint.map(RawCommand::into_list).filter(|list| *list != [""]);
         Ok(Self {
             id: Digest::of(&raw),
             architecture: document::excerpt(&parsed.architecture.unwrap_or_default()),
             user: defaults.user.unwrap_or_default(),
             env: defaults.env.unwrap_or_default(),
-            entrypoint: defaults.entrypoint.unwrap_or_default(),
-            cmd: defaults.cmd.unwrap_or_default(),
+            entrypoint: entrypoint.unwrap_or_default(),
+            cmd: defaults.cmd.map(RawCommand::into_list).unwrap_or_default(),
             working_dir: defaults.working_dir.unwrap_or_default(),
             stop_signal: defaults.stop_signal.unwrap_or_default(),
             volumes: defaults.volumes.unwrap_or_default().into_keys().collect(),
             diff_ids,
             raw,
         })
+    }
+
+    /// Returns the object `config`, with its keys in their usual spelling.
+    #[must_use]
+    pub fn defaults(&self) -> serde_json::Value {
+        // `raw` has been parsed before.
+        go_json::parse(&self.raw).map(|document| document["config"].clone()).unwrap_or_default()
     }
 
     /// Returns the chain IDs of the layers, lowest first. A chain ID identifies a layer together
@@ -123,6 +150,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn config_is_read_as_docker_reads_it() {
+        let raw = r#"{"RootFS": {}, "Config": {"user": "7", "ENV": ["A=1"], "EntryPoint": [""], "cmd": "/a b"}}"#;
+        let config = ImageConfig::parse(raw.into()).unwrap();
+        assert_eq!((config.user.as_str(), config.env), ("7", vec!["A=1".to_owned()]));
+        assert_eq!((config.entrypoint, config.cmd), (Vec::new(), vec!["/a b".to_owned()]));
+    }
 
     fn parse(config: &serde_json::Value) -> Result<ImageConfig, DocumentError> {
         ImageConfig::parse(config.to_string().into_bytes())

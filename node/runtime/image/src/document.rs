@@ -3,7 +3,7 @@
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use crate::platform::Platform;
+use crate::{go_json, platform::Platform};
 
 /// Maximum size in bytes of a document. Documents are read into memory, unlike layers.
 pub const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
@@ -55,6 +55,12 @@ pub(crate) fn check_size(kind: &'static str, size: u64) -> Result<(), DocumentEr
 pub(crate) fn parse<T: DeserializeOwned>(kind: &'static str, bytes: &[u8]) -> Result<T, DocumentError> {
     check_size(kind, bytes.len() as u64)?;
     serde_json::from_slice(bytes).map_err(|source| DocumentError::Syntax { kind, source })
+}
+
+/// Parses a manifest, an index or a config as Go does.
+pub(crate) fn parse_as_go<T: DeserializeOwned>(kind: &'static str, bytes: &[u8]) -> Result<T, DocumentError> {
+    check_size(kind, bytes.len() as u64)?;
+    go_json::parse(bytes).and_then(serde_json::from_value).map_err(|source| DocumentError::Syntax { kind, source })
 }
 
 /// Shortens untrusted text for an error message.

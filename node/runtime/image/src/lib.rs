@@ -5,8 +5,10 @@ pub mod archive;
 pub mod config;
 pub mod digest;
 pub mod document;
+mod go_json;
 pub mod manifest;
 pub mod platform;
+pub mod registry_pattern;
 pub mod store;
 #[cfg(test)]
 mod test_images;

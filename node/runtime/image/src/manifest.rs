@@ -142,7 +142,7 @@ impl Document {
     /// # Errors
     /// Fails if the document is malformed, exceeds a limit, or does not describe a container image.
     pub fn parse(raw: Vec<u8>) -> Result<Self, DocumentError> {
-        let parsed: RawDocument = document::parse("manifest", &raw)?;
+        let parsed: RawDocument = document::parse_as_go("manifest", &raw)?;
         if parsed.schema_version != 2 {
             return Err(DocumentError::SchemaVersion(parsed.schema_version));
         }

@@ -9,6 +9,7 @@
 mod collect;
 mod commit;
 mod crash_point;
+mod downloads;
 mod error;
 mod images;
 mod layers;
@@ -26,6 +27,7 @@ use quorate_tar::layer::Limits;
 
 pub use self::{
     collect::Collected,
+    downloads::PartialBlob,
     error::StoreError,
     images::Image,
     layers::{Layer, LowerDirectories},
@@ -139,6 +141,14 @@ impl Store {
     /// Fails on an I/O error.
     pub fn collect(&self, in_use: impl FnOnce() -> BTreeSet<Digest>) -> Result<Collected, StoreError> {
         collect::run(&self.layout, None, in_use)
+    }
+
+    /// Removes the unfinished downloads that are too old or too large to keep. `now` is in Unix seconds.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn prune_downloads(&self, now: i64) -> Result<(), StoreError> {
+        downloads::prune(&self.layout, now)
     }
 
     pub(crate) fn open_image(&self, reference: &str) -> Result<OpenImage, StoreError> {

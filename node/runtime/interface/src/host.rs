@@ -31,6 +31,7 @@ pub mod stats;
 pub mod sync;
 pub mod termination_message;
 pub mod upload_stream;
+pub mod veth;
 pub mod volume;
 pub mod wait;
 

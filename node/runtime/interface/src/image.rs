@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_proto::rpc::image_config::ImageConfig;
+use quorate_proto::rpc::{image::ImageName, image_config::ImageConfig};
 
 use super::RuntimeError;
 
@@ -19,6 +19,8 @@ pub struct PullProgress {
     pub layers: usize,
     /// Number of layers that are present locally.
     pub complete: usize,
+    /// The free disk space that the image needs at least, or 0 if that is unknown.
+    pub required_space: u64,
 }
 
 /// An archive as a byte stream.
@@ -36,6 +38,23 @@ pub struct LayerSelection {
 /// Returns the number of layers that two images share. A layer is shared only if all layers below it are.
 pub fn count_shared(one: &[String], other: &[String]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
+/// Returns the repository digest that `reference` stands for, among the names of its image.
+///
+/// An image can have the digests of an index and of one architecture's manifest, and no runtime records
+/// which of them a tag had. Other architectures cannot follow the second, so a tag then has none.
+pub fn select_source(reference: &str, names: &[String]) -> Option<String> {
+    let requested: ImageName = reference.parse().ok()?;
+    let is_source = |name: &&String| {
+        let Ok(name) = name.parse::<ImageName>() else { return false };
+        let Some(digest) = name.digest() else { return false };
+        let is_same_repository = name.registry() == requested.registry() && name.repository() == requested.repository();
+        is_same_repository && requested.digest().is_none_or(|requested| requested == digest)
+    };
+    let mut sources = names.iter().filter(is_source);
+    let first = sources.next()?;
+    sources.next().is_none().then(|| first.clone())
 }
 
 /// Details of a local image.
@@ -106,5 +125,14 @@ mod tests {
         for (other, expected) in [("abc", 3), ("abcd", 3), ("ab", 2), ("axc", 1), ("xbc", 0), ("", 0)] {
             assert_eq!(count_shared(&layers("abc"), &layers(other)), expected, "{other}");
         }
+    }
+
+    #[test]
+    fn tag_has_a_source_only_if_it_is_unambiguous() {
+        let [index, manifest] = ["a", "b"].map(|digit| format!("web@sha256:{}", digit.repeat(64)));
+        let names = ["web:1".to_owned(), manifest.replace("web", "other"), index.clone(), manifest.clone()];
+        assert_eq!(select_source("web:1", &names[..3]), Some(index));
+        assert_eq!(select_source("web:1", &names), None);
+        assert_eq!(select_source(&manifest, &names), Some(manifest));
     }
 }

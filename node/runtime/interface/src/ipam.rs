@@ -12,13 +12,21 @@ use ipnet::Ipv4Net;
 
 use super::RuntimeError;
 
+/// Returns the last two addresses of a node's range, which belong to its self-test.
+#[must_use]
+pub fn self_test_addresses(range: Ipv4Net) -> [Ipv4Addr; 2] {
+    let broadcast = range.broadcast().to_bits();
+    [1, 2].map(|distance| Ipv4Addr::from_bits(broadcast.saturating_sub(distance)))
+}
+
 /// Returns the first free address after `last`, wrapping around at the end of the range.
 ///
 /// # Errors
 /// Fails if every address is in use.
 pub fn next_free(range: Ipv4Net, last: Option<Ipv4Addr>, taken: &BTreeSet<Ipv4Addr>) -> Result<Ipv4Addr, RuntimeError> {
     // The first address belongs to the gateway.
-    let all = || range.hosts().skip(1);
+    let reserved = self_test_addresses(range);
+    let all = || range.hosts().skip(1).filter(|address| !reserved.contains(address));
     let later = all().filter(|address| last.is_none_or(|last| *address > last));
     later.chain(all()).find(|address| !taken.contains(address)).ok_or_else(|| RuntimeError::Host {
         what: "failed to allocate a pod IP".to_owned(),
@@ -30,7 +38,7 @@ pub fn next_free(range: Ipv4Net, last: Option<Ipv4Addr>, taken: &BTreeSet<Ipv4Ad
 mod tests {
     use super::*;
 
-    /// Allocates from 10.214.1.0/29, where pods get .2 to .6. Addresses are given by their last
+    /// Allocates from 10.214.1.0/29, where pods get .2 to .4. Addresses are given by their last
     /// octet.
     fn allocate(last: Option<u8>, taken: &[u8]) -> Result<u8, String> {
         let address = |byte: u8| Ipv4Addr::new(10, 214, 1, byte);
@@ -43,10 +51,11 @@ mod tests {
     fn addresses_are_allocated_round_robin() {
         assert_eq!(allocate(None, &[]), Ok(2));
         assert_eq!(allocate(Some(3), &[3]), Ok(4), "the recently freed 2 should be skipped");
-        assert_eq!(allocate(Some(4), &[5]), Ok(6));
-        assert_eq!(allocate(Some(6), &[2, 6]), Ok(3));
-        assert_eq!(allocate(Some(3), &[2, 4, 5, 6]), Ok(3), "3 is the only free address");
-        let full = "failed to allocate a pod IP: all 5 addresses in the node's range 10.214.1.0/29 are in use";
-        assert_eq!(allocate(Some(3), &[2, 3, 4, 5, 6]), Err(full.to_owned()));
+        assert_eq!(allocate(Some(2), &[3]), Ok(4));
+        assert_eq!(allocate(Some(4), &[2, 4]), Ok(3), "5 and 6 belong to the self-test");
+        assert_eq!(allocate(Some(6), &[6]), Ok(2), "an earlier release has allocated 6");
+        assert_eq!(allocate(Some(3), &[2, 4]), Ok(3), "3 is the only free address");
+        let full = "failed to allocate a pod IP: all 3 addresses in the node's range 10.214.1.0/29 are in use";
+        assert_eq!(allocate(Some(3), &[2, 3, 4]), Err(full.to_owned()));
     }
 }

@@ -40,6 +40,7 @@ pub use error::{FailureCause, RuntimeError};
 pub use freezer::FreezerState;
 pub use image::{
     Archive, Credentials, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, count_shared,
+    select_source,
 };
 pub use info::{RuntimeFeatures, RuntimeInfo};
 pub use limits::{CPU_PERIOD, Limits, RESERVED_CPU, SANDBOX_OOM_SCORE};
@@ -47,7 +48,7 @@ pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, R
 pub use plugin_devices::PluginDevices;
 pub use probe::{ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
-pub use quorate_image::archive::ArchivedImage;
+pub use quorate_image::{archive::ArchivedImage, registry_pattern};
 pub use quorate_offload::KeyedLocks;
 pub use replicated_mount::{ReplicatedMount, ReplicatedMounts};
 pub use runtime::{PARALLEL_PULLS, RUNTIME_RETRY_DELAY, Runtime};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, net::Ipv4Addr, time::Duration};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use quorate_proto::rpc::streaming::TerminalSize;
+use quorate_proto::{clock::Timestamp, rpc::streaming::TerminalSize};
 use tokio::sync::watch;
 
 use crate::{
@@ -36,7 +36,8 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Checks that a sandbox without any pod's settings starts, after repairing what it can.
+    /// Checks that a container without any pod's settings starts, runs a command and has a log, after
+    /// repairing what it can.
     async fn check_sandbox(&self) -> Result<(), RuntimeError> {
         Ok(())
     }
@@ -72,6 +73,17 @@ pub trait Runtime: Send + Sync + 'static {
         credentials: &[Credentials],
         fetched: &watch::Sender<PullProgress>,
     ) -> Result<Image, RuntimeError>;
+
+    /// Returns whether an image should come from a peer even if its registry has it. That needs a runtime
+    /// that verifies what it imports against the image's ID.
+    fn prefers_peers(&self) -> bool {
+        false
+    }
+
+    /// Removes what failed pulls have kept for the next attempt, as far as it exceeds the limits.
+    async fn prune_downloads(&self, _now: Timestamp) -> Result<(), RuntimeError> {
+        Ok(())
+    }
 
     /// Exports an image by ID as an archive.
     async fn export(&self, id: &str) -> Result<Archive, RuntimeError>;

@@ -378,7 +378,10 @@ impl Runtime for Arc<Simulated> {
     }
 
     async fn image_disk_space(&self) -> Result<DiskSpace, RuntimeError> {
-        Ok(self.rows_if_available()?.images.disk())
+        let rows = self.rows_if_available()?;
+        let disk = rows.images.disk();
+        let written: u64 = rows.containers.values().map(|row| row.behaviour.disk_usage).sum();
+        Ok(DiskSpace { free: disk.free.saturating_sub(written), ..disk })
     }
 
     async fn available_resources(&self) -> Result<AvailableResources, RuntimeError> {

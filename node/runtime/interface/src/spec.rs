@@ -159,6 +159,8 @@ pub struct ContainerSpec {
     /// Whether it takes over the files that its predecessor in the pod has written. The Docker Engine can
     /// do so only for the same attempt in the same sandbox.
     pub keeps_files: bool,
+    /// Whether it belongs to a Compose project, whose author expects the behaviour of the Docker Engine.
+    pub is_of_compose: bool,
     /// Whether all of `/proc` is visible and writable (`procMount: Unmasked`).
     pub unmasked_proc: bool,
     /// Whether the root file system is read-only.

@@ -104,4 +104,6 @@ pub struct File {
     pub content: Bytes,
     /// The permission bits.
     pub mode: u32,
+    /// The owner's UID, as containers see it.
+    pub owner: u32,
 }

@@ -76,6 +76,9 @@ fn main() -> ExitCode {
         [_, mode, arguments @ ..] if mode == "exec" => return exec::main(arguments),
         [_, mode, arguments @ ..] if mode == "idmap" => return idmap::main(arguments),
         [_, mode] if mode == "pause" => pause::run(),
+        // The main process of the self-test's container, and the command that runs in it.
+        [_, mode] if mode == "probe" => writeln!(io::stdout(), "ready").and_then(|()| pause::run()),
+        [_, mode] if mode == "check" => Ok(()),
         _ => run(),
     };
     // Nobody reads a detached monitor's output. The daemon sees the socket close.

@@ -20,7 +20,11 @@ use futures_util::stream::BoxStream;
 use procfs::{FromRead as _, net::InterfaceDeviceStatus};
 use quorate_image::{digest::Digest, platform::Platform, store::Store};
 use quorate_monitor::Monitor;
-use quorate_proto::{clock::Clock, random::Random, rpc::streaming::TerminalSize};
+use quorate_proto::{
+    clock::{Clock, Timestamp},
+    random::Random,
+    rpc::streaming::TerminalSize,
+};
 use quorate_tar::layer;
 use tokio::sync::watch;
 
@@ -70,6 +74,7 @@ mod recovery;
 mod root;
 mod sandbox;
 mod seccomp_cache;
+mod self_test;
 mod staging;
 mod teardown;
 #[cfg(any(test, feature = "testing"))]
@@ -224,7 +229,7 @@ impl Runtime for Native {
 
     async fn check_sandbox(&self) -> Result<(), RuntimeError> {
         self.prepare().await?;
-        self.with_deadline("checking the pod sandbox", Containers::probe_sandbox).await
+        self.run_probe().await
     }
 
     async fn recover(&self) -> Result<(), RuntimeError> {
@@ -235,7 +240,7 @@ impl Runtime for Native {
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
         let listed = self.with_containers(Containers::list).await?;
-        self.verification.observe(&listed);
+        self.check_failures(&listed);
         Ok(listed)
     }
 
@@ -249,6 +254,15 @@ impl Runtime for Native {
 
     fn suspect_image(&self, id: &str) {
         self.verification.suspect(id);
+    }
+
+    fn prefers_peers(&self) -> bool {
+        true
+    }
+
+    async fn prune_downloads(&self, now: Timestamp) -> Result<(), RuntimeError> {
+        let images = Arc::clone(&self.images);
+        blocking(move || images.prune_downloads(now.as_second()).context("remove unfinished downloads")).await
     }
 
     fn machine_oom_kills(&self) -> Option<u64> {
@@ -335,7 +349,7 @@ impl Runtime for Native {
         let machine = Arc::clone(&self.machine);
         self.with_deadline("starting a pod sandbox", move |containers| {
             machine.features(&containers.config, containers.now_nanos()).check_sandbox(&sandbox)?;
-            containers.start_sandbox(&sandbox)
+            containers.start_sandbox(&sandbox).map(drop)
         })
         .await
     }

@@ -6,10 +6,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    container::{Container, Hook, HookStage},
+    container::{Container, Conventions, Hook, HookStage},
     device,
     error::ConfigError,
-    host::Host,
+    host::{CgroupVersion, Host},
     kernel_paths, mount, namespace,
     path::{check_absolute, normalize},
     process::{self, Confinement, Exec, ExecProcess},
@@ -71,14 +71,22 @@ impl Config {
         let mounts = mount::resolve(&container.mounts, container.privileged, host.kernel)?;
         let host_devices = container.privileged.then_some(host.devices.as_slice());
         let devices = device::resolve(&container.devices, &container.device_rules, host_devices)?;
+        let is_unified = host.cgroup_version == CgroupVersion::V2;
+        let follows_kubelet = container.conventions == Conventions::Kubelet;
+        // Without this namespace, the unified hierarchy shows all cgroups of the host.
+        let sees_host_cgroups = follows_kubelet && container.privileged && container.namespaces.user.is_none();
+        let has_cgroup_namespace = is_unified && !sees_host_cgroups;
         let mut linux = json!({
-            "namespaces": namespace::documents(&container.namespaces, host.cgroup_version)?,
+            "namespaces": namespace::documents(&container.namespaces, has_cgroup_namespace)?,
             "sysctl": container.sysctls,
             "cgroupsPath": normalize("cgroup path", &container.cgroup_path)?,
             "resources": resources::document(&container.resources, host.has_swap_accounting)?,
             "rootfsPropagation": mounts.root_propagation,
         });
         linux["resources"]["devices"] = json!(devices.rules);
+        if is_unified && follows_kubelet {
+            linux["resources"]["unified"] = json!({ "memory.oom.group": "1" });
+        }
         if let Some(user_namespace) = &container.namespaces.user {
             user_namespace.check(&container.namespaces, &container.process.user)?;
             // runc needs them although the namespace exists.

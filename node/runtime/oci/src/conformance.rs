@@ -136,7 +136,7 @@ fn root_restricted_container_has_the_same_identity_as_on_docker() {
     let options = "--user=web --group-add=audio --cap-drop=ALL --read-only --security-opt=no-new-privileges";
     let reports = compare(options, |fixture, container| {
         let accounts = Accounts::read(fs::File::open(fixture.root()).unwrap()).unwrap();
-        let request = UserRequest { user: "web", groups: &["audio".to_owned()], strict_groups: false };
+        let request = UserRequest { user: "web", groups: &["audio".to_owned()], ..UserRequest::default() };
         container.process.user = accounts.resolve(&request).unwrap();
         container.capabilities.drop = vec!["ALL".to_owned()];
         container.read_only_root = true;

@@ -13,6 +13,17 @@ use crate::{
     seccomp::Seccomp,
 };
 
+/// The program whose behaviour a container's author expects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Conventions {
+    /// A lack of memory kills one process, and a privileged container has its own cgroup namespace, so
+    /// that a nested engine stays within its limits.
+    #[default]
+    Docker,
+    /// On cgroup v2, a lack of memory kills all processes, and a privileged container sees all cgroups.
+    Kubelet,
+}
+
 /// What a container asks for. The default of each security setting is the default confinement.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Container {
@@ -25,6 +36,8 @@ pub struct Container {
     /// Grants the host's capabilities and devices and a writable `/sys`, and turns off seccomp, masking
     /// and the default AppArmor profile.
     pub privileged: bool,
+    /// Whose behaviour it gets where the kubelet and the Docker Engine differ.
+    pub conventions: Conventions,
     /// Prevents gaining privileges through setuid programs and file capabilities.
     pub no_new_privileges: bool,
     /// Changes to the default capabilities.

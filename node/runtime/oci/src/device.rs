@@ -143,6 +143,8 @@ pub(crate) fn resolve(
         }
     }
     if !is_privileged {
+        // runc allows `/dev/net/tun` by itself, so VPN images create the file. It is useless without `NET_ADMIN`.
+        rules.push(json!({ "allow": true, "type": "c", "major": 10, "minor": 200, "access": "rwm" }));
         rules.extend(extra_rules.iter().flat_map(DeviceRule::documents));
     }
     for node in host_devices.unwrap_or_default() {

@@ -13,6 +13,19 @@ use crate::{
 /// The first kernel with `mount_setattr`.
 const RECURSIVE_READ_ONLY_KERNEL: KernelVersion = KernelVersion { major: 5, minor: 12 };
 
+/// The files that runc lets a mount replace, which lxcfs does to show a container its own limits.
+const REPLACEABLE_PROC_FILES: [&str; 9] = [
+    "/proc/cpuinfo",
+    "/proc/diskstats",
+    "/proc/loadavg",
+    "/proc/meminfo",
+    "/proc/net/dev",
+    "/proc/slabinfo",
+    "/proc/stat",
+    "/proc/swaps",
+    "/proc/uptime",
+];
+
 /// A mount in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
@@ -111,8 +124,12 @@ pub(crate) fn resolve(requested: &[Mount], is_privileged: bool, kernel: KernelVe
     for mount in requested {
         let target = normalize("mount target", &mount.target)?;
         // Masked paths and the OCI runtime itself rely on the real `/proc`.
-        if is_within(&target, "/proc") {
-            return Err(ConfigError::invalid("mount target", &mount.target, "must be outside /proc"));
+        if is_within(&target, "/proc") && !REPLACEABLE_PROC_FILES.contains(&target.as_str()) {
+            return Err(ConfigError::invalid(
+                "mount target",
+                &mount.target,
+                "must be outside /proc, or a file of lxcfs such as /proc/meminfo",
+            ));
         }
         let document = document(mount, &target, kernel)?;
         if by_target.insert(target, document).is_some() {

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use crate::{
     error::{ConfigError, abbreviate},
-    host::CgroupVersion,
     path::check_absolute,
     user::User,
 };
@@ -72,7 +71,7 @@ impl UserNamespace {
     }
 }
 
-pub(crate) fn documents(namespaces: &Namespaces, cgroup_version: CgroupVersion) -> Result<Vec<Value>, ConfigError> {
+pub(crate) fn documents(namespaces: &Namespaces, has_cgroup_namespace: bool) -> Result<Vec<Value>, ConfigError> {
     let mut documents = vec![json!({ "type": "mount" })];
     let Namespaces { network, ipc, uts, pid, user } = namespaces;
     if let Some(user) = user {
@@ -89,9 +88,7 @@ pub(crate) fn documents(namespaces: &Namespaces, cgroup_version: CgroupVersion) 
             Namespace::Host => {}
         }
     }
-    // Without this namespace, the unified hierarchy shows all cgroups of the host. A privileged
-    // container gets one too, as on Docker: a nested engine would move processes out of its limits.
-    if cgroup_version == CgroupVersion::V2 {
+    if has_cgroup_namespace {
         documents.push(json!({ "type": "cgroup" }));
     }
     Ok(documents)

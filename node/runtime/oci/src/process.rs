@@ -92,12 +92,17 @@ impl Document {
         let user = &process.user;
         let home = user.home.as_deref().unwrap_or("/");
         let defaults = [("PATH", DEFAULT_PATH), ("HOME", home)];
+        let mut env = process.env.clone();
+        // runc takes an empty `HOME` for none, and crun does not.
+        if env.iter().rfind(|(name, _)| name == "HOME").is_some_and(|(_, value)| value.is_empty()) {
+            env.retain(|(name, _)| name != "HOME");
+        }
         let names = confinement.capabilities.names();
         Ok(Self {
             terminal: process.terminal,
             user: user_document(user)?,
             args: process.args.clone(),
-            env: environment(defaults.into_iter(), &process.env, process.terminal)?,
+            env: environment(defaults.into_iter(), &env, process.terminal)?,
             cwd: cwd.to_owned(),
             // The inheritable and ambient sets stay empty, so that a user other than root loses its
             // capabilities when it executes the program.

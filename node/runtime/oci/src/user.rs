@@ -53,8 +53,20 @@ pub struct UserRequest<'a> {
     pub user: &'a str,
     /// Supplementary groups by name or ID.
     pub groups: &'a [String],
-    /// Leaves out the groups that list the user as a member. Naming a primary group does so too.
-    pub strict_groups: bool,
+    /// Whether it also gets the groups that list the user as a member.
+    pub memberships: Memberships,
+}
+
+/// When a user gets the groups that list it as a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Memberships {
+    /// As with Docker, and for the `USER` of an image.
+    #[default]
+    UnlessGroupIsNamed,
+    /// As with `supplementalGroupsPolicy: Merge`.
+    Always,
+    /// As with `supplementalGroupsPolicy: Strict`.
+    Never,
 }
 
 /// A failure to determine a container's identity.
@@ -162,7 +174,11 @@ impl Accounts {
         for name in request.groups {
             groups.insert(self.group_id(name)?);
         }
-        let uses_memberships = group.is_empty() && !request.strict_groups;
+        let uses_memberships = match request.memberships {
+            Memberships::UnlessGroupIsNamed => group.is_empty(),
+            Memberships::Always => true,
+            Memberships::Never => false,
+        };
         if let Some(entry) = entry.as_ref().filter(|_| uses_memberships) {
             for group in self.groups().filter(|group| group.members.split(',').any(|name| name == entry.name)) {
                 groups.insert(parse_id(group.gid)?);

@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, TryStreamExt as _, future::select_ok};
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, StatusCode,
-    header::{AUTHORIZATION, AsHeaderName, HOST, LOCATION, PROXY_AUTHORIZATION, USER_AGENT},
+    header::{AUTHORIZATION, AsHeaderName, HOST, HeaderValue, LOCATION, PROXY_AUTHORIZATION, USER_AGENT},
 };
 use quorate_http::{
     Stream,
@@ -22,10 +22,11 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use url::{Position, Url};
+use url::{Origin, Position, Url};
 
 use crate::{
     error::RequestError,
+    excerpt::excerpt,
     protocol::Timeouts,
     proxy::{Proxies, bare_host},
     tls::Connector,
@@ -37,18 +38,28 @@ const MAX_REDIRECTS: usize = 10;
 /// The head start of one address of a host over the next, as RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
+/// An `Authorization` header, and the only origin that gets it.
+#[derive(Clone)]
+pub(crate) struct Credential {
+    pub(crate) origin: Origin,
+    pub(crate) header: HeaderValue,
+}
+
 /// A request without a body.
+#[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) method: Method,
     pub(crate) url: Url,
     pub(crate) headers: HeaderMap,
+    /// For its URL and the targets of redirects.
+    pub(crate) credentials: Vec<Credential>,
     /// The server that has chosen the URL. `None` for a URL of the registry's API.
     pub(crate) named_by: Option<Peer>,
 }
 
 impl Call {
     pub(crate) fn get(url: Url) -> Self {
-        Self { method: Method::GET, url, headers: HeaderMap::new(), named_by: None }
+        Self { method: Method::GET, url, headers: HeaderMap::new(), credentials: Vec::new(), named_by: None }
     }
 }
 
@@ -114,12 +125,9 @@ impl Client {
             let answer = Box::pin(self.exchange(&call)).await?;
             let Some(location) = answer.location() else { return Ok(answer) };
             let target = call.url.join(location).map_err(|_| RequestError::InvalidUrl)?;
-            if target.origin() != call.url.origin() {
-                // The target may be the tenant's server, and the URL is part of the answer.
-                if self.trust().may_be_private(&answer.peer) {
-                    return Err(RequestError::PrivateRedirect);
-                }
-                call.headers.remove(AUTHORIZATION);
+            // The target may be the tenant's server, and the URL is part of the answer.
+            if target.origin() != call.url.origin() && self.trust().may_be_private(&answer.peer) {
+                return Err(RequestError::PrivateRedirect);
             }
             call.url = target;
             call.named_by = Some(answer.peer);
@@ -136,7 +144,7 @@ impl Client {
 
         let connected = timeout(self.timeouts.connect, self.connect(call, proxy)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-        let (stream, peer) = connected.map_err(RequestError::from_connect)?;
+        let (stream, peer) = connected.map_err(|error| RequestError::from_connect(route(&call.url, proxy), error))?;
         self.registry.get_or_init(|| peer.clone());
 
         let stall = self.timeouts.stall;
@@ -191,6 +199,15 @@ impl Client {
     }
 }
 
+/// Names the server and its proxy, without the proxy's password.
+fn route(url: &Url, proxy: Option<&Url>) -> String {
+    let address = |url: &Url| format!("{}:{}", excerpt(url.host_str().unwrap_or_default()), port(url));
+    match proxy {
+        Some(proxy) => format!("{} through the proxy {}", address(url), address(proxy)),
+        None => address(url),
+    }
+}
+
 fn port(url: &Url) -> u16 {
     url.port_or_known_default().unwrap_or_default()
 }
@@ -210,6 +227,9 @@ fn build_request(call: &Call, proxy: Option<&Url>) -> Result<Request<Full<Bytes>
     }
     for (name, value) in &call.headers {
         request = request.header(name, value);
+    }
+    if let Some(credential) = call.credentials.iter().find(|credential| credential.origin == call.url.origin()) {
+        request = request.header(AUTHORIZATION, &credential.header);
     }
     request.body(Full::default()).map_err(|_| RequestError::InvalidUrl)
 }

@@ -2,24 +2,18 @@
 //!
 //! It does not verify the content. Its consumer checks the size and the digest.
 
-use std::{
-    io::{self, Read},
-    time::Duration,
-};
+use std::io::{self, Read};
 
 use bytes::{Buf as _, Bytes};
 use hyper::{StatusCode, header::CONTENT_LENGTH};
 use quorate_image::manifest::Descriptor;
-use quorate_proto::limits::backoff::Backoff;
 
 use crate::{
     client::Answer,
     error::{PullError, RequestError},
     registry::Session,
+    retry,
 };
-
-/// Number of retries in a row that bring no new bytes, after which a download fails.
-const MAX_RETRIES: u32 = 3;
 
 /// A response whose body is being read.
 struct Body {
@@ -40,23 +34,21 @@ pub(crate) struct Download<'a> {
     retries: u32,
     /// Whether to ask for only the rest. Some storage services reject a range.
     uses_ranges: bool,
-    needs_token: bool,
     failure: Option<RequestError>,
 }
 
 impl<'a> Download<'a> {
-    /// Prepares a download, which starts at the first read. `on_bytes` gets the length of each chunk.
-    pub(crate) fn new(session: &'a Session, blob: &'a Descriptor, on_bytes: &'a dyn Fn(u64)) -> Self {
+    /// Prepares a download, which starts at `offset` with the first read. `on_bytes` gets the length of each chunk.
+    pub(crate) fn new(session: &'a Session, blob: &'a Descriptor, offset: u64, on_bytes: &'a dyn Fn(u64)) -> Self {
         Self {
             session,
             blob,
             on_bytes,
             body: None,
             chunk: Bytes::new(),
-            received: 0,
+            received: offset,
             retries: 0,
             uses_ranges: true,
-            needs_token: false,
             failure: None,
         }
     }
@@ -78,14 +70,10 @@ impl<'a> Download<'a> {
                     return Ok(chunk);
                 }
                 Err(error) => {
-                    if self.retries == MAX_RETRIES || !self.prepare_retry(&error) {
-                        return Err(error);
-                    }
-                    // The limit on the retries also bounds the delay.
-                    let delay = Backoff::new(self.session.timeouts.retry, Duration::MAX).delay_after(self.retries);
+                    let delay = retry::delay(self.retries, self.session.timeouts.retry, error.retry_after());
+                    let Some(delay) = delay.filter(|_| self.prepare_retry(&error)) else { return Err(error) };
                     self.retries += 1;
-                    // A timer can be created only within the runtime.
-                    self.session.wait(async { tokio::time::sleep(delay).await })?;
+                    self.session.sleep(delay)?;
                 }
             }
         }
@@ -94,12 +82,13 @@ impl<'a> Download<'a> {
     /// Returns whether another request can succeed, and changes what it should do differently.
     fn prepare_retry(&mut self, error: &RequestError) -> bool {
         match error {
-            // The token can expire while earlier layers are downloaded.
-            _ if error.is_refusal() => self.needs_token = true,
+            // A token can expire while earlier layers are downloaded, and not every server then challenges.
+            _ if error.is_refusal() => self.session.forget_credentials(),
             RequestError::Unexpected(_) if self.uses_ranges && self.received > 0 => self.uses_ranges = false,
             RequestError::Connect { .. }
             | RequestError::Interrupted(_)
             | RequestError::Server(_)
+            | RequestError::TokenServer(_)
             | RequestError::RateLimited(_) => {}
             _ => return false,
         }
@@ -122,9 +111,6 @@ impl<'a> Download<'a> {
     }
 
     fn open(&mut self) -> Result<Body, RequestError> {
-        if std::mem::take(&mut self.needs_token) {
-            self.session.authenticate()?;
-        }
         let offset = if self.uses_ranges { self.received } else { 0 };
         let answer = self.session.blob(self.blob.digest, offset)?;
         let position = if answer.status == StatusCode::PARTIAL_CONTENT { offset } else { 0 };

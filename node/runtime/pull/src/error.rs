@@ -14,6 +14,7 @@ use serde::Deserialize;
 
 use crate::{
     excerpt::excerpt,
+    login::LoginError,
     protocol::{Cause, Failure},
     settings::SettingsError,
     tls::{self, CertificateError},
@@ -36,7 +37,7 @@ struct ErrorEntry {
 }
 
 /// The codes that decide how a pull continues. `NOT_FOUND` is Harbor's addition.
-#[derive(Deserialize)]
+#[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 enum ErrorCode {
     BlobUnknown,
@@ -51,10 +52,12 @@ enum ErrorCode {
 }
 
 /// What may be told of a response with an error status.
+#[derive(Debug)]
 pub(crate) struct Refusal {
     status: u16,
     code: Option<ErrorCode>,
     message: Option<String>,
+    pub(crate) retry_after: Option<Duration>,
 }
 
 impl Refusal {
@@ -63,18 +66,22 @@ impl Refusal {
     pub(crate) fn parse(status: u16, body: &[u8], is_from_registry: bool) -> Self {
         let document = serde_json::from_slice::<ErrorDocument>(body).ok();
         let Some(first) = document.and_then(|document| document.errors.into_iter().next()) else {
-            return Self { status, code: None, message: None };
+            return Self { status, code: None, message: None, retry_after: None };
         };
         let message = Some(excerpt(&first.message)).filter(|message| is_from_registry && !message.is_empty());
-        Self { status, code: Some(first.code), message }
+        Self { status, code: Some(first.code), message, retry_after: None }
     }
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.message {
-            Some(message) => write!(formatter, "{message} (status {})", self.status),
-            None => write!(formatter, "status {}", self.status),
+            Some(message) => write!(formatter, "{message} (status {})", self.status)?,
+            None => write!(formatter, "status {}", self.status)?,
+        }
+        match self.retry_after {
+            Some(delay) => write!(formatter, ", and it asks for a pause of {} s", delay.as_secs()),
+            None => Ok(()),
         }
     }
 }
@@ -86,12 +93,12 @@ impl From<Refusal> for RequestError {
         };
         let text = refusal.to_string();
         match (refusal.code, refusal.status) {
-            (_, 408 | 500..) => Self::Server(text),
+            (_, 408 | 500..) => Self::Server(refusal),
             (Some(BlobUnknown | ManifestUnknown | NameUnknown | NotFound), _) | (None | Some(Other), 404) => {
                 Self::NotFound(text)
             }
             (Some(Denied | Unauthorized), _) | (None | Some(Other), 403) => Self::Denied,
-            (Some(Toomanyrequests), _) | (None | Some(Other), 429) => Self::RateLimited(text),
+            (Some(Toomanyrequests), _) | (None | Some(Other), 429) => Self::RateLimited(refusal),
             _ => Self::Unexpected(text),
         }
     }
@@ -100,8 +107,8 @@ impl From<Refusal> for RequestError {
 /// A failed request to a registry. No message has a URL, because that of a redirect can be signed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RequestError {
-    #[error("failed to connect: {because}")]
-    Connect { cause: Cause, because: String },
+    #[error("failed to connect to {route}: {because}")]
+    Connect { route: String, cause: Cause, because: String },
     #[error("the connection failed: {0}")]
     Interrupted(String),
     #[error("authentication is required")]
@@ -115,9 +122,11 @@ pub(crate) enum RequestError {
     #[error("not found: {0}")]
     NotFound(String),
     #[error("the rate limit is exceeded: {0}; wait, add a pull secret, or use a mirror")]
-    RateLimited(String),
+    RateLimited(Refusal),
     #[error("the server failed: {0}")]
-    Server(String),
+    Server(Refusal),
+    #[error("the token server failed: {0}")]
+    TokenServer(Refusal),
     #[error("the response is too large: the limit for a manifest, a token or an error is {MAX_DOCUMENT_SIZE} bytes")]
     Oversized,
     #[error("unexpected response: {0}")]
@@ -141,13 +150,14 @@ pub(crate) enum RequestError {
 }
 
 impl RequestError {
-    /// Converts an error of the lookup, the address policy, the connection or its handshake.
-    pub(crate) fn from_connect(error: io::Error) -> Self {
+    /// Converts an error of the lookup, the address policy, the connection or its handshake. `route`
+    /// names the host and the proxy.
+    pub(crate) fn from_connect(route: String, error: io::Error) -> Self {
         match error.downcast::<LocalAddress>() {
             Ok(denial) => Self::Forbidden(denial),
             Err(error) => {
                 let (cause, because) = tls::handshake_failure(&error).unwrap_or((Cause::Unreachable, chain(&error)));
-                Self::Connect { cause, because }
+                Self::Connect { route, cause, because }
             }
         }
     }
@@ -173,6 +183,20 @@ impl RequestError {
         }
     }
 
+    /// Returns the pause that the server has asked for.
+    pub(crate) const fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::RateLimited(refusal) | Self::Server(refusal) | Self::TokenServer(refusal) => refusal.retry_after,
+            _ => None,
+        }
+    }
+
+    /// Returns whether a server has answered, and is likely to answer better soon. A rate limit that
+    /// names no time lasts for hours.
+    pub(crate) const fn is_temporary(&self) -> bool {
+        matches!(self, Self::Server(_) | Self::TokenServer(_)) || self.retry_after().is_some()
+    }
+
     /// Returns whether the request lacked valid authorization.
     pub(crate) const fn is_refusal(&self) -> bool {
         matches!(self.cause(), Cause::LoginMissing | Cause::LoginRejected | Cause::AccessDenied)
@@ -190,6 +214,8 @@ pub(crate) enum PullError {
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Certificates(#[from] CertificateError),
+    #[error(transparent)]
+    Login(#[from] LoginError),
     /// The URL is not repeated, because it can have a password.
     #[error("the daemon's `HTTPS_PROXY` and `HTTP_PROXY` must have the form http://HOST:PORT or https://HOST:PORT")]
     Proxy,
@@ -249,6 +275,7 @@ impl PullError {
                 true
             }
             Self::Manifest(error) => error.is_refusal(),
+            Self::Login(_) => true,
             _ => false,
         }
     }

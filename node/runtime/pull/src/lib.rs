@@ -11,21 +11,25 @@ mod excerpt;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod layers;
+mod login;
 mod memory;
 mod parent;
 mod protocol;
 mod proxy;
 mod pull;
 mod registry;
+mod retry;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod text;
 mod tls;
 mod token;
 mod trust;
 
 pub use self::{
     child::serve,
+    login::LoginError,
     parent::run,
     protocol::{Cause, Failure, Login, Progress, Request, Timeouts},
     settings::{REGISTRIES_FILE, SettingsError, check_settings},

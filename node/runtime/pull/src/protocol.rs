@@ -47,10 +47,10 @@ pub struct Timeouts {
     pub connect: Duration,
     /// For the next bytes of a response.
     pub stall: Duration,
-    /// Before the first retry of a download. It doubles with each further one.
+    /// Before the first retry of a request. It doubles with each further one.
     pub retry: Duration,
     /// For another pull that is fetching some of the same layers. That pull's registry must not be
-    /// able to hold up this one for long.
+    /// able to hold up this one for long. Afterwards, only downloads from the same registry are shared.
     pub shared_layers: Duration,
 }
 
@@ -68,12 +68,14 @@ impl Default for Timeouts {
 /// The progress of a pull.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// Bytes of layers that have been downloaded.
+    /// Bytes of missing layers that have been downloaded, also by earlier pulls.
     pub bytes: u64,
     /// Number of layers, or 0 while it is unknown.
     pub layers: usize,
     /// Number of layers that were in the store or have been downloaded.
     pub complete: usize,
+    /// The free disk space that the pull needed at least when it started, or 0 while it is unknown.
+    pub required_space: u64,
 }
 
 /// A failed pull.

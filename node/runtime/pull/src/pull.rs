@@ -60,8 +60,8 @@ impl Pull<'_> {
     fn try_servers(&self, settings: &Settings, on_mirror_failure: &dyn Fn(String)) -> Result<String, Failure> {
         let mut mirror_failures = String::new();
         for mirror in settings.mirrors(self.name) {
-            // The logins belong to the registry, and never go to a mirror.
-            let failure = match self.try_login(&mirror, None) {
+            // The pod's logins belong to the registry, and never go to a mirror.
+            let failure = match self.try_logins(&mirror, &[]) {
                 Ok(source) => return Ok(source),
                 Err(error) => Failure::from(error),
             };
@@ -73,22 +73,29 @@ impl Pull<'_> {
             on_mirror_failure(message);
         }
         let origin = settings.origin(self.name);
-        self.try_logins(&origin).map_err(|error| {
+        self.try_logins(&origin, &self.request.logins).map_err(|error| {
             let Failure { cause, message } = error.into();
             Failure { cause, message: format!("registry {}: {message}{mirror_failures}", origin.host) }
         })
     }
 
-    /// Tries each login, and then anonymous access. The first refusal is the most telling one.
-    fn try_logins(&self, origin: &Endpoint) -> Result<String, PullError> {
+    /// Tries the pod's logins, the node's, and then anonymous access. The first refusal is the most
+    /// telling one.
+    fn try_logins(&self, endpoint: &Endpoint, of_pod: &[Login]) -> Result<String, PullError> {
+        // Lazy, so that a credential provider runs only if it is needed.
+        let of_node =
+            endpoint.login.iter().flat_map(|source| match source.logins(&endpoint.host, &endpoint.repository) {
+                Ok(logins) => logins.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(PullError::Login(error))],
+            });
         let mut first_refusal = None;
-        for login in &self.request.logins {
-            match self.try_login(origin, Some(login)) {
+        for login in of_pod.iter().cloned().map(Ok).chain(of_node) {
+            match login.and_then(|login| self.try_login(endpoint, Some(&login))) {
                 Err(error) if error.depends_on_login() => first_refusal = first_refusal.or(Some(error)),
                 result => return result,
             }
         }
-        match self.try_login(origin, None) {
+        match self.try_login(endpoint, None) {
             Err(error) if error.depends_on_login() => Err(first_refusal.unwrap_or(error)),
             result => result,
         }
@@ -146,7 +153,7 @@ impl Pull<'_> {
 /// The manifest's parser has limited the config's size.
 fn fetch_config(session: &Session, blob: &Descriptor) -> Result<ImageConfig, PullError> {
     let mut raw = Vec::new();
-    let mut download = Download::new(session, blob, &|_| {});
+    let mut download = Download::new(session, blob, 0, &|_| {});
     let read = download.read_to_end(&mut raw);
     download.finish()?;
     read.map_err(StoreError::Receive)?;

@@ -3,12 +3,12 @@
 //! Invariant: a login is sent only to the session's server and to the token server that it names. Of a
 //! response, an error quotes only the message of a registry's error document.
 
-use std::env;
+use std::{env, time::Duration};
 
 use data_encoding::{BASE64, HEXLOWER};
 use hyper::{
     Method, StatusCode,
-    header::{ACCEPT, AUTHORIZATION, HeaderName, HeaderValue, RANGE, WWW_AUTHENTICATE},
+    header::{ACCEPT, DATE, HeaderName, HeaderValue, RANGE, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use parking_lot::Mutex;
 use quorate_image::{digest::Digest, manifest::MEDIA_TYPES};
@@ -16,14 +16,15 @@ use quorate_proto::rpc::image::ImageName;
 use ring::digest::SHA512;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
-use url::Url;
+use url::{Origin, Url};
 
 use crate::{
-    client::{Answer, Call, Client},
+    client::{Answer, Call, Client, Credential},
     error::{PullError, Refusal, RequestError},
     excerpt::excerpt,
     protocol::{Login, Request, Timeouts},
     proxy::Proxies,
+    retry,
     settings::{Endpoint, Transport},
     tls::{self, Connector},
     token::{self, Challenge},
@@ -34,26 +35,22 @@ use crate::{
 const API_VERSION: &str = "docker-distribution-api-version";
 const CONTENT_DIGEST: &str = "docker-content-digest";
 
-/// What the session's requests prove their access with.
-#[derive(Clone)]
-enum Credential {
-    None,
-    Login,
-    Token(String),
-}
-
 pub(crate) struct Session {
     client: Client,
     /// The server's `/v2/`.
     api: Url,
+    /// The origin to which `/v2/` redirects, if the registry's name is an alias.
+    alias_of: Option<Origin>,
     /// The repository on this server.
     repository: String,
-    /// The image's registry, if the server is a mirror. A mirror of several tells them apart by it.
-    mirrored: Option<String>,
+    /// The image's registry. A mirror of several tells them apart by it.
+    pub(crate) registry: String,
+    is_mirror: bool,
     /// The requested tag or digest.
     requested: String,
     login: Option<Login>,
-    credential: Mutex<Credential>,
+    /// The answers to the challenges so far.
+    credentials: Mutex<Vec<Credential>>,
     runtime: Handle,
     cancel: CancellationToken,
     pub(crate) timeouts: Timeouts,
@@ -69,19 +66,21 @@ impl Session {
         login: Option<&Login>,
     ) -> Result<Self, PullError> {
         let open_with = |transport| -> Result<Self, PullError> {
-            let session = Self {
+            let mut session = Self {
                 client: build_client(request, endpoint, transport)?,
                 api: api_url(&endpoint.host, transport)?,
+                alias_of: None,
                 repository: endpoint.repository.clone(),
-                mirrored: endpoint.is_mirror.then(|| image.registry().to_owned()),
+                registry: image.registry().to_owned(),
+                is_mirror: endpoint.is_mirror,
                 requested: tag_or_digest(image),
                 login: login.cloned(),
-                credential: Mutex::new(Credential::None),
+                credentials: Mutex::default(),
                 runtime: runtime.clone(),
                 cancel: CancellationToken::new(),
                 timeouts: request.timeouts,
             };
-            session.authenticate()?;
+            session.ping()?;
             Ok(session)
         };
         match open_with(endpoint.transport) {
@@ -92,40 +91,68 @@ impl Session {
         }
     }
 
-    /// Asks the server how it authenticates, and obtains a new token if it uses them.
-    pub(crate) fn authenticate(&self) -> Result<(), RequestError> {
+    /// Asks the server how it authenticates. Some hide a private repository from a request without a login.
+    fn ping(&mut self) -> Result<(), RequestError> {
         let answer = self.wait(self.client.send(Call::get(self.api.clone())))??;
-        let headers = answer.headers.get_all(WWW_AUTHENTICATE);
-        let challenge = headers.iter().find_map(|header| Challenge::parse(header.to_str().ok()?));
-        let credential = match challenge {
-            Some(challenge) => Credential::Token(self.fetch_token(&challenge, answer.peer)?),
-            None if answer.headers.contains_key(WWW_AUTHENTICATE) => Credential::Login,
-            None => Credential::None,
-        };
-        *self.credential.lock() = credential;
-        Ok(())
+        self.alias_of = Some(answer.peer.origin.clone()).filter(|origin| *origin != self.api.origin());
+        // This challenge is about no repository, so its scope is at most an example.
+        let challenge = bearer_challenge(&answer).map(|challenge| Challenge { scope: None, ..challenge });
+        self.with_retries(|| self.answer_challenge(&answer, challenge.as_ref())).map(drop)
     }
 
-    fn fetch_token(&self, challenge: &Challenge, challenger: Peer) -> Result<String, RequestError> {
+    /// Makes the next request get a new challenge.
+    pub(crate) fn forget_credentials(&self) {
+        self.credentials.lock().clear();
+    }
+
+    /// Obtains the credential that a response demands. Returns whether there is one.
+    fn answer_challenge(&self, answer: &Answer, bearer: Option<&Challenge>) -> Result<bool, RequestError> {
+        let origin = answer.peer.origin.clone();
+        let demands_login = answer.headers.contains_key(WWW_AUTHENTICATE) && origin == self.api.origin();
+        let header = match (bearer, &self.login) {
+            (Some(challenge), _) => header_value(&format!("Bearer {}", self.fetch_token(challenge, &answer.peer)?))?,
+            (None, Some(login)) if demands_login => basic(login)?,
+            (None, _) => return Ok(false),
+        };
+        let mut credentials = self.credentials.lock();
+        credentials.retain(|credential| credential.origin != origin);
+        credentials.push(Credential { origin, header });
+        Ok(true)
+    }
+
+    fn fetch_token(&self, challenge: &Challenge, challenger: &Peer) -> Result<String, RequestError> {
         let mut url = Url::parse(&challenge.realm).map_err(|_| RequestError::InvalidUrl)?;
         // A realm is part of the challenger's answer, like the target of a redirect.
-        if self.client.trust().may_be_private(&challenger) && url.origin() != challenger.origin {
+        if self.client.trust().may_be_private(challenger) && url.origin() != challenger.origin {
             return Err(RequestError::PrivateRedirect);
         }
-        url.query_pairs_mut().append_pair("scope", &format!("repository:{}:pull", self.repository));
+        let own_scope = format!("repository:{}:pull", self.repository);
+        url.query_pairs_mut().append_pair("scope", &own_scope);
+        // Behind a redirect, the repository can have another name.
+        if let Some(scope) = challenge.scope.as_ref().filter(|scope| **scope != own_scope) {
+            url.query_pairs_mut().append_pair("scope", scope);
+        }
         if let Some(service) = &challenge.service {
             url.query_pairs_mut().append_pair("service", service);
         }
-        let mut call = Call { named_by: Some(challenger), ..Call::get(url) };
-        self.authorize(&mut call, &Credential::Login)?;
-
+        let is_registry = challenger.origin == self.api.origin() || self.alias_of.as_ref() == Some(&challenger.origin);
+        let login = self.login.as_ref().filter(|_| is_registry);
+        let mut call = Call { named_by: Some(challenger.clone()), ..Call::get(url) };
+        if let Some(login) = login {
+            call.credentials.push(Credential { origin: call.url.origin(), header: basic(login)? });
+        }
         let mut answer = self.wait(self.client.send(call))??;
         if answer.status != StatusCode::OK {
-            let reason = self.read_refusal(&mut answer)?.to_string();
-            return Err(RequestError::TokenRefused { has_login: self.login.is_some(), reason });
+            let refusal = self.read_refusal(&mut answer)?;
+            return Err(match answer.status.as_u16() {
+                408 | 500.. => RequestError::TokenServer(refusal),
+                429 => RequestError::RateLimited(refusal),
+                _ => RequestError::TokenRefused { has_login: login.is_some(), reason: refusal.to_string() },
+            });
         }
         let token = token::read_token(&self.wait(answer.read_document())??);
-        if self.client.trust().may_be_private(&answer.peer) {
+        // The token goes only to the challenger, so its own token reveals nothing to another server.
+        if self.client.trust().may_be_private(&answer.peer) && answer.peer.origin != challenger.origin {
             return token.filter(|token| token::is_registry_token(token)).ok_or(RequestError::PrivateToken);
         }
         token.ok_or_else(invalid_token)
@@ -134,7 +161,7 @@ impl Session {
     /// Returns the digest of the requested manifest. Registries do not count a `HEAD` as a pull.
     pub(crate) fn manifest_digest(&self) -> Result<Digest, RequestError> {
         let call = Call { method: Method::HEAD, ..self.manifest_call(&self.requested)? };
-        let answer = self.wait(self.client.send(call))??;
+        let answer = self.with_retries(|| self.exchange(call.clone()))?;
         let declared = answer.header(CONTENT_DIGEST).and_then(|digest| digest.parse().ok());
         match declared.filter(|_| answer.status == StatusCode::OK) {
             Some(digest) => Ok(digest),
@@ -146,7 +173,7 @@ impl Session {
     /// Fetches the requested manifest, or the one with `digest`. A digest is verified.
     pub(crate) fn manifest(&self, digest: Option<Digest>) -> Result<Vec<u8>, RequestError> {
         let reference = digest.map_or_else(|| self.requested.clone(), |digest| digest.to_string());
-        let mut answer = self.send(self.manifest_call(&reference)?)?;
+        let mut answer = self.with_retries(|| self.send(self.manifest_call(&reference)?))?;
         let manifest = self.wait(answer.read_document())??;
         if !matches_reference(&manifest, &reference) {
             return Err(RequestError::Unexpected(format!("a manifest that does not have the digest {reference}")));
@@ -157,7 +184,7 @@ impl Session {
     /// Requests a blob from `offset` on. The server may send all of it instead. The `urls` of a
     /// descriptor are never used.
     pub(crate) fn blob(&self, digest: Digest, offset: u64) -> Result<Answer, RequestError> {
-        let mut call = self.call(&format!("blobs/{digest}"))?;
+        let mut call = self.call(&format!("blobs/{digest}"));
         // Caches tend to pass on a request that has a range.
         if offset > 0 {
             set_header(&mut call, RANGE, &format!("bytes={offset}-"))?;
@@ -170,42 +197,67 @@ impl Session {
         self.runtime.block_on(self.cancel.run_until_cancelled(future)).ok_or(RequestError::Cancelled)
     }
 
+    /// Pauses, unless the session is cancelled.
+    pub(crate) fn sleep(&self, duration: Duration) -> Result<(), RequestError> {
+        // A timer can be created only within the runtime.
+        self.wait(async { tokio::time::sleep(duration).await })
+    }
+
+    /// Repeats a request while its failure is temporary. A mirror gets no retry, because other servers remain.
+    fn with_retries<T>(&self, request: impl Fn() -> Result<T, RequestError>) -> Result<T, RequestError> {
+        let mut retries = 0;
+        loop {
+            let error = match request() {
+                Err(error) if error.is_temporary() && !self.is_mirror => error,
+                result => return result,
+            };
+            let Some(delay) = retry::delay(retries, self.timeouts.retry, error.retry_after()) else {
+                return Err(error);
+            };
+            self.sleep(delay)?;
+            retries += 1;
+        }
+    }
+
     /// Makes all current and later calls fail.
     pub(crate) fn cancel(&self) {
         self.cancel.cancel();
     }
 
     fn manifest_call(&self, reference: &str) -> Result<Call, RequestError> {
-        let mut call = self.call(&format!("manifests/{reference}"))?;
+        let mut call = self.call(&format!("manifests/{reference}"));
         set_header(&mut call, ACCEPT, &MEDIA_TYPES.join(", "))?;
         Ok(call)
     }
 
     /// Prepares the request for a path in the repository.
-    fn call(&self, path: &str) -> Result<Call, RequestError> {
+    fn call(&self, path: &str) -> Call {
         let mut url = self.api.clone();
         url.set_path(&format!("/v2/{}/{path}", self.repository));
-        url.set_query(self.mirrored.as_ref().map(|registry| format!("ns={registry}")).as_deref());
-        let mut call = Call::get(url);
-        let credential = self.credential.lock().clone();
-        self.authorize(&mut call, &credential)?;
-        Ok(call)
+        url.set_query(self.is_mirror.then(|| format!("ns={}", self.registry)).as_deref());
+        Call::get(url)
     }
 
-    fn authorize(&self, call: &mut Call, credential: &Credential) -> Result<(), RequestError> {
-        let authorization = match (credential, &self.login) {
-            (Credential::Token(token), _) => format!("Bearer {token}"),
-            (Credential::Login, Some(Login { username, password })) => {
-                format!("Basic {}", BASE64.encode(format!("{username}:{password}").as_bytes()))
-            }
-            (Credential::Login, None) | (Credential::None, _) => return Ok(()),
-        };
-        set_header(call, AUTHORIZATION, &authorization)
+    /// Sends a request, and once more if it gets a challenge that can be answered.
+    fn exchange(&self, mut call: Call) -> Result<Answer, RequestError> {
+        call.credentials = self.credentials.lock().clone();
+        let answer = self.wait(self.client.send(call.clone()))??;
+        if answer.status != StatusCode::UNAUTHORIZED {
+            return Ok(answer);
+        }
+        let bearer = bearer_challenge(&answer);
+        // A login that was rejected stays so, and repeating it could lock the account.
+        let has_sent = call.credentials.iter().any(|credential| credential.origin == answer.peer.origin);
+        if (has_sent && bearer.is_none()) || !self.answer_challenge(&answer, bearer.as_ref())? {
+            return Ok(answer);
+        }
+        call.credentials = self.credentials.lock().clone();
+        self.wait(self.client.send(call))?
     }
 
     /// Sends a request, and turns a response without content into an error.
     fn send(&self, call: Call) -> Result<Answer, RequestError> {
-        let mut answer = self.wait(self.client.send(call))??;
+        let mut answer = self.exchange(call)?;
         match answer.status {
             StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(answer),
             StatusCode::UNAUTHORIZED => Err(self.explain_unauthorized()),
@@ -214,24 +266,40 @@ impl Session {
     }
 
     fn explain_unauthorized(&self) -> RequestError {
-        match (&*self.credential.lock(), &self.login) {
+        let is_token = |credential: &Credential| credential.header.as_bytes().starts_with(b"Bearer ");
+        match &self.login {
             // A server with tokens answers like this to a valid login that lacks access.
-            (Credential::Token(_), _) => RequestError::Denied,
-            (_, Some(login)) => RequestError::LoginRejected(excerpt(&login.username)),
-            (_, None) => RequestError::LoginMissing,
+            _ if self.credentials.lock().iter().any(is_token) => RequestError::Denied,
+            Some(login) => RequestError::LoginRejected(excerpt(&login.username)),
+            None => RequestError::LoginMissing,
         }
     }
 
     fn read_refusal(&self, answer: &mut Answer) -> Result<Refusal, RequestError> {
         let body = self.wait(answer.read_document())??;
-        Ok(Refusal::parse(answer.status.as_u16(), &body, answer.headers.contains_key(API_VERSION)))
+        let mut refusal = Refusal::parse(answer.status.as_u16(), &body, answer.headers.contains_key(API_VERSION));
+        refusal.retry_after =
+            answer.header(RETRY_AFTER).and_then(|value| retry::parse_retry_after(value, answer.header(DATE)));
+        Ok(refusal)
     }
 }
 
-/// Only a token can have characters that a header cannot.
+fn bearer_challenge(answer: &Answer) -> Option<Challenge> {
+    answer.headers.get_all(WWW_AUTHENTICATE).iter().find_map(|header| Challenge::parse(header.to_str().ok()?))
+}
+
+fn basic(Login { username, password }: &Login) -> Result<HeaderValue, RequestError> {
+    header_value(&format!("Basic {}", BASE64.encode(format!("{username}:{password}").as_bytes())))
+}
+
 fn set_header(call: &mut Call, name: HeaderName, value: &str) -> Result<(), RequestError> {
-    call.headers.insert(name, HeaderValue::from_str(value).map_err(|_| invalid_token())?);
+    call.headers.insert(name, header_value(value)?);
     Ok(())
+}
+
+/// Only a token can have characters that a header cannot.
+fn header_value(value: &str) -> Result<HeaderValue, RequestError> {
+    HeaderValue::from_str(value).map_err(|_| invalid_token())
 }
 
 fn invalid_token() -> RequestError {
@@ -258,7 +326,7 @@ fn tag_or_digest(image: &ImageName) -> String {
 fn api_url(host: &str, transport: Transport) -> Result<Url, RequestError> {
     let scheme = if transport == Transport::Http { "http" } else { "https" };
     // The default registry has its API under another name.
-    let host = if host == "docker.io" { "index.docker.io" } else { host };
+    let host = if host == "docker.io" { "registry-1.docker.io" } else { host };
     Url::parse(&format!("{scheme}://{host}/v2/")).map_err(|_| RequestError::InvalidUrl)
 }
 

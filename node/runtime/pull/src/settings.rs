@@ -1,4 +1,4 @@
-//! The node's settings of registries: mirrors, CA certificates and plain HTTP.
+//! The node's settings of registries: mirrors, logins, CA certificates and plain HTTP.
 
 #[cfg(test)]
 mod tests;
@@ -19,6 +19,8 @@ use url::{Host, Url};
 
 use crate::{
     excerpt::excerpt,
+    login::{LoginError, LoginSource, Provider},
+    text::decode,
     tls::{self, CertificateError},
 };
 
@@ -55,6 +57,9 @@ pub enum SettingsError {
     /// Certificates are missing or invalid.
     #[error(transparent)]
     Certificates(#[from] CertificateError),
+    /// A password file or a credential provider is missing.
+    #[error(transparent)]
+    Login(#[from] LoginError),
 }
 
 /// How to connect to a server.
@@ -77,6 +82,8 @@ pub(crate) struct Endpoint {
     /// Whether to use plain HTTP if `transport` cannot connect.
     pub(crate) falls_back_to_http: bool,
     pub(crate) ca_file: Option<PathBuf>,
+    /// The node's own login for this server.
+    pub(crate) login: Option<LoginSource>,
     pub(crate) is_mirror: bool,
     /// Whether the server is exempt from the address policy, because an administrator has chosen it.
     pub(crate) is_unrestricted: bool,
@@ -90,6 +97,9 @@ struct Table {
     ca_file: Option<PathBuf>,
     plain_http: bool,
     skip_verify: bool,
+    username: Option<String>,
+    password_file: Option<PathBuf>,
+    credential_provider: Option<Provider>,
     unrestricted: bool,
 }
 
@@ -97,6 +107,7 @@ struct Table {
 struct Registry {
     mirrors: Vec<Mirror>,
     ca_file: Option<PathBuf>,
+    login: Option<LoginSource>,
     /// `None` if the table does not choose one.
     transport: Option<Transport>,
     is_unrestricted: bool,
@@ -123,13 +134,18 @@ pub(crate) struct Settings {
     registries: BTreeMap<String, Registry>,
 }
 
-/// Checks the settings file at `path`, which may be missing, and the certificates that pulls need. Blocks.
+/// Checks the settings file at `path`, which may be missing, and the files that pulls need. Blocks.
 ///
 /// # Errors
 /// Fails with the first problem.
 pub fn check_settings(path: &Path) -> Result<(), SettingsError> {
-    for ca_file in Settings::load(path)?.registries.values().flat_map(|registry| &registry.ca_file) {
-        tls::read_file(ca_file)?;
+    for registry in Settings::load(path)?.registries.values() {
+        if let Some(ca_file) = &registry.ca_file {
+            tls::read_file(ca_file)?;
+        }
+        if let Some(login) = &registry.login {
+            login.check()?;
+        }
     }
     Ok(tls::check_roots()?)
 }
@@ -146,7 +162,7 @@ impl Settings {
         Self::parse(path, &bytes)
     }
 
-    /// Parses the content of the file at `path`, to whose directory `ca_file` is relative.
+    /// Parses the content of the file at `path`, to whose directory its paths are relative.
     pub(crate) fn parse(path: &Path, bytes: &[u8]) -> Result<Self, SettingsError> {
         let text = decode(bytes);
         let directory = path.parent().unwrap_or(path);
@@ -185,25 +201,11 @@ impl Settings {
             transport: registry.transport.unwrap_or(usual),
             falls_back_to_http: is_trusted,
             ca_file: registry.ca_file,
+            login: registry.login,
             is_mirror: false,
             is_unrestricted: registry.is_unrestricted,
         }
     }
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark. Other encodings can differ only in comments and
-/// paths, and a changed path is reported as missing.
-fn decode(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n")
 }
 
 fn parse_tables(text: &str, directory: &Path) -> Result<BTreeMap<String, Registry>, Mistake> {
@@ -225,7 +227,18 @@ fn parse_tables(text: &str, directory: &Path) -> Result<BTreeMap<String, Registr
         };
         let mirrors = table.mirrors.iter().map(parse_mirror).collect::<Result<_, _>>()?;
         let ca_file = table.ca_file.map(|path| directory.join(path));
-        let registry = Registry { mirrors, ca_file, transport, is_unrestricted: table.unrestricted };
+        let login = match (table.username, table.password_file, table.credential_provider) {
+            (None, None, None) => None,
+            (Some(username), Some(file), None) => {
+                Some(LoginSource::File { username, password_file: directory.join(file) })
+            }
+            (None, None, Some(mut provider)) => {
+                provider.program = directory.join(&provider.program);
+                Some(LoginSource::Provider(provider))
+            }
+            _ => return Err(mistake("set either both `username` and `password_file`, or `credential_provider`")),
+        };
+        let registry = Registry { mirrors, ca_file, login, transport, is_unrestricted: table.unrestricted };
         if registries.insert(parse_name(&name)?, registry).is_some() {
             return Err(mistake("another table names the same registry: merge the two"));
         }
@@ -266,8 +279,13 @@ fn parse_mirror(text: &Spanned<String>) -> Result<Mirror, Mistake> {
     let (Some(host), "http" | "https") = (url.host_str(), url.scheme()) else {
         return Err(mistake("must use HTTPS or HTTP"));
     };
-    if !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some() {
-        return Err(mistake("cannot have a login, a query or a fragment"));
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err(mistake(
+            "cannot have a login, which belongs in a table of its own as `username` and `password_file`",
+        ));
+    }
+    if url.query().is_some() || url.fragment().is_some() {
+        return Err(mistake("cannot have a query or a fragment"));
     }
     let mut segments = url.path().split('/').filter(|segment| !segment.is_empty()).peekable();
     // Other runtimes take the address of the API.

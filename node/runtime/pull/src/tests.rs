@@ -114,7 +114,8 @@ impl Node {
     }
 
     fn last_progress(&self) -> Progress {
-        self.progress.lock().last().copied().unwrap_or_default()
+        // The estimate depends on the machine's disk.
+        Progress { required_space: 0, ..self.progress.lock().last().copied().unwrap_or_default() }
     }
 
     /// Checks that each layer of an image holds the file of [`Layer::named`].
@@ -157,13 +158,13 @@ async fn only_missing_layers_are_fetched_and_an_unchanged_tag_needs_no_manifest(
     let node = Node::new();
     let old = Server::registry(&Image::with_files(&["base", "old"]), |_, reply| reply);
     node.pull(&old.image_name()).await.unwrap();
-    assert_eq!(node.last_progress(), Progress { bytes: 4096, layers: 2, complete: 2 });
+    assert_eq!(node.last_progress(), Progress { bytes: 4096, layers: 2, complete: 2, required_space: 0 });
 
     let image = Image::with_files(&["base", "new", "new"]);
     let new = Server::registry(&image, |_, reply| reply);
     let source = node.pull(&new.image_name()).await.unwrap();
     assert_eq!(source, format!("{}/shop/web@{}", new.address, digest_of(&image.manifest)));
-    assert_eq!(node.last_progress(), Progress { bytes: 2048, layers: 2, complete: 2 });
+    assert_eq!(node.last_progress(), Progress { bytes: 2048, layers: 2, complete: 2, required_space: 0 });
     node.assert_files(&new.image_name(), &["base", "new", "new"]);
 
     assert_eq!(node.pull(&new.image_name()).await.unwrap(), source);

@@ -1,5 +1,7 @@
 //! TLS to registries: their certificates, the handshake, and the causes of its failure.
 
+mod installed;
+
 use std::{
     fs::File,
     io::{self, Read as _},
@@ -17,10 +19,13 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
 use tokio_rustls::TlsConnector;
 
+use self::installed::Verifier;
 use crate::protocol::Cause;
 
 /// Several times the size of a distribution's bundle of root certificates.
 const MAX_FILE_BYTES: u64 = 4 << 20;
+
+const SUPPORTED_KEYS: &str = "use P-256, P-384, Ed25519 or RSA of at least 2048 bits";
 
 /// Certificates that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -53,9 +58,11 @@ pub(crate) struct Connector {
 impl Connector {
     /// Trusts the machine's root certificates and `extra_roots`.
     pub(crate) fn verifying(extra_roots: Vec<CertificateDer<'static>>) -> Result<Self, CertificateError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs.into_iter().chain(extra_roots));
-        let config = config_builder()?.with_root_certificates(roots).with_no_client_auth();
+        let mut installed = rustls_native_certs::load_native_certs().certs;
+        installed.extend(extra_roots);
+        let verifier = Verifier::new(installed).map_err(|error| CertificateError::Setup(error.to_string()))?;
+        let config =
+            config_builder()?.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
         Ok(Self { connector: Arc::new(config).into(), verifies: true })
     }
 
@@ -163,6 +170,18 @@ pub(crate) fn handshake_failure(error: &io::Error) -> Option<(Cause, String)> {
         // The library's text lists the names in the certificate, which may be that of a private service.
         rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidForNameContext { expected, .. }) => {
             (Cause::Certificate, format!("the certificate is not valid for name {:?}", expected.to_str()))
+        }
+        rustls::Error::InvalidCertificate(
+            rustls::CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => (
+            Cause::Certificate,
+            format!(
+                "the certificate's CA uses a key or a hash that cannot be verified, such as P-521 or SHA-1; {SUPPORTED_KEYS}, or install the registry's own certificate as its `ca_file`"
+            ),
+        ),
+        rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure) => {
+            (Cause::Other, format!("the server supports none of the offered ciphers or signatures; {SUPPORTED_KEYS}"))
         }
         rustls::Error::InvalidCertificate(_) => (Cause::Certificate, error.to_string()),
         rustls::Error::InvalidMessage(_) => (Cause::WithoutTls, error.to_string()),

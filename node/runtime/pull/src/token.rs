@@ -10,6 +10,8 @@ pub(crate) struct Challenge {
     /// The URL of the token server.
     pub(crate) realm: String,
     pub(crate) service: Option<String>,
+    /// The access that the request lacked, if it is only that to pull a repository.
+    pub(crate) scope: Option<String>,
 }
 
 impl Challenge {
@@ -18,6 +20,7 @@ impl Challenge {
         let mut is_bearer = false;
         let mut realm = None;
         let mut service = None;
+        let mut scope = None;
         for item in split_list(header) {
             let (scheme, parameter) = split_scheme(item.trim());
             if let Some(scheme) = scheme {
@@ -30,11 +33,17 @@ impl Challenge {
             match name.trim().to_ascii_lowercase().as_str() {
                 "realm" => realm = Some(unquote(value.trim())),
                 "service" => service = Some(unquote(value.trim())),
+                "scope" => scope = Some(unquote(value.trim())).filter(|scope| is_pull_scope(scope)),
                 _ => {}
             }
         }
-        Some(Self { realm: realm?, service })
+        Some(Self { realm: realm?, service, scope })
     }
+}
+
+fn is_pull_scope(scope: &str) -> bool {
+    let repository = scope.strip_prefix("repository:").and_then(|rest| rest.strip_suffix(":pull"));
+    repository.is_some_and(|repository| !repository.contains([':', ' ']))
 }
 
 /// Splits at the commas outside quotes.
@@ -115,7 +124,8 @@ mod tests {
 
     #[test]
     fn bearer_challenge_is_found_among_others() {
-        let expected = Some(Challenge { realm: "https://a/t?x=1,2".to_owned(), service: Some("s".to_owned()) });
+        let expected =
+            Some(Challenge { realm: "https://a/t?x=1,2".to_owned(), service: Some("s".to_owned()), scope: None });
         for header in [
             r#"Bearer realm="https://a/t?x=1,2",service="s",scope="repository:a:pull,push""#,
             r#"Basic realm="Bearer realm=\"b\", ", bearer Service = s , REALM="https://a/t?x=1,2""#,
@@ -154,7 +164,7 @@ mod tests {
         fn quoted_values_survive(realm in r#"[a-c ,="\\é]{0,12}"#, service in r#"[a-c ,="\\é]{0,12}"#) {
             let quote = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"");
             let header = format!(r#"Bearer realm="{}", service="{}""#, quote(&realm), quote(&service));
-            prop_assert_eq!(Challenge::parse(&header), Some(Challenge { realm, service: Some(service) }));
+            prop_assert_eq!(Challenge::parse(&header), Some(Challenge { realm, service: Some(service), scope: None }));
         }
     }
 }

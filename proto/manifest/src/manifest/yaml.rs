@@ -246,7 +246,7 @@ impl<'a> Composer<'a> {
             }
             if self.options.reject_duplicate_keys && entries.is_explicit(&name) {
                 let hint = "remove one of the two, because only one would be used";
-                return Err(invalid(line, format!("duplicate key `{}`", sanitize(&name)), Some(hint)));
+                return Err(invalid(line, format!("{} `{}`", super::DUPLICATE_KEY, sanitize(&name)), Some(hint)));
             }
             node.span.line = line;
             entries.insert(name, node, KeySource::Explicit);

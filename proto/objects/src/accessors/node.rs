@@ -31,7 +31,7 @@ impl<'a> Node<'a> {
     }
 
     /// Returns whether the node has been deleted, and only finalizers retain its object. Its machine
-    /// no longer belongs to the cluster. A node that is leaving still does.
+    /// no longer belongs to the cluster. A node that is leaving still does. A placeholder counts as retired.
     #[must_use]
     pub fn is_retired(self) -> bool {
         self.cached().is_some_and(|node| node.is_retired)

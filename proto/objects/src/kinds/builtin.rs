@@ -49,7 +49,7 @@ builtin_kinds! {
     NODES {
         group: "", version: "v1", kind: "Node",
         plural: "nodes", singular: "node", short: ["no"],
-        namespaced: false, access: NoCreate,
+        namespaced: false, access: Full,
     }
 
     /// Custom resource definitions.

@@ -28,6 +28,9 @@ pub const DISPLACED_UNTIL: &str = "quorate.dev/displaced-until";
 /// The finalizer that keeps a leaving node registered until it no longer votes or runs pods.
 pub const LEAVE_FINALIZER: &str = "quorate.dev/leave";
 
+/// The label of a Node that a client has created, and to which no machine belongs.
+pub const PLACEHOLDER_LABEL: &str = "quorate.dev/placeholder";
+
 /// The runtime of a node that runs its pods on a Docker Engine, in its status and its label.
 pub const DOCKER_RUNTIME: &str = "docker";
 
@@ -172,7 +175,8 @@ fn owner(reference: &Value) -> Owner {
 fn node_fields(node: &Object) -> NodeFields {
     let spec = node.as_node().spec();
     let id: Option<NodeId> = spec.provider_id().and_then(|provider| provider.rsplit('/').next()?.parse().ok());
-    let is_retired = node.deletion_timestamp().is_some() && !node.finalizers().contains(&LEAVE_FINALIZER);
+    let is_deleted = node.deletion_timestamp().is_some() && !node.finalizers().contains(&LEAVE_FINALIZER);
+    let is_retired = is_deleted || node.at(&["metadata", "labels", PLACEHOLDER_LABEL]).is_some();
     let runtime = node.as_node().status().container_runtime_version().and_then(|text| text.split("://").next());
     NodeFields {
         id: id.filter(|_| !is_retired),

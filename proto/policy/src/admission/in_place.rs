@@ -4,14 +4,8 @@
 //! the right to create pods.
 
 use quorate_objects::{
-    capability::Capability,
-    compose, feature_gate,
-    json_list::items,
-    kinds::{NODES, PERSISTENTVOLUMECLAIMS},
-    node_role,
-    object::Object,
-    pod::container_options::PodDefinition,
-    snapshot::Snapshot,
+    capability::Capability, compose, feature_gate, json_list::items, kinds::PERSISTENTVOLUMECLAIMS, node_role,
+    object::Object, pod::container_options::PodDefinition, snapshot::Snapshot,
 };
 use quorate_storage::{
     in_place::{HOST_FILES, HOST_PATH, InPlace, InPlaceError},
@@ -75,7 +69,7 @@ pub(super) fn check_claim(snapshot: &Snapshot, before: Option<&Object>, after: &
         return Err(PlaceError::HidesData);
     }
     // The scheduler does not keep the claim's pods away from an older worker.
-    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let mut nodes = snapshot.nodes().map(|stored| &stored.object);
     let old_node = nodes.find(|node| !node_role::is_witness(node) && !node.supports(Capability::ComposeProjects));
     match old_node.map(Object::name).or_else(|| feature_gate::member_without(snapshot, Capability::ComposeProjects)) {
         Some(node) => Err(PlaceError::OldNode(node.to_owned())),

@@ -36,6 +36,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Marks a worker or a witness. A node without it is a member, and receives the cluster key.",
     },
     Entry {
+        key: "quorate.dev/placeholder",
+        kinds: &[&NODES],
+        location: Location::Label,
+        writer: Writer::Cluster,
+        effect: "Marks a Node that a client has created. It has no machine, and the cluster ignores it.",
+    },
+    Entry {
         key: "quorate.dev/public-key",
         kinds: &[&NODES],
         location: Location::Annotation,

@@ -73,6 +73,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The time for which a backup may freeze the pod.",
     },
     Entry {
+        key: "quorate.dev/stopping-on",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The node that is stopping a force-deleted pod, and since when. No other node mounts the claim meanwhile.",
+    },
+    Entry {
         key: "quorate.dev/last-backup",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

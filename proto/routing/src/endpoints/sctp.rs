@@ -1,6 +1,6 @@
 //! The nodes on which the SCTP ports of a Service do not work.
 
-use quorate_objects::{capability::Capability, kinds::NODES, node_role, object::Object, snapshot::Snapshot};
+use quorate_objects::{capability::Capability, node_role, object::Object, snapshot::Snapshot};
 
 /// Returns whether a Service has an SCTP port.
 #[must_use]
@@ -15,7 +15,7 @@ pub fn sctp_limitation(service: &Object, snapshot: &Snapshot) -> Option<String> 
     if !has_sctp_port(service) || service.as_service().is_headless() {
         return None;
     }
-    let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let nodes = snapshot.nodes().map(|stored| &stored.object);
     nodes.filter(|node| !node_role::is_witness(node) && !node.as_node().is_retired()).find_map(|node| {
         let because = if node.is_true("PodNetworkRelayed") {
             "it uses the userspace proxy"

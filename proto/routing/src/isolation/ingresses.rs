@@ -7,7 +7,7 @@ use std::{
 
 use quorate_objects::{
     capability::Capability,
-    kinds::{INGRESSES, Kind, NODES, SERVICES},
+    kinds::{INGRESSES, Kind, SERVICES},
     node_role::serves_ingress,
     object::Object,
     snapshot::Snapshot,
@@ -91,7 +91,7 @@ pub(crate) fn outdated_node_violations(ingress: &Object, snapshot: &Snapshot) ->
 /// Returns a node that serves Ingresses with a release before 0.3.
 #[must_use]
 pub fn outdated_ingress_node(snapshot: &Snapshot) -> Option<&str> {
-    let mut nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let mut nodes = snapshot.nodes().map(|stored| &stored.object);
     nodes.find(|node| serves_ingress(node) && !node.supports(Capability::IngressAccessControl)).map(Object::name)
 }
 

@@ -293,6 +293,15 @@ impl FieldType {
         }
     }
 
+    /// Returns the name of an object type.
+    #[must_use]
+    pub const fn object_name(&self) -> Option<&'static str> {
+        match self {
+            Self::Object(name) => Some(name),
+            _ => None,
+        }
+    }
+
     /// Returns the object type inside any lists and maps, and the path suffix that reaches it.
     pub(super) fn innermost(&self) -> Option<(&'static str, &'static str)> {
         match self {

@@ -53,7 +53,7 @@ fn rewrite(value: &mut Value, stored: Option<&Value>, round: fn(Quantity) -> Qua
 }
 
 /// Parses a quantity that is a JSON string or number. Kubernetes ignores surrounding white space.
-pub(super) fn parse(value: &Value) -> Option<Quantity> {
+pub(crate) fn parse(value: &Value) -> Option<Quantity> {
     match value {
         Value::String(text) => text.trim().parse().ok(),
         Value::Number(number) => number.to_string().parse().ok(),

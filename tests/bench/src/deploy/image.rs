@@ -6,7 +6,13 @@
 
 use std::{fs, path::Path};
 
-use quorate_tests::{e2e::cluster::HOSTS, error::BoxError};
+use quorate_tests::{
+    e2e::{
+        cluster::HOSTS,
+        registry::{self, Registry},
+    },
+    error::BoxError,
+};
 use tokio::process::Command;
 
 use crate::{
@@ -30,7 +36,21 @@ pub(crate) async fn measure(hosts: &DevHosts) -> Result<Vec<Sample>, BoxError> {
         Metric::WholeImageBytes.sample(whole / 1024.0),
         Metric::ChangedImageBytes.sample(changed / 1024.0),
         Metric::ChangedImageFraction.sample(changed / whole),
+        Metric::BadLinkCost.sample(pull_over_bad_link(hosts, directory.path()).await?),
     ])
+}
+
+/// Runs an image of 200 MiB on every host, from a registry whose link drops every 20 MiB. Returns the
+/// bytes that the registry has sent, as a multiple of the image's size.
+async fn pull_over_bad_link(hosts: &DevHosts, directory: &Path) -> Result<f64, BoxError> {
+    let registry = Registry::start(&HOSTS, Some(20 << 20));
+    let size = registry::push_large_image(&registry, 50 << 20);
+    let manifest = directory.join("large.json");
+    fs::write(&manifest, registry::large_daemon_set())?;
+    hosts.quorate(&format!("apply -f {}", manifest.display())).await?;
+    hosts.quorate("rollout status daemonset/large --timeout 10m").await?;
+    hosts.quorate("delete daemonset large").await?;
+    Ok(registry.sent_bytes() as f64 / size as f64)
 }
 
 /// Loads an archive, and returns the mean number of bytes on the link of a host that fetched it.

@@ -24,6 +24,7 @@ pub(crate) enum Metric {
     WholeImageBytes,
     ChangedImageBytes,
     ChangedImageFraction,
+    BadLinkCost,
     FollowerLoss,
     LeaderLoss,
 }
@@ -38,7 +39,7 @@ pub(crate) struct Target {
     pub(crate) reference: Option<Subject>,
 }
 
-pub(crate) const TARGETS: [Target; 13] = [
+pub(crate) const TARGETS: [Target; 14] = [
     Target::relative(Metric::CpuPerStart, Subject::Native, 0.3, Subject::Docker),
     Target::relative(Metric::OneStart, Subject::Native, 0.3, Subject::Docker),
     Target::relative(Metric::ManyStarts, Subject::Native, 0.2, Subject::Swarm),
@@ -46,6 +47,7 @@ pub(crate) const TARGETS: [Target; 13] = [
     Target::absolute(Metric::IdleMemory, Subject::Native, 40.0),
     Target::absolute(Metric::ChangedImageFraction, Subject::Native, 0.1),
     Target::absolute(Metric::ChangedImageFraction, Subject::Docker, 0.1),
+    Target::absolute(Metric::BadLinkCost, Subject::Native, 1.1),
     Target::absolute(Metric::OneStartWithoutEngine, Subject::Docker, 60.0),
     Target::relative(Metric::ManyStarts, Subject::Docker, 0.65, Subject::Swarm),
     Target::relative(Metric::IdleManagerMemory, Subject::Docker, 0.4, Subject::Swarm),
@@ -81,6 +83,7 @@ impl Metric {
             Self::WholeImageBytes => "moving a whole image, KiB",
             Self::ChangedImageBytes => "moving a changed image, KiB",
             Self::ChangedImageFraction => "moving a changed image, of the whole",
+            Self::BadLinkCost => "three nodes pull over a bad link, image sizes",
             Self::FollowerLoss => "follower lost → 9 replicas run, s",
             Self::LeaderLoss => "leader lost → 9 replicas run, s",
         }

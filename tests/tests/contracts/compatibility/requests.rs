@@ -45,6 +45,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("endpoints", Request::Endpoints),
         ("node-summary", Request::NodeSummary),
         ("node-loss", Request::NodeLoss { node: Some("n2".into()) }),
+        ("self-test", Request::SelfTest),
         ("overview", Request::Overview { forwarded: true }),
         ("leave", Request::Leave { request, node: "n2".into() }),
         ("backup", Request::Backup { read: ReadConsistency::Linearizable }),

@@ -11,7 +11,11 @@ use quorate_tests::{
 };
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use super::{RECOVERY_TIMEOUT, workload};
+use super::{RECOVERY_TIMEOUT, oracle::Oracle, workload};
+use crate::{
+    pod_network::shell,
+    self_test::{DENY_FORWARD, DENY_INPUT},
+};
 
 /// Every node verifies and unpacks a large program, and may lose its power meanwhile.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -48,10 +52,16 @@ pub(super) enum FaultKind {
     Upgrade,
     /// An upgrade to a version that crashes.
     BrokenUpgrade,
+    /// One host gets a firewall that drops input by default, until requests have failed for a minute.
+    InputFirewall,
+    /// Likewise for forwarded packets.
+    ForwardFirewall,
+    /// The host with the volume stays off for that long.
+    LongPowerCut,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::PowerCut,
         Self::Blackout,
         Self::WrongClock,
@@ -60,18 +70,22 @@ impl FaultKind {
         Self::HostChange,
         Self::Upgrade,
         Self::BrokenUpgrade,
+        Self::InputFirewall,
+        Self::ForwardFirewall,
+        Self::LongPowerCut,
     ];
 }
 
 pub(super) struct Injector<'a> {
     cluster: &'a DevCluster,
+    oracle: &'a Oracle,
     /// The number of packages built so far, which gives each another version.
     builds: u8,
 }
 
 impl<'a> Injector<'a> {
-    pub(super) const fn new(cluster: &'a DevCluster) -> Self {
-        Self { cluster, builds: 0 }
+    pub(super) const fn new(cluster: &'a DevCluster, oracle: &'a Oracle) -> Self {
+        Self { cluster, oracle, builds: 0 }
     }
 
     pub(super) fn inject(&mut self, kind: FaultKind, random: &mut StdRng) {
@@ -97,7 +111,33 @@ impl<'a> Injector<'a> {
             FaultKind::HostChange => self.run(&format!("dev exec {host} -- {}", HOST_CHANGES.choose(random).unwrap())),
             FaultKind::Upgrade => self.upgrade(host, random),
             FaultKind::BrokenUpgrade => self.broken_upgrade(),
+            FaultKind::InputFirewall => {
+                self.firewall(host, DENY_INPUT, &["PublishedPortsUnreachable", "ServicesUnreachable"]);
+            }
+            FaultKind::ForwardFirewall => self.firewall(host, DENY_FORWARD, &["PodTrafficBlocked"]),
+            FaultKind::LongPowerCut => {
+                let ledger = wait_for("the ledger", RECOVERY_TIMEOUT, || self.cluster.json("get pod ledger-0"));
+                let host = ledger["spec"]["nodeName"].as_str().unwrap();
+                self.cause_outage(host, &["NodeNotReady"], || self.run(&format!("dev kill --power {host}")));
+                self.power_on(&[host]);
+            }
         }
+    }
+
+    fn firewall(&self, host: &str, command: &str, reasons: &[&str]) {
+        println!("  {host}: {command}");
+        self.cause_outage(host, reasons, || drop(shell(self.cluster, host, command)));
+        shell(self.cluster, host, "nft delete table inet site");
+    }
+
+    /// Injects a lasting fault, and returns once the oracle has found these problems of the host.
+    fn cause_outage(&self, host: &str, reasons: &[&str], inject: impl FnOnce()) {
+        let before = self.oracle.expect(reasons.iter().map(|reason| format!("{host} {reason}")).collect());
+        inject();
+        wait_for("an outage of a minute", RECOVERY_TIMEOUT, || {
+            ensure(self.oracle.explained_outages() > before, "requests still succeed at times")
+        });
+        self.oracle.expect(Vec::new());
     }
 
     fn run(&self, args: &str) {

@@ -9,7 +9,7 @@ use std::{
 use quorate_proto::clock::Timestamp;
 use quorate_tests::e2e::{
     cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
-    netns::{Netns, RESPONSE_TIMEOUT},
+    netns::RESPONSE_TIMEOUT,
     pods,
     wait::{ensure, unix_now, wait_for},
 };
@@ -66,12 +66,32 @@ pub(super) fn check_service(cluster: &DevCluster) -> Result<(), String> {
     pods::ready(cluster, "web", WEB_REPLICAS.into(), &HOSTS)?;
     pods::ready(cluster, "isolated", HOSTS.len(), &HOSTS)?;
     pods::ready(cluster, "ledger", 1, &HOSTS)?;
-    let ingresses = HOSTS.map(|host| Netns::host(host).port(80));
-    for address in ingresses.into_iter().chain([INGRESS]) {
-        let response = exchange(address, "GET / HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n")?;
-        ensure(response.contains("hello from web-"), format!("{address} answered {response:?}"))?;
+    check_outside_requests()
+}
+
+fn check_outside_requests() -> Result<(), String> {
+    for host in HOSTS {
+        check_ingress(SocketAddr::new(host_address(host), 80))?;
     }
+    check_ingress(INGRESS)?;
     list_records().map(drop)
+}
+
+/// Returns the address of a host, even while it is off.
+fn host_address(host: &str) -> IpAddr {
+    let number: u8 = host.trim_start_matches('n').parse().unwrap();
+    Ipv4Addr::new(10, 99, 0, number).into()
+}
+
+fn check_ingress(address: SocketAddr) -> Result<(), String> {
+    let response = exchange(address, "GET / HTTP/1.1\r\nHost: shop.test\r\nConnection: close\r\n\r\n")?;
+    ensure(response.contains("hello from web-"), format!("{address} answered {response:?}"))
+}
+
+/// Checks the requests of real clients: from outside, and from a pod on each node to a Service's name.
+pub(super) fn check_requests(cluster: &DevCluster) -> Result<(), String> {
+    check_outside_requests()?;
+    check_isolation(cluster)
 }
 
 /// Checks that the isolated pod of each node reaches a Service by name, but not the next isolated pod.

@@ -364,7 +364,8 @@ async fn pull_without_disk_space_triggers_image_gc() {
     for name in old {
         left.extend(sim.runtime.image(name).await.unwrap().map(|_| name));
     }
-    assert_eq!(left, ["old:1"], "an image that a template references must be kept");
+    assert!(left.contains(&"old:1"), "an image that a template references must be kept");
+    assert_eq!(left.len(), 4, "one removal makes enough room: {left:?}");
     sim.running.stop().await;
 }
 
@@ -474,5 +475,34 @@ async fn slow_pulls_of_one_namespace_do_not_delay_another() {
     sim.runtime.set_pull_time(Duration::from_secs(1));
     sim.store.pod("web", pod("web:1", "Always"));
     sim.store.until_ready("web").await;
+    sim.running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn image_that_can_never_fit_removes_nothing() {
+    let sim = sim();
+    let works =
+        Behaviour { exits: Some((Duration::from_secs(5), 0)), log_output: "done\n".into(), ..Behaviour::default() };
+    sim.runtime.set_behaviour("report:1", works);
+    sim.store.pod("report", json!({"restartPolicy": "Never", "containers": [{"name": "work", "image": "report:1"}]}));
+    sim.runtime.image("unused:1").await.unwrap().unwrap();
+    sim.runtime.set_pull_error(Some(RuntimeError::diagnosed(quorate_runtime::FailureCause::DiskFull, "no space left")));
+    sim.store.pod("model", pod("model:1", "Always"));
+    tokio::time::sleep(Duration::from_secs(7200)).await;
+    assert_eq!(waiting_state(&sim.store, "model").0, "ImagePullBackOff");
+    assert_eq!(sim.runtime.images().await.unwrap().iter().filter(|image| image.names == ["unused:1"]).count(), 1);
+    assert_eq!(log_text(&sim.running.agent, &logs("report", "work")).await, "done\n");
+    sim.running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_shows_the_progress_of_a_pull() {
+    let sim = sim();
+    sim.runtime.set_image_missing("web:1", true);
+    sim.runtime.set_pull_time(Duration::from_secs(240));
+    sim.store.pod("web", pod("web:1", "IfNotPresent"));
+    tokio::time::sleep(Duration::from_secs(170)).await;
+    let expected = ("ContainerCreating".to_owned(), "Pulling image \"web:1\": 50 MiB so far".to_owned());
+    assert_eq!(waiting_state(&sim.store, "web"), expected);
     sim.running.stop().await;
 }

@@ -55,6 +55,11 @@ impl ActionExecutor {
         if let Some(first) = &source.first_pin {
             return self.follow_first_pin(request, first).await;
         }
+        if let Some(pin) = Box::pin(self.await_shared_pull(request)).await?
+            && let PinnedLookup::Found(image) = self.look_up_pinned(request, &pin).await?
+        {
+            return Ok(image);
+        }
         let image = self.resolve_unpinned(request).await?;
         // During a long pull, another architecture may have pinned another release.
         let first = self.images.pins(request.pod, request.pin_name, request.image).first;

@@ -1,7 +1,7 @@
 //! Image pulls for containers and image volumes, with Kubernetes' events.
 //!
-//! An image that is pinned for the pod's template is obtained by ID: locally, from its registry or
-//! from another node. [`super::image_choice`] decides which image that is. Known pull errors get a hint.
+//! An image that is pinned for the pod's template is obtained by ID: locally, from another node or
+//! from its registry. [`super::image_choice`] decides which image that is. Known pull errors get a hint.
 
 use std::{
     sync::{
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::image::volume_pin_name;
+use quorate_objects::image::{is_on_worker, volume_pin_name};
 use quorate_offload::Slot;
 use quorate_proto::{limits::backoff::Backoff, rpc::image::TemplateImage};
 use quorate_runtime::{ContainerSpec, FailureCause, Image, PodRef, PullProgress, RuntimeError};
@@ -25,7 +25,7 @@ use crate::{
     status::{event::Event, inputs::WaitingReason},
     sync::{
         backoff::go_duration,
-        execute::{ActionError, ActionExecutor},
+        execute::{ActionError, ActionExecutor, SyncMessage},
         runtime_spec::{ContainerImages, ImageSource, PullPolicy, VolumeImage},
     },
 };
@@ -40,10 +40,15 @@ const LOCAL_IMAGE_HINT: &str = "to use the local image with this name, set `imag
 const INITIAL_PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const MAX_PROGRESS_INTERVAL: Duration = Duration::from_secs(300);
 
+/// The delays between updates of a pull's progress in the pod's status. Each update is a write.
+const STATUS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
 /// A request to make an image available on this node.
 #[derive(Clone, Copy)]
 pub(crate) struct ImageRequest<'a> {
     pub(crate) pod: &'a PodRef,
+    /// The container that waits for the image.
+    pub(crate) container: &'a str,
     /// The name under which the template pins the image.
     pub(crate) pin_name: &'a str,
     /// The image as the pod names it.
@@ -90,12 +95,18 @@ impl ActionExecutor {
         images: &ContainerImages,
         field: &str,
     ) -> Result<(), ActionError> {
-        let request =
-            ImageRequest { pod, pin_name: &container.name, image: &container.image, source: &images.own, field };
+        let request = ImageRequest {
+            pod,
+            container: &container.name,
+            pin_name: &container.name,
+            image: &container.image,
+            source: &images.own,
+            field,
+        };
         container.image_id = self.ensure_image(request).await?;
         let is_restart = container.attempt > 0;
         for volume in &images.volumes {
-            let obtained = Box::pin(self.ensure_volume_image(pod, volume, is_restart)).await;
+            let obtained = Box::pin(self.ensure_volume_image(pod, &container.name, volume, is_restart)).await;
             let id = obtained.map_err(|failure| name_volume(failure, &volume.volume))?;
             for mount in container.image_mounts.iter_mut().filter(|mount| volume.targets.contains(&mount.target)) {
                 mount.image_id.clone_from(&id);
@@ -108,6 +119,7 @@ impl ActionExecutor {
     async fn ensure_volume_image(
         &self,
         pod: &PodRef,
+        container: &str,
         volume: &VolumeImage,
         is_restart: bool,
     ) -> Result<String, ActionError> {
@@ -122,6 +134,7 @@ impl ActionExecutor {
         let field = format!("spec.volumes{{{}}}", volume.volume);
         self.ensure_image(ImageRequest {
             pod,
+            container,
             pin_name: &pin_name,
             image: &volume.reference,
             source: &source,
@@ -235,6 +248,13 @@ impl ActionExecutor {
             }
         }
         let pull_permit = self.acquire_pull_permit(request).await?;
+        let mut peer_error = None;
+        if self.shares_pulls(request) {
+            match self.fetch_from_peers(request, pinned, &pull_permit).await {
+                Ok(image) => return Ok(PinnedLookup::Found(image)),
+                Err(error) => peer_error = Some(error),
+            }
+        }
         let mut pull_error = None;
         if let Some(source) = &pinned.source {
             match self.pull(request, source).await {
@@ -245,41 +265,82 @@ impl ActionExecutor {
                 Err(error) => pull_error = Some(error),
             }
         }
+        let fetched = match peer_error {
+            Some(error) => Err(error),
+            None => self.fetch_from_peers(request, pinned, &pull_permit).await,
+        };
+        Ok(match fetched {
+            Ok(image) => PinnedLookup::Found(image),
+            Err(peers) => PinnedLookup::Missing(Box::new(PinnedImageMiss { registry: pull_error, peers })),
+        })
+    }
+
+    /// Returns whether the node takes images from its peers to spare the uplink. A worker may be at
+    /// another site, from which the registry is nearer.
+    pub(super) fn shares_pulls(&self, request: ImageRequest<'_>) -> bool {
+        self.runtime.prefers_peers()
+            && !is_on_worker(&request.pod.namespace, &request.pod.name, &self.images.snapshot())
+    }
+
+    async fn fetch_from_peers(
+        &self,
+        request: ImageRequest<'_>,
+        pinned: &TemplateImage,
+        pull_permit: &PullPermit<'_>,
+    ) -> Result<Image, RuntimeError> {
         let arrived = Arc::new(AtomicU64::new(0));
         let fetched = || PullProgress { bytes: arrived.load(Ordering::Relaxed), ..PullProgress::default() };
-        match self.with_progress_events(request, self.images.fetch_from_peers(&pinned.id, &arrived), fetched).await {
-            Ok((image, node)) => {
-                let from = node.map_or_else(String::new, |node| format!(" from node {node}"));
-                self.record_pulled(request, &image, &from, &pull_permit).await;
-                Ok(PinnedLookup::Found(image))
-            }
-            Err(peers) => Ok(PinnedLookup::Missing(Box::new(PinnedImageMiss { registry: pull_error, peers }))),
-        }
+        let (image, node) =
+            self.with_progress(request, self.images.fetch_from_peers(&pinned.id, &arrived), fetched).await?;
+        let from = node.map_or_else(String::new, |node| format!(" from node {node}"));
+        self.record_pulled(request, &image, &from, pull_permit).await;
+        Ok(image)
     }
 
     async fn pull(&self, request: ImageRequest<'_>, reference: &str) -> Result<Image, RuntimeError> {
         let fetched = watch::Sender::new(PullProgress::default());
         let pull = self.images.pull(reference, &request.source.pull.credentials, &fetched);
-        self.with_progress_events(request, pull, || *fetched.borrow()).await
+        self.with_progress(request, pull, || *fetched.borrow()).await
     }
 
-    /// Awaits an image transfer and emits periodic progress events.
-    async fn with_progress_events<T>(
+    /// Awaits an image transfer, and reports its progress in the pod's status and in events.
+    async fn with_progress<T>(
         &self,
         request: ImageRequest<'_>,
         fetching: impl Future<Output = T>,
         fetched: impl Fn() -> PullProgress,
     ) -> T {
-        tokio::pin!(fetching);
-        let mut interval = Backoff::new(INITIAL_PROGRESS_INTERVAL, MAX_PROGRESS_INTERVAL);
-        loop {
-            tokio::select! {
-                done = &mut fetching => return done,
-                () = sleep(interval.next_delay()) => {}
+        let message = || format!("{}{}", progress_prefix(request.image), format_progress(fetched()));
+        let record_events = async {
+            let mut interval = Backoff::new(INITIAL_PROGRESS_INTERVAL, MAX_PROGRESS_INTERVAL);
+            loop {
+                sleep(interval.next_delay()).await;
+                let event = Event::normal("Pulling", message()).with_field_path(request.field);
+                self.record_event(request.pod, event).await;
             }
-            let message = format!("Pulling image {:?}: {}", request.image, format_progress(fetched()));
-            self.record_event(request.pod, Event::normal("Pulling", message).with_field_path(request.field)).await;
+        };
+        let update_status = async {
+            let mut interval = STATUS_BACKOFF;
+            loop {
+                sleep(interval.next_delay()).await;
+                // Until data arrives, the error of the previous attempt says more.
+                if fetched().bytes > 0 {
+                    self.report_pending_image(request, message()).await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            done = fetching => done,
+            never = record_events => never,
+            never = update_status => never,
         }
+    }
+
+    pub(super) async fn report_pending_image(&self, request: ImageRequest<'_>, message: String) {
+        let (uid, container) = (request.pod.uid.clone(), request.container.to_owned());
+        // The channel closes on shutdown.
+        let _ = self.messages.send(SyncMessage::ImagePending { uid, container, message }).await;
     }
 
     async fn record_present(&self, request: ImageRequest<'_>) {
@@ -328,7 +389,12 @@ fn name_volume(mut failure: ActionError, volume: &str) -> ActionError {
     failure
 }
 
-fn format_progress(PullProgress { bytes, layers, complete }: PullProgress) -> String {
+/// Returns the start of a message about a transfer's progress. Other nodes look for it in the pod's status.
+pub(super) fn progress_prefix(image: &str) -> String {
+    format!("Pulling image {image:?}: ")
+}
+
+fn format_progress(PullProgress { bytes, layers, complete, .. }: PullProgress) -> String {
     let of_layers = if layers > 0 { format!(", {complete} of {layers} layers") } else { String::new() };
     format!("{} MiB so far{of_layers}", bytes >> 20)
 }
@@ -453,7 +519,7 @@ mod tests {
     #[test]
     fn formats_pull_progress() {
         assert_eq!(
-            format_progress(PullProgress { bytes: 412 << 20, layers: 7, complete: 3 }),
+            format_progress(PullProgress { bytes: 412 << 20, layers: 7, complete: 3, required_space: 0 }),
             "412 MiB so far, 3 of 7 layers"
         );
         assert_eq!(format_progress(PullProgress { bytes: 412 << 20, ..PullProgress::default() }), "412 MiB so far");

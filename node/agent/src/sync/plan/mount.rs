@@ -11,7 +11,7 @@ use crate::{
     pod::{BoundPod, env::PodLocation, observed::pod_ip, volume_names},
     status::inputs::{Waiting, WaitingReason},
     sync::{pod_state::PodState, runtime_spec},
-    volume::{error::MountError, projected::Projector, replicated::PodMounts, token},
+    volume::{error::MountError, persistent, projected::Projector, replicated::PodMounts, token},
 };
 
 /// Whether a pod's containers can use its volumes.
@@ -67,7 +67,11 @@ fn plan_update(
         mounted.rotate_at.into_iter().for_each(|at| plan.wake(at));
         return MountState::Mounted;
     }
-    if !is_mounted && context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound)) {
+    let is_shared = || {
+        context.terminating_pods.iter().any(|pod| pod.may_share_claim_with(bound))
+            || persistent::is_held_by_other_node(context.snapshot, bound, &context.config.node)
+    };
+    if !is_mounted && is_shared() {
         let why = "waiting for a terminating pod to release the same persistent volume";
         return MountState::Pending(Some(Waiting::new(WaitingReason::ContainerCreating, why)));
     }

@@ -25,10 +25,8 @@ const EVICTED_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn plan_orphan(observed: &[&Container], memory: &PodState, context: Context<'_>) -> PodPlan {
     let mut plan = PodPlan { terminating: true, ..PodPlan::default() };
     for container in running(observed) {
-        plan.push_action(
-            context,
-            stop_without_hook(container, container.grace, Some("The pod is no longer bound to this node")),
-        );
+        let grace = if memory.was_removed { container.grace.min(MIN_GRACE) } else { container.grace };
+        plan.push_action(context, stop_without_hook(container, grace, Some("The pod is no longer bound to this node")));
     }
     remove_all(observed, memory, context, &mut plan);
     plan

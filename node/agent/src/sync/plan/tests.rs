@@ -99,6 +99,13 @@ impl Case {
         plan_pod(&self.bound, &observed, &self.memory, context)
     }
 
+    /// Lets the time pass for which the container `a` keeps running after its definition has changed.
+    fn settled(mut self) -> Self {
+        assert_eq!(self.actions(), [""; 0]);
+        self.memory.containers.get_mut("a").unwrap().outdated_at = Some(NOW);
+        self
+    }
+
     /// Returns the planned actions as short strings.
     fn actions(&mut self) -> Vec<String> {
         summarize(&self.plan())
@@ -207,7 +214,7 @@ fn restart_waits_for_backoff_and_reports_it() {
 fn changed_spec_replaces_container_without_backoff() {
     let role = Role::Container { name: "a".into(), hash: "other".into(), sandbox: "sandbox-0".into() };
     assert_eq!(
-        case(single_container("Always")).with_sandbox().with(role.clone(), 0, running()).actions(),
+        case(single_container("Always")).with_sandbox().with(role.clone(), 0, running()).settled().actions(),
         ["stop a-0"]
     );
     let mut corrected = case(single_container("Always")).with_sandbox().with(role, 2, exited(1));
@@ -465,7 +472,7 @@ fn replaced_container_restarts_but_finished_one_does_not() {
         replaced = if unhealthy {
             replaced.container("a", 0, running())
         } else {
-            replaced.with(changed.clone(), 0, running())
+            replaced.with(changed.clone(), 0, running()).settled()
         };
         replaced.plan();
         replaced.memory.containers.get_mut("a").unwrap().pending_kill = pending_kill("a-0", None).filter(|_| unhealthy);

@@ -171,7 +171,8 @@ async fn every_quic_request_needs_the_listed_role() {
         ("view", "Get List Watch WatchFrom Logs LogsSince Overview Usage Reasons Image Volume NodeLoss"),
         ("edit", "Apply Create Replace Patch Delete Evict Scale Connect"),
         ("cluster-admin", "CreateToken ListTokens RevokeToken Leave Backup Store Write User Cluster"),
-        ("node", "Heartbeat Report"),
+        // No user may send these over QUIC.
+        ("node", "Heartbeat Report SelfTest"),
     ];
     let fixture = Fixture::new();
     let mut callers = Vec::new();

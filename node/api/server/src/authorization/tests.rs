@@ -33,6 +33,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::WatchFrom { .. }
         | Request::Endpoints
         | Request::NodeSummary
+        | Request::SelfTest
         | Request::Apply { .. }
         | Request::Create { .. }
         | Request::Replace { .. }
@@ -93,6 +94,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::WatchFrom { selection, after: None },
         Request::Endpoints,
         Request::NodeSummary,
+        Request::SelfTest,
         Request::Apply { request, object: text.clone(), dry_run: false },
         Request::Create { request, object: text.clone(), dry_run: false },
         Request::Replace { request, object: text.clone(), dry_run: false },
@@ -158,9 +160,9 @@ fn every_request_is_authorized_for_users_and_nodes() {
     };
     assert_eq!(
         allowed(&user()),
-        "Get List Watch WatchFrom Endpoints NodeSummary Apply Create Replace Patch Delete Evict Scale Logs LogsSince \
-         Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image Certify \
-         Write User Cluster Problems Volume NodeLoss"
+        "Get List Watch WatchFrom Endpoints NodeSummary SelfTest Apply Create Replace Patch Delete Evict Scale Logs \
+         LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image \
+         Certify Write User Cluster Problems Volume NodeLoss"
     );
     assert_eq!(
         allowed(&caller(1)),
@@ -203,7 +205,6 @@ fn verbs_are_authorized_by_kind_access() {
         let allowed: Vec<_> = verbs.into_iter().filter(|verb| authorize_verb(*verb, kind, &subject).is_ok()).collect();
         let expected = match kind.access {
             Access::Full => verbs.to_vec(),
-            Access::NoCreate => verbs.into_iter().filter(|verb| !matches!(verb, Verb::Create)).collect(),
             Access::Internal => vec![Verb::Read],
         };
         assert_eq!(allowed, expected, "{}", kind.plural);

@@ -225,7 +225,7 @@ async fn invalid_definitions_are_rejected() {
             json!({"type": "array", "items": {"type": "object"}, "x-kubernetes-list-type": "map"}),
             "must not be empty if",
         ),
-        (rule("self."), "compilation failed: expected an identifier"),
+        (rule("self."), "compilation failed: Syntax error: expected an identifier"),
         (rule("self.typo > 0"), "compilation failed: undefined field 'typo'"),
         (json!({"type": "array", "items": rule("self == oldSelf")}), "oldSelf cannot be used"),
     ] {
@@ -275,7 +275,7 @@ async fn rules_report_their_message_reason_and_field() {
     assert_fails(server.patch(&json!({"spec": {"min": 3}})).await, r#"`spec.min` Invalid value: "object": above 2"#);
     assert_fails(server.patch(&json!({"spec": {"max": 1}})).await, "`spec` Forbidden: cannot shrink");
     assert_fails(server.patch(&json!({"spec": {"every": "5s"}})).await, "failed rule: !has(self.every)");
-    assert_fails(server.patch(&json!({"spec": {"max": 99}})).await, "the cost limit of 1000000");
+    assert_fails(server.patch(&json!({"spec": {"max": 99}})).await, "call cost exceeds limit of 1000000");
 }
 
 #[tokio::test]

@@ -17,6 +17,9 @@ pub(crate) fn spec(spec: &mut Map<String, Value>) {
     remove_empty(spec, &["restartPolicy", "dnsPolicy", "hostname", "subdomain", "nodeName"]);
     set_if_missing(spec, "restartPolicy", "Always");
     set_if_missing(spec, "terminationGracePeriodSeconds", 30);
+    if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(i64::is_negative) {
+        spec.insert("terminationGracePeriodSeconds".to_owned(), 1.into());
+    }
     set_if_missing(spec, "dnsPolicy", "ClusterFirst");
     set_if_missing(spec, "enableServiceLinks", true);
     // `serviceAccount` is the deprecated alias of `serviceAccountName`.

@@ -6,6 +6,8 @@
 //! Invariant: a frame of a non-empty list holds at least one object and stays below the frame
 //! limit. Only one frame is encoded at a time.
 
+mod page_revisions;
+
 use std::sync::Arc;
 
 use futures_util::{
@@ -25,6 +27,7 @@ use quorate_proto::{
     rpc::{ListPage, OutputFormat, Response, Selection, Table, TableRow},
 };
 
+pub(super) use self::page_revisions::PageRevisions;
 use crate::{
     handlers::{ResponseStream, Shared, selection::ParsedSelection},
     printers,
@@ -56,6 +59,15 @@ impl Shared {
         let limit = if page.limit == 0 { usize::MAX } else { page.limit as usize };
         let revision = page.revision.unwrap_or(snapshot.revision());
         let is_current = revision == snapshot.revision();
+        let is_continued = page.after.is_some() && page.revision.is_some();
+        if is_continued && self.page_revisions.record(revision, false, self.clock.now()) {
+            // The client tells by the revision that the rest of its list is inconsistent with the beginning.
+            if is_current {
+                self.advance_revision(&snapshot).await;
+            }
+            let because = format!("its first page is older than {} s", page_revisions::TOKEN_LIFETIME.as_secs());
+            return Err(ApiError::new(Reason::Expired, LIST_FAILED, because).hint("start a new list"));
+        }
         // One object beyond the limit shows whether another page follows.
         let wanted = limit.saturating_add(1);
         let mut objects: Vec<_> = match is_current {
@@ -64,6 +76,7 @@ impl Shared {
         };
         let mut next_page = None;
         if objects.len() > limit {
+            self.page_revisions.record(revision, !is_continued, self.clock.now());
             objects.truncate(limit);
             let last = objects[limit - 1].key.clone();
             let remaining = match key_range(&selected)?.after(&last) {

@@ -3,7 +3,6 @@
 use quorate_objects::{
     capability::Capability,
     feature_gate,
-    kinds::NODES,
     node_role::{self, DOCKER_RUNTIME},
     snapshot::Snapshot,
 };
@@ -24,7 +23,7 @@ fn summarize(snapshot: &Snapshot) -> NodeSummary {
     let supports_projects = feature_gate::member_without(snapshot, Capability::ComposeProjects).is_none();
     let mut summary = NodeSummary { supports_projects, ..NodeSummary::default() };
     let (mut has_docker_node, mut has_unknown_runtime) = (false, false);
-    for node in snapshot.list(&NODES).filter(|node| !node_role::is_witness(&node.object)) {
+    for node in snapshot.nodes().filter(|node| !node_role::is_witness(&node.object)) {
         summary.node_count += 1;
         summary.has_legacy_nodes |= !node.object.supports(Capability::ComposeExtensions);
         summary.supports_projects &= node.object.supports(Capability::ComposeProjects);
@@ -38,6 +37,7 @@ fn summarize(snapshot: &Snapshot) -> NodeSummary {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_objects::{node_role::NodeRole, object::Object};
     use quorate_proto::kv::txn::Txn;
     use serde_json::json;

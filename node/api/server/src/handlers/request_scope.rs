@@ -124,6 +124,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Reasons { .. }
         | Request::Problems { .. }
         | Request::NodeLoss { .. }
+        | Request::SelfTest
         | Request::Certify { .. }
         | Request::User(UserRequest::List)
         | Request::Volume(

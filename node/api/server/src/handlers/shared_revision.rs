@@ -18,7 +18,7 @@ use quorate_proto::{
     rpc::Selection,
 };
 
-use super::{Api, selection::ParsedSelection};
+use super::{Api, Shared, selection::ParsedSelection};
 use crate::backend::Caller;
 
 /// Number of replays of one revision after which a watch must list again. A client that loses its
@@ -77,7 +77,7 @@ impl Api {
             Err(error) => {
                 tracing::debug!(%revision, %error, "failed to read the changes of a revision; treating it as shared");
                 if error.reason == Reason::Expired && revision == snapshot.revision() {
-                    self.advance_revision(&snapshot).await;
+                    self.shared.advance_revision(&snapshot).await;
                 }
                 // The replay reads the same changes, and reports the error.
                 return Ok(true);
@@ -93,15 +93,17 @@ impl Api {
         }
         Ok(true)
     }
+}
 
-    /// Moves the store past the revision of `snapshot`, which is compacted. No watch can start there,
-    /// so the clients of an idle cluster would otherwise list again and again.
-    async fn advance_revision(&self, snapshot: &Snapshot) {
+impl Shared {
+    /// Moves the store past the revision of `snapshot`, which has expired. No watch can start at a compacted
+    /// revision, so the clients of an idle cluster would otherwise list again and again.
+    pub(super) async fn advance_revision(&self, snapshot: &Snapshot) {
         // This namespace cannot be deleted, and every release accepts a write of it.
         let Some(namespace) = snapshot.find(&NAMESPACES, None, "default") else { return };
         let txn = Txn::new().update(namespace.key.clone(), namespace.modified, namespace.object.to_document());
         // A failed compare means that another write has advanced the revision.
-        if let Err(error) = self.shared.objects.propose(self.shared.random.request_id(), txn).await {
+        if let Err(error) = self.objects.propose(self.random.request_id(), txn).await {
             tracing::warn!(%error, "failed to write past a compacted revision; watches expire until the next write");
         }
     }

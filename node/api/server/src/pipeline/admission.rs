@@ -13,6 +13,7 @@ pub(crate) mod isolation;
 pub(crate) mod networking;
 pub(crate) mod node_capacity;
 pub(crate) mod older_members;
+pub(crate) mod placeholder_node;
 mod pod_features;
 mod pod_security;
 pub(crate) mod storage;

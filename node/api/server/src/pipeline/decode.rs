@@ -73,6 +73,9 @@ pub(crate) fn object<'a>(
     if !status::is_writable(kind, context) {
         object.unset(&["status"]);
     }
+    if let Some(stored) = snapshot.find(kind, object.namespace(), object.name()) {
+        status::keep_stored_spec(&stored.object, &mut object, context);
+    }
     // A manifest that was exported from a cluster must not overwrite the current ownership.
     if verb == Verb::Apply {
         object.unset(&MANAGED_FIELDS);

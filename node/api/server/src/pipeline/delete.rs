@@ -5,10 +5,10 @@
 //! with foreground propagation.
 //!
 //! A bound pod is removed when its node reports that its containers have stopped. Removing it
-//! earlier would let a second copy start. A client that requests a grace period of zero accepts
-//! that risk: the pod is removed immediately if its node is not ready or has missed the deadline,
-//! and otherwise when its node fails. The same applies to a finished pod with any grace period,
-//! because none of its containers are running.
+//! earlier would let a second copy start. A client that requests a grace period of zero frees the name
+//! at once, and the next pod waits for the volumes instead (see [`stopping_pod`]). While the cluster has
+//! older nodes, such a pod is removed only if its node is not ready or has missed the deadline. The same
+//! applies to a finished pod with any grace period, because none of its containers are running.
 //!
 //! Finalizers retain the object of a deleted node, but not its machine's identity. A forced deletion
 //! of a node skips them.
@@ -19,8 +19,11 @@
 use std::time::Duration;
 
 use quorate_objects::{
+    capability::Capability,
+    feature_gate,
     kinds::{CLEANUP_FINALIZER, Kind, NAMESPACES, NODES, PODS},
     meta::finalizers,
+    node_role,
     object::Object,
     pod::FORCED,
     snapshot::{Snapshot, Stored},
@@ -28,10 +31,10 @@ use quorate_objects::{
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
     error::{ApiError, Reason},
-    kv::txn::Txn,
+    kv::txn::{MAX_OPERATIONS, MAX_TXN, Txn},
     rpc::{ChangeKind, Propagation, Reference, write::DeleteOptions},
 };
-use quorate_storage::single_writer::HOLD_FINALIZER;
+use quorate_storage::{single_writer::HOLD_FINALIZER, stopping_pod};
 use serde_json::Value;
 
 use crate::{
@@ -77,6 +80,12 @@ fn plan_object(
     {
         let has_ended = object.as_pod().is_finished();
         let is_forced = has_ended || grace_seconds == Some(0);
+        let own_grace = object.as_pod().spec().termination_grace_period_seconds();
+        if grace_seconds.map(i64::from).or(own_grace) == Some(0)
+            && let Some(plan) = remove_running_pod(stored, node, snapshot, context.wall)
+        {
+            return Ok(plan);
+        }
         if !is_forced || !object.finalizers().is_empty() || !is_overdue(object, node, context.wall) {
             return Ok(terminate_gracefully(stored, grace_seconds, context.wall));
         }
@@ -104,6 +113,22 @@ fn plan_object(
         return Ok(mark_terminating(stored, context.wall, false));
     }
     Ok(remove_now(stored, snapshot))
+}
+
+/// Plans the immediate removal of a pod from a ready node, if the cluster can protect its volumes without it.
+fn remove_running_pod(pod: &Stored, node: &Object, snapshot: &Snapshot, wall: Timestamp) -> Option<WritePlan> {
+    let is_supported = node.supports(Capability::ImmediateDeletion)
+        && feature_gate::member_without(snapshot, Capability::ImmediateDeletion).is_none();
+    if !is_supported || !node.as_node().is_ready() || !pod.object.finalizers().is_empty() {
+        return None;
+    }
+    let mut plan = remove_now(pod, snapshot);
+    if !pod.object.as_pod().is_finished() {
+        for claim in stopping_pod::shared_claims(snapshot, &pod.object) {
+            plan.txn = stopping_pod::hold(plan.txn, claim, node.name(), wall);
+        }
+    }
+    (plan.txn.max_list_len() <= MAX_OPERATIONS && plan.txn.size() <= MAX_TXN).then_some(plan)
 }
 
 /// Plans the deletion of a node without waiting for its finalizers. Anyone who may edit Nodes can add
@@ -160,7 +185,8 @@ fn check_deletable(kind: &Kind, subject: &ErrorSubject, object: &Object) -> Resu
 
 /// Returns the node that a pod is bound to, if it exists.
 fn bound_node<'a>(pod: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {
-    snapshot.find(&NODES, None, pod.as_pod().node_name()?).map(|stored| &stored.object)
+    let node = &snapshot.find(&NODES, None, pod.as_pod().node_name()?)?.object;
+    (!node_role::is_placeholder(node)).then_some(node)
 }
 
 /// Returns whether the node is unlikely to confirm that the pod stopped, because it is not ready or

@@ -59,7 +59,7 @@ pub(crate) fn plan(node: &str, snapshot: &Snapshot, context: &RequestContext<'_>
     }
     let others = || snapshot.members().map(|other| &other.object).filter(|other| other.name() != node);
     if others().next().is_none() {
-        let is_alone = snapshot.list(&NODES).nth(1).is_none();
+        let is_alone = snapshot.nodes().nth(1).is_none();
         let because = if is_alone { "it is the only node in the cluster" } else { "it is the cluster's only member" };
         return Err(subject
             .error(Reason::Conflict, because)

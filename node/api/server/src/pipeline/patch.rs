@@ -21,6 +21,7 @@ use quorate_proto::{
     },
 };
 use quorate_schema::{
+    go_types,
     patch::{difference, strategic},
     schema,
 };
@@ -28,7 +29,7 @@ use serde_json::Value;
 
 use crate::{
     errors::{ErrorSubject, FieldError, FieldReason, StatusError, Verb},
-    pipeline::{self, RequestContext, WritePlan, decode, field_validation, server_side_apply, update},
+    pipeline::{self, RequestContext, WritePlan, decode, field_validation, server_side_apply, status, update},
     zero_values,
 };
 
@@ -72,6 +73,7 @@ pub(super) fn plan_merge(
     let (patch, mut warnings) = decode::patch(kind, subject, patch, context)?;
     let mut next = stored.object.clone();
     next.merge(&patch);
+    status::keep_stored_spec(&stored.object, &mut next, context);
     let mut next = next.into_value();
     schema::coerce_values(&mut next);
     warnings.extend(field_validation::apply(subject, kind, &mut next, Some(&stored.object), context)?);
@@ -114,13 +116,13 @@ fn apply_strategic_patch(subject: &ErrorSubject, kind: &Kind, patch: &Value, liv
 /// Applies a JSON patch. Its paths can address the keys that only the served form of `live` has.
 pub(crate) fn apply_json_patch(
     subject: &ErrorSubject,
-    _: &Kind,
+    kind: &Kind,
     patch: &Value,
     live: &Value,
 ) -> Result<Value, ApiError> {
     let mut patched = operations::apply(subject, patch, zero_values::add(live.clone()))?;
     if let Value::Object(live) = live {
-        zero_values::remove_added(live, &mut patched);
+        go_types::keep_notation(kind, live, &mut patched);
     }
     Ok(patched)
 }

@@ -12,7 +12,7 @@ use quorate_proto::{
     kv::txn::Document,
     rpc::{Reference, write::Patch},
 };
-use quorate_schema::{patch::server_side_apply, schema};
+use quorate_schema::{go_types, patch::server_side_apply, schema};
 
 use crate::{
     authorization,
@@ -69,7 +69,12 @@ pub(super) fn plan(
         return pipeline::create(&Document(merge_into(None)?.to_string().into()), snapshot, context);
     };
     let live = stored.to_served_object().into_value();
-    let change = patch::to_merge_patch(&subject, &live, merge_into(Some(&live))?)?;
+    // Another notation of a value does not conflict with its manager. The update restores the stored one.
+    let mut comparable = live.clone();
+    if let Some(manifest) = manifest.as_object() {
+        go_types::keep_notation(kind, manifest, &mut comparable);
+    }
+    let change = patch::to_merge_patch(&subject, &live, merge_into(Some(&comparable))?)?;
     Ok(patch::plan_merge(&subject, kind, stored, &change, snapshot, context)?.or_created_earlier(stored, context))
 }
 

@@ -394,7 +394,7 @@ impl ServiceAllocator<'_> {
             let problem = match name.strip_prefix("nodeport-") {
                 Some(port) => FieldError::invalid(
                     "spec.ports",
-                    format!("requests node port {port}, which is already allocated to service {owner_name}"),
+                    format!("requests node port {port}, but that port is already allocated to service {owner_name}"),
                 ),
                 None => FieldError::invalid(
                     "spec.clusterIP",

@@ -4,8 +4,15 @@
 //! permits. A write to the object itself cannot change `status`.
 
 use quorate_objects::{kinds::Kind, object::Object};
-use quorate_proto::error::Reason;
-use quorate_schema::{patch::without_nulls, schema};
+use quorate_proto::{
+    clock::{Timestamp, rfc3339},
+    error::Reason,
+};
+use quorate_schema::{
+    go_types,
+    patch::without_nulls,
+    schema::{self, FieldType},
+};
 use serde_json::Value;
 
 use crate::{
@@ -53,6 +60,9 @@ pub(super) fn restrict_update(
         Some(status) if kind.is_builtin() => next.set(&[STATUS], without_nulls(status)),
         _ => copy_field(&sent, next, &[STATUS]),
     }
+    if kind.is_builtin() {
+        add_condition_times(kind, stored, next, context.wall);
+    }
     strategy.status_metadata(kind).iter().for_each(|field| copy_field(&sent, next, &["metadata", field]));
     strategy.prepare_for_status_update(stored, next);
     // Controllers and agents read the status, so its types must be right.
@@ -60,6 +70,36 @@ pub(super) fn restrict_update(
     let added = schema::check_status(kind, next).into_iter().filter(|error| !known.contains(error));
     let problems: Vec<_> = added.map(FieldError::from).collect();
     if problems.is_empty() { Ok(()) } else { Err(subject.invalid(&problems)) }
+}
+
+/// Gives a write to `status` the stored `spec`, so that the one that it ignores is not validated either. A Go
+/// client sends a whole struct, in which it may have filled in only the status.
+pub(super) fn keep_stored_spec(stored: &Object, next: &mut Object, context: &RequestContext<'_>) {
+    if context.options.subresource == STATUS {
+        copy_field(stored, next, &["spec"]);
+    }
+}
+
+/// Completes the standard conditions that lack `lastTransitionTime`. Go allows that, but the readers of a node,
+/// in every release, would skip the whole object.
+fn add_condition_times(kind: &Kind, stored: &Object, next: &mut Object, wall: Timestamp) {
+    const PATH: [&str; 2] = [STATUS, "conditions"];
+    const TIME: &str = "lastTransitionTime";
+    let item_type = |parent: &str, field| match &go_types::find_field(parent, field)?.type_ {
+        FieldType::List(item) => item.object_name(),
+        other => other.object_name(),
+    };
+    let type_name = item_type(&kind.kind, STATUS).and_then(|status| item_type(status, "conditions"));
+    if type_name != Some("Condition") || next.items(&PATH).is_empty() {
+        return;
+    }
+    let mut conditions = next.items(&PATH).to_vec();
+    for condition in conditions.iter_mut().filter(|condition| condition.is_object() && condition[TIME].is_null()) {
+        let is_same = |known: &&Value| known["type"] == condition["type"] && known["status"] == condition["status"];
+        let known = stored.items(&PATH).iter().find(is_same).and_then(|known| known.get(TIME));
+        condition[TIME] = known.cloned().unwrap_or_else(|| rfc3339(wall).into());
+    }
+    next.set(&PATH, conditions);
 }
 
 /// Removes from an applied manifest the fields that the request cannot change, so that its manager

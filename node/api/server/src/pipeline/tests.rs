@@ -452,7 +452,7 @@ fn only_bound_pods_are_deleted_gracefully() {
     assert_eq!(grace(&world), ("2027-01-15T08:00:05Z".to_owned(), Some(5)));
     world.delete("pod", "bound", Some(60)).unwrap();
     assert_eq!(grace(&world).1, Some(5), "the grace period only shrinks");
-    world.delete("pod", "bound", Some(0)).unwrap();
+    world.delete("pod", "bound", Some(1)).unwrap();
     assert_eq!(grace(&world).1, Some(1), "the node still has to stop the pod");
 
     world.put(node("n1", quorate_proto::ids::NodeId(1), "Unknown"));

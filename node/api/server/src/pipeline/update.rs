@@ -14,6 +14,7 @@ use quorate_proto::{
     kv::txn::{Revision, Txn},
     rpc::ChangeKind,
 };
+use quorate_schema::go_types;
 
 use crate::{
     defaults,
@@ -25,7 +26,6 @@ use crate::{
         mutation::{self, Mutation},
         parse_object, service_allocator, status, subresources,
     },
-    zero_values,
 };
 
 /// Plans the update of `stored` to `next`. If `expected_version` is set, it must match the object's
@@ -41,12 +41,10 @@ pub(crate) fn plan(
 ) -> Result<WritePlan, StatusError> {
     let mut warnings = Vec::from_iter(image_pins::warning(kind, Some(&stored.object), &next));
     let is_mutated = mutation::substitute(subject, kind, &mut next, context)?;
-    // A client that writes back what it has read must not change a pod template.
-    if kind.is_builtin() && context.options.subresource != status::STATUS {
-        let mut sent = next.into_value();
-        zero_values::remove_added(stored.object.as_map(), &mut sent);
-        next = parse_object(subject, sent)?;
-    }
+    // What a Go client cannot tell apart is no change, to any of the comparisons below and in controllers.
+    let mut sent = next.into_value();
+    go_types::keep_notation(kind, stored.object.as_map(), &mut sent);
+    next = parse_object(subject, sent)?;
     warnings.extend(metadata::remove_duplicate_owners(&mut next));
     metadata::preserve(&stored.object, &mut next);
     status::restrict_update(subject, kind, &stored.object, &mut next, context)?;

@@ -10,6 +10,7 @@ mod openapi;
 
 use std::{sync::Arc, time::Duration};
 
+use data_encoding::BASE64;
 use hyper::{HeaderMap, StatusCode, header::ACCEPT};
 use quorate_objects::kinds::{
     Access, Kind, NAMESPACES, NODES, PODS, Registry, SERVICEACCOUNTS, SERVICES, is_reserved_group,
@@ -17,6 +18,7 @@ use quorate_objects::kinds::{
 use quorate_offload::offload_if;
 use quorate_proto::kv::query::ReadConsistency;
 use quorate_schema::schema;
+use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use self::conditional::ConditionalRequest;
@@ -184,7 +186,6 @@ fn verbs(kind: &Kind) -> &'static [&'static str] {
     match kind.access {
         _ if kind == &NAMESPACES => &["create", "delete", "get", "list", "patch", "update", "watch"],
         Access::Full => &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"],
-        Access::NoCreate => &["delete", "deletecollection", "get", "list", "patch", "update", "watch"],
         Access::Internal => &["get", "list", "watch"],
     }
 }
@@ -229,10 +230,15 @@ fn subresources<'a>(kind: &'a Kind, registry: &Registry) -> Vec<SubresourceInfo<
 
 /// Returns the `APIResource` entries of a kind and its subresources.
 fn api_resources(kind: &Kind, registry: &Registry) -> Vec<Value> {
-    let own = json!({
+    let mut own = json!({
         "name": kind.plural, "singularName": kind.singular, "namespaced": kind.namespaced, "kind": kind.kind,
         "verbs": verbs(kind), "shortNames": kind.short, "categories": registry.categories(kind),
     });
+    if let Some(definition) = registry.definition(kind) {
+        // Tools that migrate stored objects watch this for a change of the storage version.
+        let stored_as = format!("{}/{}", definition.storage_api_version, kind.kind);
+        own["storageVersionHash"] = BASE64.encode(&digest(&SHA256, stored_as.as_bytes()).as_ref()[..8]).into();
+    }
     let parts = subresources(kind, registry).into_iter().map(
         |SubresourceInfo { name, gvk: [group, version, kind_name], verbs }| {
             let name = format!("{}/{name}", kind.plural);

@@ -141,6 +141,7 @@ impl RestHandler {
             return Box::pin(self.node_report(None, report)).await;
         }
         let mut query = Query::parse(uri.query());
+        query.check_timeout()?;
         let header = |name: HeaderName| headers.get(name).and_then(|text| text.to_str().ok()).unwrap_or_default();
         let registry = self.registry_for(uri.path()).await;
         let target = match route::find(uri.path(), registry.kinds()) {

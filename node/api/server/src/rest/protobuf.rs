@@ -2,7 +2,7 @@
 //! 1.32, as do other Go clients.
 //!
 //! Protobuf has field numbers instead of names, and zero values for unset fields.
-//! `protobuf/fields.txt` maps numbers to names and records whether a zero value is significant. All
+//! [`go_types`] maps numbers to names and records whether a zero value is significant. All
 //! other validation happens on the JSON.
 //!
 //! Responses are converted in the other direction by [`response`].
@@ -12,14 +12,15 @@
 
 pub(crate) mod response;
 
-use std::{collections::BTreeMap, sync::LazyLock};
-
 use data_encoding::BASE64;
 use quorate_proto::{
     clock::Timestamp,
     codec::protobuf::{WireValue, take_field},
 };
-use quorate_schema::schema::FieldType;
+use quorate_schema::{
+    go_types::{self, Zero, type_name},
+    schema::FieldType,
+};
 use serde_json::{Map, Value, json};
 
 use crate::rest::status::{HttpError, truncate};
@@ -33,37 +34,6 @@ pub(crate) const MAGIC: &[u8] = b"k8s\0";
 /// Maximum nesting of messages. Only the schema of a custom resource is recursive.
 const MAX_DEPTH: usize = 100;
 
-/// The fields of each type, by field number. Initialized on first use.
-static TYPES: LazyLock<BTreeMap<&str, BTreeMap<u64, ProtoField>>> = LazyLock::new(|| {
-    let mut types = BTreeMap::<_, BTreeMap<u64, ProtoField>>::new();
-    let mut name = "";
-    for line in include_str!("protobuf/fields.txt").lines().filter(|line| !line.starts_with('#')) {
-        match line.strip_prefix("  ") {
-            Some(line) => types.entry(name).or_default().extend(ProtoField::parse(line)),
-            None => name = line,
-        }
-    }
-    types
-});
-
-/// A field of a protobuf message type.
-struct ProtoField {
-    /// The JSON name, or `-` if the field is inlined.
-    name: &'static str,
-    type_: FieldType,
-    /// Whether a zero value means unset.
-    omitempty: bool,
-}
-
-impl ProtoField {
-    fn parse(line: &'static str) -> Option<(u64, Self)> {
-        let mut words = line.split(' ');
-        let number = words.next()?.parse().ok()?;
-        let (name, type_) = (words.next()?, FieldType::parse(words.next()?));
-        Some((number, Self { name, type_, omitempty: words.next().is_some() }))
-    }
-}
-
 /// Decodes the bytes after [`MAGIC`], which are an `Unknown` of
 /// `k8s.io/apimachinery/pkg/runtime/generated.proto`.
 pub(crate) fn decode(body: &[u8]) -> Result<Value, HttpError> {
@@ -73,13 +43,6 @@ pub(crate) fn decode(body: &[u8]) -> Result<Value, HttpError> {
     object.insert("kind".to_owned(), kind.into());
     decode_message(&type_name(version, kind), message, &mut object, 0)?;
     Ok(Value::Object(object))
-}
-
-/// Returns a kind's name in [`TYPES`]. A name that is not unique is prefixed with its version or group.
-fn type_name(api_version: &str, kind: &str) -> String {
-    let prefixes = [api_version.rsplit('/').next(), api_version.split('.').next()].into_iter().flatten();
-    let prefixed = prefixes.map(|prefix| format!("{prefix}.{kind}")).find(|name| TYPES.contains_key(name.as_str()));
-    prefixed.unwrap_or_else(|| kind.to_owned())
 }
 
 /// Returns the API version, kind and message of an envelope.
@@ -99,7 +62,7 @@ fn decode_message(
     if depth > MAX_DEPTH {
         return Err(HttpError::bad_request(format!("the request body nests more than {MAX_DEPTH} messages")));
     }
-    let Some(fields) = TYPES.get(name) else {
+    let Some(fields) = go_types::fields(name) else {
         return Err(HttpError::bad_request(format!("kind `{}` is not supported in protobuf requests", truncate(name))));
     };
     while !message.is_empty() {
@@ -133,7 +96,7 @@ fn decode_message(
             }
             type_ => {
                 let value = value(type_, raw, depth)?;
-                if !(value.is_null() || field.omitempty && is_zero(&value)) {
+                if !(value.is_null() || field.zero == Zero::Omitted && is_zero(&value)) {
                     object.insert(field.name.to_owned(), value);
                 }
             }
@@ -147,7 +110,7 @@ fn value(type_: &FieldType, raw: WireValue<'_>, depth: usize) -> Result<Value, H
         (FieldType::Object(name), Some(message)) => {
             let mut object = Map::new();
             decode_message(name, message, &mut object, depth + 1)?;
-            Ok(if name.starts_with("JSONSchemaPropsOr") { union_member(object) } else { Value::Object(object) })
+            Ok(if go_types::is_schema_union(name) { union_member(object) } else { Value::Object(object) })
         }
         // A list in a map is wrapped in a message.
         (FieldType::List(item), Some(mut message)) => {

@@ -95,6 +95,13 @@ impl RestHandler {
         }
         let delegation = delegations.iter().find(|delegation| version == Some(&delegation.version));
         let delegation = delegation.ok_or_else(|| HttpError::no_route(uri.path()))?;
+        // As in Kubernetes, a client that has got an answer can rely on the APIService's status.
+        if !delegation.is_available {
+            let name = format!("{}.{}", delegation.version, delegation.group);
+            let because = format!("the APIService {name} is not available");
+            let error = ApiError::new(Reason::Unavailable, "error trying to reach service", because);
+            return Err(error.hint(format!("see `quorate describe apiservice {name}`")).into());
+        }
         let destination = delegation.destination(&snapshot).map_err(|error| unavailable(&error))?;
         let path = uri.path_and_query().map_or("/", |target| target.as_str());
         Ok(into_reply(self.forward(&destination, path, request, identity_headers(&self.user.user())?).await?))

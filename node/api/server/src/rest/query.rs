@@ -53,6 +53,17 @@ impl Query {
         }
     }
 
+    /// Checks the syntax of `timeout`. The client enforces its value itself.
+    pub(crate) fn check_timeout(&self) -> Result<(), HttpError> {
+        match self.text("timeout") {
+            text if ["", "0"].contains(&text) || crate::cel::duration(text).is_some() => Ok(()),
+            text => Err(HttpError::bad_request(format!(
+                "invalid timeout specified in the request URL: `{}` is not a duration such as `30s`",
+                errors::truncate(text)
+            ))),
+        }
+    }
+
     /// Returns whether the request is a dry run.
     pub(crate) fn dry_run(&self) -> Result<bool, HttpError> {
         match self.text("dryRun") {

@@ -144,10 +144,18 @@ pub(crate) fn service(service: &Service, errors: &mut Vec<FieldError>) {
         if !is_outside {
             errors.push(FieldError::forbidden(&path, "requires the type `NodePort` or `LoadBalancer`"));
         }
-        rules::number(&path, number, i32::from(*NODE_PORTS.start())..=i32::from(*NODE_PORTS.end()), errors);
+        node_port(&path, number, errors);
         if !nodes_seen.insert((number, protocol)) {
             errors.push(FieldError::invalid(&path, format!("{number} is used twice over {protocol}")));
         }
+    }
+}
+
+fn node_port(path: &str, number: i32, errors: &mut Vec<FieldError>) {
+    if !u16::try_from(number).is_ok_and(|number| NODE_PORTS.contains(&number)) {
+        let (first, last) = (NODE_PORTS.start(), NODE_PORTS.end());
+        let sentence = format!("is {number}, but that port is not in the valid range {first}-{last}");
+        errors.push(FieldError::invalid(path, sentence));
     }
 }
 
@@ -171,7 +179,7 @@ fn traffic_settings(spec: &ServiceSpec, errors: &mut Vec<FieldError>) {
         spec.type_.as_deref() == Some("LoadBalancer") && spec.external_traffic_policy.as_deref() == Some("Local");
     if let Some(port) = spec.health_check_node_port.filter(|port| *port != 0 && has_health_check) {
         let path = "spec.healthCheckNodePort";
-        rules::number(path, port, i32::from(*NODE_PORTS.start())..=i32::from(*NODE_PORTS.end()), errors);
+        node_port(path, port, errors);
         if spec.ports.iter().flatten().any(|other| other.node_port == Some(port)) {
             errors.push(FieldError::invalid(path, format!("{port} is also a `nodePort` of this service")));
         }

@@ -12,7 +12,7 @@ use super::{
     UnionReasons, affinity, container,
     field::Field,
     labels, names, pod_features, pod_storage, resource_claim,
-    rules::{exactly_one, not_negative, one_of, pod_field, profiles, relative_path, required_or_invalid, syntax},
+    rules::{exactly_one, one_of, pod_field, profiles, relative_path, required_or_invalid, syntax},
 };
 use crate::errors::{FieldError, FieldReason, truncate};
 
@@ -72,7 +72,6 @@ pub(crate) fn spec(path: &str, spec: &PodSpec, errors: &mut Vec<FieldError>) {
         &["PreemptLowerPriority", "Never"],
         errors,
     );
-    not_negative(&format!("{path}.terminationGracePeriodSeconds"), spec.termination_grace_period_seconds, errors);
     if spec.active_deadline_seconds.is_some_and(|seconds| seconds < 1) {
         errors.push(FieldError::invalid(&format!("{path}.activeDeadlineSeconds"), "must be at least 1"));
     }

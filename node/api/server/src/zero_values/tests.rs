@@ -64,17 +64,14 @@ fn custom_resource_with_the_name_of_a_kind_is_unchanged() {
 }
 
 #[test]
-fn scanner_agrees_with_the_parsed_form_and_removal_undoes_both() {
+fn scanner_agrees_with_the_parsed_form() {
     let random = SeededRandom::default();
     for kind in KINDS.iter().copied().chain(OLDER_VERSIONS.iter()) {
         for _ in 0..20 {
             let mut object = generate(fields_of(&kind.api_version(), &kind.kind), &random);
             object["apiVersion"] = json!(kind.api_version());
             object["kind"] = json!(kind.kind);
-            let mut completed = add(object.clone());
-            assert_eq!(scanned(kind, &object), completed, "{object}");
-            remove_added(object.as_object().unwrap(), &mut completed);
-            assert_eq!(completed, object);
+            assert_eq!(scanned(kind, &object), add(object.clone()), "{object}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 mod surge_rollout;
 
-use quorate_objects::kinds::DAEMONSETS;
+use quorate_objects::kinds::{DAEMONSETS, NODES};
 use std::time::Duration;
 
 use proptest::prelude::*;

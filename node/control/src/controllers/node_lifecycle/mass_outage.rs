@@ -31,7 +31,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_objects::{kinds::NODES, node_role, object::Object};
+use quorate_objects::{node_role, object::Object};
 use quorate_proto::clock::Instant;
 
 use crate::{decision::ReconcileContext, object::taint, state::ClusterState};
@@ -63,7 +63,7 @@ impl<'a> NodeLiveness<'a> {
             Self { heartbeats: BTreeMap::new(), returning: BTreeMap::new(), unknown_after, mass_outage: None };
         let mut failing = 0_usize;
         let mut healthy = 0_usize;
-        for stored in state.objects.list(&NODES) {
+        for stored in state.objects.nodes() {
             let node = &stored.object;
             let heartbeat = Heartbeat {
                 age: time_since_heartbeat(state, context, node),

@@ -1,5 +1,6 @@
 //! Node lifecycle controller tests.
 
+use quorate_objects::kinds::NODES;
 use quorate_proto::kv::key::Key;
 
 use super::*;

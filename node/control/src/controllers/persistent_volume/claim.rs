@@ -332,7 +332,7 @@ pub(crate) fn data_loss_reason(objects: &Snapshot, volume: &Object) -> Option<St
     if volume.annotation(SLOT).is_some() {
         return Some("the cluster has no record of the volume's copies".to_owned());
     }
-    let node_exists = objects.list(&NODES).any(|node| persistent_volume::is_on(volume, &node.object));
+    let node_exists = objects.nodes().any(|node| persistent_volume::is_on(volume, &node.object));
     let node = persistent_volume::node_name(volume).unwrap_or_default();
     (!node_exists).then(|| format!("the data was on node {node}, which has been deleted"))
 }

@@ -363,7 +363,7 @@ impl<'a> ReplicaPlacer<'a> {
 
     /// Iterates over the nodes that run pods and stay in the cluster.
     fn nodes(&self) -> impl Iterator<Item = &'a Stored> + use<'a> {
-        let nodes = self.objects.list(&NODES).map(AsRef::as_ref);
+        let nodes = self.objects.nodes().map(AsRef::as_ref);
         nodes.filter(|node: &&Stored| !node_role::is_witness(&node.object) && !node.object.is_terminating())
     }
 

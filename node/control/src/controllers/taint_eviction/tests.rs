@@ -1,6 +1,9 @@
 //! Taint eviction tests.
 
-use quorate_objects::{kinds::PODS, release::Release};
+use quorate_objects::{
+    kinds::{NODES, PODS},
+    release::Release,
+};
 use quorate_proto::{
     clock::rfc3339,
     ids::{ClusterId, NodeId},
@@ -219,6 +222,30 @@ fn pods_get_five_minutes_while_runtime_is_down() {
         after.is_some_and(|seconds| seconds < 10),
         "an older agent cannot report that its containers have stopped: {after:?}"
     );
+}
+
+#[test]
+fn ready_pod_stays_on_a_node_that_only_cannot_start_containers() {
+    let mut cluster = Cluster::with_nodes(3);
+    let five_minutes = json!([{"key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300}]);
+    for name in ["running", "broken"] {
+        let mut pod = pod(name);
+        pod["spec"]["nodeName"] = "n3".into();
+        pod["spec"]["tolerations"] = five_minutes.clone();
+        cluster.apply(pod);
+    }
+    cluster.run();
+    let mut unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    unready["metadata"] = json!({"annotations": {"test/broken": "true"}});
+    cluster.patch(&PODS.key(Some("default"), "broken").unwrap(), &unready);
+    let failing = json!({"type": "ContainersFailing", "status": "True"});
+    let ready = json!({"type": "Ready", "status": "False", "reason": "RuntimeNotReady"});
+    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [memory(), failing, ready]}}));
+    for _ in 0..40 {
+        cluster.advance(10);
+    }
+    let shown = cluster.show().join("\n");
+    assert!(shown.contains("running") && !shown.contains("Terminating") && !shown.contains("broken"), "{shown}");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_objects::{compose, kinds::NODES, snapshot::Stored};
+use quorate_objects::{compose, snapshot::Stored};
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     backup_target::BackupTarget,
@@ -207,7 +207,7 @@ fn place_restore<'a>(change: &mut Change<'a>, minimum_nodes: u32, all: &[Operati
     if let Some(node) = chosen.filter(|node| is_usable(node)) {
         return Ok(node);
     }
-    let ready = change.objects.list(&NODES).filter(|node| is_usable(node)).count();
+    let ready = change.objects.nodes().filter(|node| is_usable(node)).count();
     if u32::try_from(ready).is_ok_and(|ready| ready < minimum_nodes) {
         return Err(Obstacle::Wait(format!("waiting for {minimum_nodes} nodes to be Ready: join more machines")));
     }

@@ -262,7 +262,8 @@ impl NodeConstraints {
                 )
             ),
             tolerated: taint.is_none() && !cordoned,
-            soft_taints: u32::try_from(soft_taints.count()).unwrap_or(u32::MAX),
+            soft_taints: u32::try_from(soft_taints.count() + usize::from(registered.is_discouraged))
+                .unwrap_or(u32::MAX),
             preference: self.affinity.preference(node),
         };
         (fit, fit_error)

@@ -315,7 +315,7 @@ fn expensive_selectors_delay_only_the_claims_of_their_namespace() {
         fixture.cluster.apply(object);
     }
     fixture.settle();
-    assert!(fixture.outcome("a").contains("cost limit"), "{}", fixture.outcome("a"));
+    assert!(fixture.outcome("a").contains("cost exceeds limit"), "{}", fixture.outcome("a"));
     assert_eq!(["d", "cheap", "plain"].map(|name| fixture.outcome(name)), [THROTTLED, THROTTLED, "n1"]);
     let other = fixture.cluster.objects.find(&PODS, Some("other"), "other").unwrap();
     assert_eq!(other.object.as_pod().node_name(), Some("n1"));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     image::{ANY_ARCHITECTURE, Variants, can_run},
-    kinds::{IMAGES, NODES},
+    kinds::IMAGES,
     node_role,
     object::Object,
     snapshot::Snapshot,
@@ -31,7 +31,7 @@ fn invalid_archive(because: String) -> ApiError {
 /// Returns the architectures of the nodes that run pods. Those with a node of an earlier release come
 /// first, because such a node can read only one image of a name.
 pub(super) fn machines(snapshot: &Snapshot) -> Vec<&str> {
-    let nodes = snapshot.list(&NODES).map(|stored| &stored.object);
+    let nodes = snapshot.nodes().map(|stored| &stored.object);
     let mut nodes: Vec<&Object> = nodes.filter(|node| !node_role::is_witness(node)).collect();
     nodes.sort_by_key(|node| {
         let version = node.as_node().status().kubelet_version().unwrap_or_default();
@@ -179,6 +179,7 @@ pub(super) fn remove(name: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_objects::kinds::NODES;
     use quorate_proto::testing::ConstantRandom;
 
     use super::*;

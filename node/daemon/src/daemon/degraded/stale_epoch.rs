@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_apiserver::ObjectStore as _;
 use quorate_mesh::{Identity, Mesh, Peers};
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::object::Object;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::NodeId,
@@ -87,7 +87,7 @@ impl EpochMonitor {
                 sleep(RETRY_DELAY).await;
                 continue;
             };
-            let found = snapshot.list(&NODES).find(|node| node.object.as_node().id() == Some(survivor));
+            let found = snapshot.nodes().find(|node| node.object.as_node().id() == Some(survivor));
             // A deleted node has no effect on this cluster.
             let Some(node) = found else { return true };
             if node.object.annotation(SPLIT_OFF_ANNOTATION).is_some() {

@@ -148,8 +148,13 @@ macro_rules! implement_runtime {
                 quorate_runtime::PARALLEL_PULLS
             }
 
+            fn prefers_peers(&self) -> bool {
+                self.if_open().is_some_and(|native| native.prefers_peers())
+            }
+
             fn machine_oom_kills(&self) -> Option<u64> {
-                self.if_open()?.machine_oom_kills()
+                // The agent asks before the runtime is open, and would take `None` for a machine that never counts.
+                quorate_runtime::host::node_stats::oom_kills()
             }
         }
     };
@@ -166,6 +171,7 @@ implement_runtime! {
     fn events() -> BoxStream<'static, Result<(), RuntimeError>>;
     fn image(reference: &str) -> Option<Image>;
     fn pull(reference: &str, credentials: &[Credentials], fetched: &watch::Sender<PullProgress>) -> Image;
+    fn prune_downloads(now: quorate_proto::clock::Timestamp) -> ();
     fn export(id: &str) -> Archive;
     fn image_layers(id: &str) -> Vec<String>;
     fn select_layers(layers: &[String]) -> LayerSelection;

@@ -151,6 +151,7 @@ pub(super) async fn start(
                 upstream,
                 member_state,
                 links,
+                self_test: running.services.self_test.clone(),
                 task_registry: handles.task_registry.clone(),
             })),
         )

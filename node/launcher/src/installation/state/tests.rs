@@ -62,9 +62,9 @@ fn start_selects_the_program() {
 }
 
 #[test]
-fn exit_reverts_a_trial_and_repeated_startup_crashes() {
-    let gave_up = reverted("the new version failed 3 times at startup, and last died");
-    for (before, is_startup_crash, next, after) in [
+fn exit_reverts_a_trial_and_repeated_crashes() {
+    let gave_up = reverted("the new version failed 3 times, and last died");
+    for (before, is_crash, next, after) in [
         (trial(1), false, AfterExit::Relaunch, reverted("the new version died")),
         (confirmed(0), true, AfterExit::Relaunch, confirmed(1)),
         (confirmed(2), true, AfterExit::Relaunch, gave_up),
@@ -73,12 +73,9 @@ fn exit_reverts_a_trial_and_repeated_startup_crashes() {
         (Phase::Finalizing, true, AfterExit::Exit, Phase::Finalizing),
     ] {
         let mut state = in_phase(before.clone());
-        assert_eq!(state.record_exit(&launch(), "died", is_startup_crash), next, "{before:?}");
+        assert_eq!(state.record_exit(&launch(), "died", is_crash), next, "{before:?}");
         assert_eq!(state, in_phase(after));
     }
-    let mut state = in_phase(confirmed(2));
-    state.record_stable(&launch());
-    assert_eq!(state, in_phase(confirmed(0)));
 }
 
 #[test]

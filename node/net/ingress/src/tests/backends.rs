@@ -97,6 +97,7 @@ impl Upstream {
             clock: Arc::clone(&clock) as Arc<dyn Clock>,
             tasks: TaskTracker::new(),
             snapshot: ArcSwap::default(),
+            keep_alive_seconds: quorate_routing::network_settings::MAX_KEEP_ALIVE_SECONDS.into(),
         };
         let backend = Arc::new(Backend::new(BackendProtocol::default()));
         let upstream = Self { backend, dialer: Arc::new(dialer), clock };

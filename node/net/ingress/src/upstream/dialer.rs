@@ -39,6 +39,8 @@ pub(crate) struct Dialer {
     pub tasks: TaskTracker,
     /// The latest state, against which external hosts are checked.
     pub snapshot: ArcSwap<Snapshot>,
+    /// The setting `ingress-upstream-keepalive-timeout`.
+    pub keep_alive_seconds: std::sync::atomic::AtomicU8,
 }
 
 impl Dialer {

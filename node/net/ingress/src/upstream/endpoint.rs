@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::{
     connection::Connection,
     dialer::{Address, Dialer},
+    keep_alive::Reuse,
     presence::Presence,
 };
 use crate::{affinity, body::Upload};
@@ -34,7 +35,7 @@ pub(super) struct Endpoint {
 #[derive(Default)]
 struct Pool {
     /// Idle connections, the most recently used last.
-    idle: Vec<Connection>,
+    idle: Vec<(Connection, Reuse)>,
     /// The number of leading entries of `idle` that no request has used since the last sweep.
     unused: usize,
     ejected_until: Option<Instant>,
@@ -55,16 +56,18 @@ impl Endpoint {
         pool.ejected_until.is_some()
     }
 
-    /// Takes the most recently used connection that is ready for a request.
-    pub(super) fn checkout(&self) -> Option<Connection> {
+    /// Takes the most recently used connection that is ready for a request, and that its server is not about to
+    /// close.
+    pub(super) fn checkout(&self, can_retry: bool, now: Instant) -> Option<Connection> {
         let mut pool = self.pool.lock();
         loop {
-            let index = pool.idle.iter().rposition(|connection| connection.is_ready() || connection.is_closed())?;
-            let connection = pool.idle.remove(index);
+            let index =
+                pool.idle.iter().rposition(|(connection, _)| connection.is_ready() || connection.is_closed())?;
+            let (connection, reuse) = pool.idle.remove(index);
             if index < pool.unused {
                 pool.unused -= 1;
             }
-            if !connection.is_closed() {
+            if !connection.is_closed() && reuse.allows(can_retry, now) {
                 return Some(connection);
             }
         }
@@ -97,13 +100,19 @@ impl Endpoint {
 /// A connection in use, which returns to its pool on drop.
 pub(crate) struct Lease {
     connection: Option<Connection>,
+    reuse: Reuse,
     endpoint: Arc<Endpoint>,
     upload: Option<Arc<Upload>>,
 }
 
 impl Lease {
-    pub(super) fn new(connection: Connection, endpoint: Arc<Endpoint>, upload: Option<Arc<Upload>>) -> Self {
-        Self { connection: Some(connection), endpoint, upload }
+    pub(super) fn new(
+        connection: Connection,
+        reuse: Reuse,
+        endpoint: Arc<Endpoint>,
+        upload: Option<Arc<Upload>>,
+    ) -> Self {
+        Self { connection: Some(connection), reuse, endpoint, upload }
     }
 
     /// Returns the cookie value that leads to the endpoint that has responded.
@@ -123,7 +132,7 @@ impl Drop for Lease {
         }
         let mut pool = self.endpoint.pool.lock();
         if !pool.is_retired && pool.idle.len() < MAX_IDLE {
-            pool.idle.push(connection);
+            pool.idle.push((connection, self.reuse));
         }
     }
 }

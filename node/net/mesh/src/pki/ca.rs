@@ -45,7 +45,9 @@ const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 const NODE_LIFETIME: Duration = Duration::days(30);
 /// Lifetime of a user certificate.
 const USER_LIFETIME: Duration = Duration::days(365);
-/// The `notBefore` of all certificates. A machine without a clock battery boots in the past, and
+/// How long before its issue a certificate with a requested lifetime starts, as in Kubernetes.
+const BACKDATING: Duration = Duration::minutes(5);
+/// The `notBefore` of all other certificates. A machine without a clock battery boots in the past, and
 /// the issuer's clock may be ahead. Rejecting a certificate for that would disconnect members
 /// without stopping any attacker.
 const NOT_BEFORE: OffsetDateTime = OffsetDateTime::UNIX_EPOCH;
@@ -219,9 +221,13 @@ impl ClusterAuthority {
             return Err(IdentityError::UserName(invalid.chars().take(64).collect()));
         }
         let subject = Subject::Registered { name: name.to_owned(), id: id.to_owned() };
-        let lifetime =
-            lifetime.and_then(|lifetime| lifetime.try_into().ok()).unwrap_or(USER_LIFETIME).min(USER_LIFETIME);
-        let params = params(vec![uri_name(uri(self.cluster, &subject))?], wall, lifetime, random)?;
+        let requested: Option<Duration> = lifetime.and_then(|lifetime| lifetime.try_into().ok());
+        let lifetime = requested.unwrap_or(USER_LIFETIME).min(USER_LIFETIME);
+        let mut params = params(vec![uri_name(uri(self.cluster, &subject))?], wall, lifetime, random)?;
+        // Programs that request a lifetime renew after a fraction of the validity period. Nodes check only its end.
+        if requested.is_some() {
+            params.not_before = params.not_after - lifetime - BACKDATING;
+        }
         self.sign_client(&requested_key(request)?, name, params)
     }
 

@@ -119,16 +119,21 @@ impl<'a> Routing<'a> {
     pub(super) fn translate(&self, ports: &Ports) -> Translations {
         let (mut frontends, mut udp_targets) = (Frontends::new(), UdpTargets::new());
         for (listen, port) in ports {
-            let targets = |is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
-                let wanted = port.endpoints.iter().filter(|end| is_wanted(&end.endpoint));
+            let targets = |ends: &[PodPort], is_wanted: fn(&Endpoint) -> bool| -> BTreeSet<_> {
+                let wanted = ends.iter().filter(|end| is_wanted(&end.endpoint));
                 wanted.filter_map(|end| self.target(listen, end)).collect()
             };
             if listen.protocol == Protocol::Udp {
-                udp_targets.insert(listen.address, targets(|endpoint| endpoint.ready || endpoint.terminating));
+                let all = [port.endpoints.as_slice(), &port.internal_endpoints].concat();
+                udp_targets.insert(listen.address, targets(&all, |endpoint| endpoint.ready || endpoint.terminating));
             }
-            let endpoints = targets(|endpoint| endpoint.ready).into_iter().collect();
-            let (affinity, source_ranges) = (port.affinity, port.source_ranges.clone());
-            frontends.insert(*listen, Frontend { endpoints, affinity, source_ranges });
+            let frontend = Frontend {
+                endpoints: targets(&port.endpoints, |endpoint| endpoint.ready).into_iter().collect(),
+                internal_endpoints: targets(&port.internal_endpoints, |endpoint| endpoint.ready).into_iter().collect(),
+                affinity: port.affinity,
+                source_ranges: port.source_ranges.clone(),
+            };
+            frontends.insert(*listen, frontend);
         }
         Translations { frontends, udp_targets }
     }

@@ -40,7 +40,7 @@ async fn probe_kernel(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     let frontend = |protocol, affinity| {
         (
             ListenAddr { protocol, address: address.into() },
-            Frontend { endpoints: [address.into()].into(), affinity, source_ranges: None },
+            Frontend { endpoints: [address.into()].into(), affinity, ..Frontend::default() },
         )
     };
     let affinity = Some(Affinity { seconds: 1, is_hashed: true });

@@ -68,7 +68,7 @@ fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
         let address = SocketAddr::new(ip(Ipv4Addr::new(10, 213, 1, below(3))), 80);
         (
             ListenAddr { protocol, address },
-            Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges },
+            Frontend { endpoints: endpoints.into_iter().collect(), affinity, source_ranges, ..Frontend::default() },
         )
     };
     let rule = |_| {

@@ -45,9 +45,14 @@ fn is_runtime_only(range: IpNet, runtime: &str, permanent: &str) -> bool {
     is_listed(runtime) && !is_listed(permanent)
 }
 
+/// Returns whether firewalld has run since the machine booted.
+pub(crate) fn has_started() -> bool {
+    Path::new(RUNTIME_DIRECTORY).exists()
+}
+
 /// Lists firewalld's table, which costs a fraction of a query with `firewall-cmd`.
 async fn table() -> Option<String> {
-    if !Path::new(RUNTIME_DIRECTORY).exists() {
+    if !has_started() {
         return None;
     }
     let listed = run("nft", &["--terse", "list", "table", "inet", "firewalld"], "").await;

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, net::IpAddr};
 use quorate_objects::dual_stack::Family;
 
 use super::{
-    SERVICE_MARK, SERVICE_MARK_MASK,
+    SERVICE_MARK, SERVICE_MARK_MASK, UNTRANSLATED_MARK,
     script::{Ruleset, keyword},
     services,
 };
@@ -33,9 +33,11 @@ impl HostGuard {
         ruleset.add_set("floating_ports", services::PORT_SET, open_ports.map(services::key));
     }
 
-    /// Returns the rule that exempts the mesh from translation, so that no Service can cost the quorum.
-    pub(super) fn output_rule(&self) -> Option<String> {
-        self.mesh_port.map(|port| format!("udp sport {port} accept"))
+    /// Returns the rules that exempt the mesh from translation, so that no Service can cost the quorum, and the
+    /// self-test, which must reach the holder of a floating address as an outside client does.
+    pub(super) fn output_rules(&self) -> impl Iterator<Item = String> {
+        let mesh = self.mesh_port.map(|port| format!("udp sport {port} accept"));
+        mesh.into_iter().chain([format!("meta mark {UNTRANSLATED_MARK:#x} accept")])
     }
 }
 

@@ -3,7 +3,7 @@
 //! The map `services` sends a connection to the chain `pick_N`, where N is the number of its
 //! endpoints. That chain stores a random index in the conntrack mark, and looks up the endpoint
 //! with that index in the map `endpoints`. A change of endpoints therefore changes only map
-//! elements. Only a port with session affinity or source ranges has chains of its own.
+//! elements. Only a port with session affinity, source ranges or a local external policy has chains of its own.
 //!
 //! A cluster IP that forwards its unlisted ports has the same structure with the address as the key: the
 //! map `all_ports`, the chains `pick_address_N` and the map `address_endpoints`.
@@ -22,6 +22,9 @@ use super::{
     script::{Ruleset, in_name, keyword},
 };
 use crate::service_table::{Affinity, ListenAddr};
+
+/// The mark of a port's first internal endpoint. The marks below it are those of its other endpoints.
+const INTERNAL_MARK: u32 = SERVICE_MARK + 0x80_0000;
 
 /// The declaration of a set of [`key`]s.
 pub(super) const PORT_SET: &str = "type ADDRESS . inet_proto . inet_service";
@@ -46,7 +49,7 @@ const fn protocol(listen: &ListenAddr) -> &'static str {
 
 /// Adds the frontends that have endpoints. Connections to the others arrive at the host, which
 /// refuses them.
-pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends) {
+pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends, own_pods: IpNet) {
     ruleset.add_map("services", "type ADDRESS . inet_proto . inet_service : verdict", Vec::new());
     ruleset.add_map(
         "endpoints",
@@ -61,7 +64,10 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends) {
     let mut address_counts = BTreeSet::new();
     ruleset.frontends = frontends.clone();
     let frontends = frontends.iter().filter(|(listen, _)| listen.family() == family);
-    for (listen, frontend) in frontends.filter(|(_, frontend)| !frontend.endpoints.is_empty()) {
+    for (listen, frontend) in frontends {
+        if frontend.endpoints.is_empty() && frontend.internal_endpoints.is_empty() {
+            continue;
+        }
         if frontend.is_plain() {
             // Its map entries are formatted only when it changes, in `with_changed_ports`.
             let used = if listen.is_all_ports() { &mut address_counts } else { &mut counts };
@@ -71,9 +77,29 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends) {
         let name = |prefix| {
             format!("{prefix}_{}_{}_{}", in_name(listen.address.ip()), protocol(listen), listen.address.port())
         };
-        let mut chain = match frontend.affinity {
-            Some(affinity) => add_affinity_chains(ruleset, name("affinity"), listen, &frontend.endpoints, affinity),
-            None => add_endpoints(ruleset, listen, &frontend.endpoints),
+        let mut rules = Vec::new();
+        if !frontend.internal_endpoints.is_empty() {
+            let endpoints = &frontend.internal_endpoints;
+            let internal = match frontend.affinity {
+                Some(affinity) => add_affinity_chains(ruleset, name("own_affinity"), listen, endpoints, affinity),
+                None => add_endpoints(ruleset, listen, endpoints, INTERNAL_MARK),
+            };
+            rules.push(format!("fib saddr type local goto {internal}"));
+            rules.push(format!("{ip} saddr {own_pods} goto {internal}"));
+        }
+        let external = match frontend.affinity {
+            _ if frontend.endpoints.is_empty() => None,
+            Some(affinity) => {
+                Some(add_affinity_chains(ruleset, name("affinity"), listen, &frontend.endpoints, affinity))
+            }
+            None => Some(add_endpoints(ruleset, listen, &frontend.endpoints, SERVICE_MARK)),
+        };
+        let mut chain = match external {
+            Some(external) if rules.is_empty() => external,
+            _ => {
+                rules.extend(external.map(|external| format!("goto {external}")));
+                ruleset.add_chain(name("clients"), || rules)
+            }
         };
         if let Some(ranges) = &frontend.source_ranges {
             let allow = |range: &IpNet| format!("{ip} saddr {} goto {chain}", range.trunc());
@@ -84,7 +110,7 @@ pub(super) fn add(ruleset: &mut Ruleset, frontends: &Frontends) {
         ruleset.add_entry("services", key(listen), format!("goto {chain}"));
     }
     for count in counts {
-        add_pick_chain(ruleset, count);
+        add_pick_chain(ruleset, count, SERVICE_MARK);
     }
     for count in address_counts {
         add_address_pick_chain(ruleset, count);
@@ -104,7 +130,7 @@ pub(super) fn with_changed_ports(ruleset: &Ruleset, other: Option<&Ruleset>) -> 
             if listen.is_all_ports() {
                 add_all_ports(&mut copy, listen.address.ip(), &frontend.endpoints);
             } else {
-                let chain = add_endpoints(&mut copy, listen, &frontend.endpoints);
+                let chain = add_endpoints(&mut copy, listen, &frontend.endpoints, SERVICE_MARK);
                 copy.add_entry("services", key(listen), format!("goto {chain}"));
             }
         }
@@ -113,20 +139,21 @@ pub(super) fn with_changed_ports(ruleset: &Ruleset, other: Option<&Ruleset>) -> 
 }
 
 /// Adds a port's entries to the map `endpoints`. Returns the chain that picks one of them.
-fn add_endpoints(ruleset: &mut Ruleset, listen: &ListenAddr, endpoints: &[SocketAddr]) -> String {
+fn add_endpoints(ruleset: &mut Ruleset, listen: &ListenAddr, endpoints: &[SocketAddr], first_mark: u32) -> String {
     let key = key(listen);
-    for (mark, to) in (SERVICE_MARK..).zip(endpoints) {
+    for (mark, to) in (first_mark..).zip(endpoints) {
         ruleset.add_entry("endpoints", format!("{key} . {mark:#x}"), format!("{} . {}", to.ip(), to.port()));
     }
-    add_pick_chain(ruleset, endpoints.len())
+    add_pick_chain(ruleset, endpoints.len(), first_mark)
 }
 
-fn add_pick_chain(ruleset: &mut Ruleset, count: usize) -> String {
+fn add_pick_chain(ruleset: &mut Ruleset, count: usize, first_mark: u32) -> String {
+    let prefix = if first_mark == SERVICE_MARK { "pick" } else { "pick_internal" };
     let ip = keyword(ruleset.family);
     let port = port_key(ruleset.family);
-    ruleset.add_chain(format!("pick_{count}"), || {
+    ruleset.add_chain(format!("{prefix}_{count}"), || {
         vec![format!(
-            "meta l4proto {{ tcp, udp, sctp }} ct mark set numgen random mod {count} offset {SERVICE_MARK} \
+            "meta l4proto {{ tcp, udp, sctp }} ct mark set numgen random mod {count} offset {first_mark} \
              dnat {ip} to {port} . ct mark map @endpoints"
         )]
     })

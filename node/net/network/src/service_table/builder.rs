@@ -54,7 +54,7 @@ pub(super) fn build(config: &ServiceConfig, sources: &Sources<'_>) -> ServiceTab
         load_balancer_requests: Vec::new(),
         external_ip_requests: Vec::new(),
     };
-    for service in sources.services {
+    for service in sources.services.iter().filter(|service| !service.routing.is_foreign) {
         for port in &service.ports {
             builder.add_service_port(service, port);
         }
@@ -191,6 +191,9 @@ impl<'a> Builder<'a> {
         let has_local = || port.endpoints.iter().any(|end| end.endpoint.node == self.config.node && end.endpoint.ready);
         let local_only = service.routing.external_local && (exposure.is_own || has_local());
         let mut entry = self.entry(service, port, local_only);
+        if local_only {
+            entry.internal_endpoints = select_endpoints(self.config, self.sources, service, port, false);
+        }
         if exposure.is_balanced {
             entry.source_ranges.clone_from(&service.load_balancer.source_ranges);
         }
@@ -204,6 +207,7 @@ impl<'a> Builder<'a> {
             name: service.name.clone(),
             port: port.port,
             endpoints: select_endpoints(self.config, self.sources, service, port, local_only),
+            internal_endpoints: Vec::new(),
             affinity: service.routing.affinity_seconds.map(affinity),
             source_ranges: None,
         }
@@ -227,6 +231,7 @@ fn claim_host_port(table: &mut ServiceTable, config: &ServiceConfig, sources: &S
         name: port.endpoint.endpoint.pod.clone(),
         port: port.port,
         endpoints: vec![port.endpoint.clone()],
+        internal_endpoints: Vec::new(),
         affinity: None,
         source_ranges: None,
     });

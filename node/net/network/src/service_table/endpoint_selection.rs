@@ -38,7 +38,7 @@ pub(super) fn select_endpoints(
     };
     let rank = |endpoint: &Endpoint| {
         let is_usable =
-            if endpoint.terminating { endpoint.serving } else { endpoint.ready || service.publish_not_ready };
+            service.publish_not_ready || if endpoint.terminating { endpoint.serving } else { endpoint.ready };
         let distance = distance(config, sources, service.routing.preference, endpoint);
         is_usable.then_some(Rank { is_terminating: endpoint.terminating, distance })
     };

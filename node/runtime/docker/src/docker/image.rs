@@ -25,7 +25,7 @@ use bollard::{
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
 use quorate_image::archive::{self, ArchivedImage};
-use quorate_proto::{error, rpc::image::ImageName};
+use quorate_proto::error;
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
@@ -45,6 +45,7 @@ pub(super) use self::{durability::DurabilityState, verify::VerificationState};
 use quorate_runtime::{
     Archive, Credentials, DiskSpace, Image, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, RuntimeError,
     host::{upload_stream, volume::disk_usage},
+    select_source,
 };
 
 use super::{
@@ -106,10 +107,10 @@ impl Docker {
         let mut before = transfer.before.clone();
         let mut is_retry = false;
         loop {
-            let origin = self.pull_with_any(reference, credentials, progress_sender).await?;
-            let damage = match self.adopt_pulled(before, reference).await {
+            let pulled = self.pull_with_any(reference, credentials, progress_sender).await?;
+            let damage = match self.adopt_pulled(before, reference, pulled.digest()).await {
                 Ok(image) => {
-                    let is_trusted = origin == LayerOrigin::Trusted
+                    let is_trusted = pulled.downloaded_all()
                         || (!is_retry && Box::pin(self.reuses_only_durable_layers(&image.id, transfer)).await?);
                     let origin = if is_trusted { LayerOrigin::Trusted } else { LayerOrigin::Unknown };
                     match self.check_image(&image.id, origin).await? {
@@ -135,10 +136,19 @@ impl Docker {
     }
 
     /// Adds the ownership tag to an image that was just pulled, and returns the image.
-    async fn adopt_pulled(&self, before: Vec<LocalImage>, reference: &str) -> Result<Image, RuntimeError> {
+    async fn adopt_pulled(
+        &self,
+        before: Vec<LocalImage>,
+        reference: &str,
+        digest: Option<&str>,
+    ) -> Result<Image, RuntimeError> {
         self.tag_as_owned(before, reference).await?;
         let missing = || RuntimeError::NotFound(format!("image {reference} is missing after a successful pull"));
-        self.find_image(reference).await?.ok_or_else(missing)
+        let found = self.inspect_image(reference).await?.ok_or_else(missing)?;
+        Ok(match digest.filter(|_| !reference.contains('@')) {
+            Some(digest) => describe(&format!("{reference}@{digest}"), found),
+            None => describe(reference, found),
+        })
     }
 
     /// Pulls with each of the credentials in turn, and then anonymously.
@@ -147,12 +157,12 @@ impl Docker {
         reference: &str,
         credentials: &[Credentials],
         progress_sender: &watch::Sender<PullProgress>,
-    ) -> Result<LayerOrigin, RuntimeError> {
+    ) -> Result<LayerTracker, RuntimeError> {
         let by_containerd = self.storage_info().await.is_ok_and(|info| storage::uses_containerd_store(&info));
         let mut first_error = None;
         for credentials in credentials.iter().map(Some).chain([None]) {
             match self.pull_with(reference, credentials, progress_sender, LayerTracker::new(by_containerd)).await {
-                Ok(origin) => return Ok(origin),
+                Ok(pulled) => return Ok(pulled),
                 // Layer progress means that authentication succeeded, so other credentials would
                 // fail in the same way.
                 Err(error) if progress_sender.borrow().layers > 0 => return Err(error),
@@ -168,7 +178,7 @@ impl Docker {
         credentials: Option<&Credentials>,
         progress_sender: &watch::Sender<PullProgress>,
         mut layers: LayerTracker,
-    ) -> Result<LayerOrigin, RuntimeError> {
+    ) -> Result<LayerTracker, RuntimeError> {
         let options = CreateImageOptionsBuilder::new().from_image(&convert::tagged(reference)).build();
         let client = self.client().await?;
         let mut progress = client.create_image(Some(options), None, credentials.map(convert::login)).boxed();
@@ -187,8 +197,7 @@ impl Docker {
                     tracing::warn!(image = reference, error = error.to_string(), "the Docker Engine failed to pull");
                     return Err(diagnose::pull_error(error));
                 }
-                Ok(None) if layers.downloaded_all() => return Ok(LayerOrigin::Trusted),
-                Ok(None) => return Ok(LayerOrigin::Unknown),
+                Ok(None) => return Ok(layers),
                 Err(_) => return Err(timeout(&format!("waiting for pull progress of {reference}"), idle_timeout)),
             }
         }
@@ -362,16 +371,10 @@ impl Docker {
 
 /// Converts the inspection of the image that `reference` refers to.
 fn describe(reference: &str, found: ImageInspect) -> Image {
-    let repository = |name: &str| {
-        let name: ImageName = name.parse().ok()?;
-        Some((name.registry().to_owned(), name.repository().to_owned()))
-    };
-    let requested = repository(reference);
-    let mut sources = found.repo_digests.unwrap_or_default().into_iter();
     Image {
         id: found.id.unwrap_or_default(),
         size: found.size.and_then(|size| u64::try_from(size).ok()).unwrap_or_default(),
-        source: sources.find(|source| requested.is_some() && repository(source) == requested),
+        source: select_source(reference, found.repo_digests.as_deref().unwrap_or_default()),
         architecture: found.architecture.unwrap_or_default(),
         config: Box::new(found.config.map(config::convert).unwrap_or_default()),
     }

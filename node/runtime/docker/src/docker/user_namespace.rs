@@ -71,7 +71,7 @@ mod tests {
         };
         let root = remapped_root(&engine("name=userns"));
         let secret = VolumeSource::Files {
-            files: [("key".to_owned(), File { content: "".into(), mode: 0o400 })].into(),
+            files: [("key".to_owned(), File { content: "".into(), mode: 0o400, owner: 0 })].into(),
             secret: true,
         };
         let [memory, disk] = [true, false].map(|memory| VolumeSource::Empty { memory, size: None });

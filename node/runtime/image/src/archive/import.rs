@@ -113,7 +113,7 @@ fn receive_file(
     content: impl Read,
     received: &mut Received,
 ) -> Result<(), ArchiveError> {
-    let digest = lease.receive(size, None, content).map_err(|error| match error {
+    let digest = lease.receive(size, content).map_err(|error| match error {
         StoreError::SizeMismatch(_) => ArchiveError::Read(io::ErrorKind::UnexpectedEof.into()),
         StoreError::Receive(source) => ArchiveError::Read(source),
         other => other.into(),

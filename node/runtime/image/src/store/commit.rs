@@ -30,7 +30,7 @@ struct StagedLayer {
 
 /// Stores the layers of an image that the store lacks. `blobs` has an entry per layer, `workspace`
 /// is the directory of a lease, and that lease has pinned all the layers. `await_blob` is called
-/// before a blob is read, and returns whether it is there.
+/// before a blob is read, and returns whether it is there or no longer needed.
 pub(super) fn store_layers(
     layout: &Layout,
     workspace: &Path,
@@ -42,6 +42,13 @@ pub(super) fn store_layers(
     let mut staged = Vec::new();
     let mut lowers = Vec::new();
     for ((chain_id, &diff_id), blob) in config.chain_ids().into_iter().zip(&config.diff_ids).zip(blobs) {
+        if let Some(blob) = blob
+            && layers::load(layout, chain_id)?.is_none()
+            && !await_blob(blob.digest)
+        {
+            return Err(StoreError::NoBlob(blob.digest));
+        }
+        // Another pull may have stored the layer during that wait.
         if let Some(stored) = layers::load(layout, chain_id)? {
             // The first chain ID is whatever the config states, so it could be that of another image's
             // upper layer. Layers would then be unpacked or repaired without those below them.
@@ -52,9 +59,6 @@ pub(super) fn store_layers(
             continue;
         }
         let blob = blob.as_ref().ok_or(StoreError::NoLayer(diff_id))?;
-        if !await_blob(blob.digest) {
-            return Err(StoreError::NoBlob(blob.digest));
-        }
         let directory = TempDir::new_in(workspace).context("create a directory in", workspace)?;
         let source = Source { chain_id, diff_id, blob: blob.digest, blob_path: &blob.path, lowers: &lowers };
         layers::build(&source, directory.path(), limits)?;

@@ -8,6 +8,7 @@
 //! empty/                  the lower directory of an image without layers
 //! names/DIGEST            a name and its image, by the digest of the name
 //! leases/RANDOM/          the pins and unfinished files of a lease
+//! downloads/KEY           a blob, or its start, that is not yet part of an image
 //! trash/                  directories that are being deleted
 //! ```
 
@@ -85,6 +86,11 @@ impl Layout {
 
     pub(super) fn leases(&self) -> PathBuf {
         self.root.join("leases")
+    }
+
+    /// A pull creates this directory, so that a store on a full disk opens without it.
+    pub(super) fn downloads(&self) -> PathBuf {
+        self.root.join("downloads")
     }
 
     pub(super) fn trash(&self) -> PathBuf {

@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{File, TryLockError},
+    fs::{self, File, TryLockError},
     io::{self, Read, Write as _},
     path::{Path, PathBuf},
 };
@@ -17,6 +17,7 @@ use tempfile::{NamedTempFile, TempDir};
 use super::{
     commit::{self, ReceivedBlob},
     crash_point,
+    downloads::{self, PartialBlob},
     error::{IoContext as _, StoreError},
     images::{self, Image},
     layers,
@@ -40,7 +41,7 @@ const COPY_BUFFER_SIZE: usize = 128 << 10;
 /// A lease on the store. Dropping it discards its blobs and releases its pins.
 ///
 /// To pull an image, parse its [`Manifest`] and [`ImageConfig`], pass each of the
-/// [`Lease::missing_blobs`] to [`Lease::add_blob`], from any number of threads, and call
+/// [`Lease::missing_blobs`] to [`Lease::finish_download`], from any number of threads, and call
 /// [`Lease::commit_while_receiving`].
 pub struct Lease<'a> {
     layout: &'a Layout,
@@ -136,12 +137,77 @@ impl<'a> Lease<'a> {
         Ok(true)
     }
 
-    /// Adds a blob to the lease. Reads at most one byte more than its declared size.
+    /// Checks that blobs from a registry can be downloaded and unpacked. `on_estimate` first gets the
+    /// free space that this needs at least.
     ///
     /// # Errors
-    /// Fails if the size or the digest differs, or on an I/O error. The call can then be repeated.
-    pub fn add_blob(&self, descriptor: &Descriptor, content: impl Read) -> Result<(), StoreError> {
-        self.receive(descriptor.size, Some(descriptor.digest), content).map(drop)
+    /// Fails if a blob exceeds the limit, or the disk is too full.
+    pub fn check_space(
+        &self,
+        registry: &str,
+        blobs: &[Descriptor],
+        on_estimate: impl FnOnce(u64),
+    ) -> Result<(), StoreError> {
+        let mut needed = 0;
+        for blob in blobs {
+            self.check_size(blob.size)?;
+            let to_download = blob.size.saturating_sub(self.downloaded_bytes(registry, blob)?);
+            // A layer's files take at least as much space as its blob.
+            needed += to_download + blob.size;
+        }
+        let root = self.layout.root();
+        on_estimate(reserve::required_space(root, needed).context("measure the disk of", root)?);
+        reserve::check_reserve(root, needed).context("store the image in", root)
+    }
+
+    /// Returns how much of a blob from a registry has arrived, through any pull.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn downloaded_bytes(&self, registry: &str, blob: &Descriptor) -> Result<u64, StoreError> {
+        downloads::length(&downloads::path(self.layout, registry, blob))
+    }
+
+    /// Takes over the download of a blob from a registry. Returns `None` while another pull has it.
+    ///
+    /// # Errors
+    /// Fails if the blob exceeds the limit, or on an I/O error.
+    pub fn resume_download(&self, registry: &str, blob: &Descriptor) -> Result<Option<PartialBlob>, StoreError> {
+        self.check_size(blob.size)?;
+        layout::create_directory(&self.layout.downloads())?;
+        PartialBlob::lock(downloads::path(self.layout, registry, blob))
+    }
+
+    /// Appends the rest of a blob to its download, and adds the blob to the lease.
+    ///
+    /// # Errors
+    /// Fails on an I/O error, and keeps what has arrived. If the size or the digest differs, it fails
+    /// and discards the download.
+    pub fn finish_download(&self, partial: PartialBlob, blob: &Descriptor, rest: impl Read) -> Result<(), StoreError> {
+        let mut content = Hashing::new((&partial.file).take(partial.length).chain(rest));
+        io::copy(&mut content.by_ref().take(partial.length), &mut io::sink()).context("read", &partial.path)?;
+        match self.append(&partial.file, partial.length, blob.size, Some(blob.digest), content) {
+            Ok(digest) => {
+                let path = self.blob_path(digest);
+                fs::hard_link(&partial.path, &path).context("create", &path)?;
+                crash_point::reached();
+                Ok(())
+            }
+            Err(error @ (StoreError::SizeMismatch(_) | StoreError::DigestMismatch { .. })) => {
+                partial.remove()?;
+                Err(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Removes the downloads of an image that has been committed.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn discard_downloads(&self, registry: &str, manifest: &Manifest) -> Result<(), StoreError> {
+        let mut paths = manifest.layers.iter().map(|blob| downloads::path(self.layout, registry, blob));
+        paths.try_for_each(downloads::remove_if_idle)
     }
 
     /// Unpacks an image and makes it durable and visible. It stays pinned, and has no new name.
@@ -203,28 +269,46 @@ impl<'a> Lease<'a> {
     }
 
     /// Writes a blob to the lease and returns its digest.
-    pub(crate) fn receive(
-        &self,
-        size: u64,
-        expected: Option<Digest>,
-        content: impl Read,
-    ) -> Result<Digest, StoreError> {
+    pub(crate) fn receive(&self, size: u64, content: impl Read) -> Result<Digest, StoreError> {
+        self.check_size(size)?;
+        let directory = self.directory.path();
+        let file = NamedTempFile::new_in(directory).context("create a file in", directory)?;
+        let digest = self.append(file.as_file(), 0, size, None, Hashing::new(content))?;
+        let path = self.blob_path(digest);
+        file.persist(&path).context("create", &path)?;
+        crash_point::reached();
+        Ok(digest)
+    }
+
+    const fn check_size(&self, size: u64) -> Result<(), StoreError> {
         if size > self.limits.max_bytes {
             return Err(StoreError::BlobTooLarge { size, limit: self.limits.max_bytes });
         }
-        let directory = self.directory.path();
-        let mut file = NamedTempFile::new_in(directory).context("create a file in", directory)?;
-        let mut content = Hashing::new(content.take(size.saturating_add(1)));
+        Ok(())
+    }
+
+    /// Writes a blob of `size` bytes from `offset` on, and returns its digest. `content` has been read
+    /// up to that offset. It reads at most one byte too many.
+    fn append(
+        &self,
+        mut file: &File,
+        offset: u64,
+        size: u64,
+        expected: Option<Digest>,
+        mut content: Hashing<impl Read>,
+    ) -> Result<Digest, StoreError> {
+        let directory = self.layout.root();
+        let mut remaining = size.saturating_sub(offset);
+        let mut rest = content.by_ref().take(remaining.saturating_add(1));
         let mut buffer = vec![0; COPY_BUFFER_SIZE];
-        let mut remaining = size;
         // Unlike `io::copy`, this tells a failure of the sender from a failure of the disk.
         loop {
             reserve::check(directory, size, remaining).context("write a blob in", directory)?;
-            match content.read(&mut buffer) {
+            match rest.read(&mut buffer) {
                 Ok(0) => break,
                 Ok(count) => {
+                    remaining = remaining.checked_sub(count as u64).ok_or(StoreError::SizeMismatch(size))?;
                     file.write_all(&buffer[..count]).context("write a blob in", directory)?;
-                    remaining = remaining.saturating_sub(count as u64);
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(StoreError::Receive(error)),
@@ -237,9 +321,6 @@ impl<'a> Lease<'a> {
         if let Some(expected) = expected.filter(|expected| *expected != actual) {
             return Err(StoreError::DigestMismatch { expected, actual });
         }
-        let path = self.blob_path(actual);
-        file.persist(&path).context("create", &path)?;
-        crash_point::reached();
         Ok(actual)
     }
 
@@ -282,6 +363,14 @@ pub(super) fn live_pins(directory: &Path) -> Result<Option<Vec<Digest>>, StoreEr
 
 #[cfg(test)]
 impl Lease<'_> {
+    /// Downloads a blob in one go.
+    pub(crate) fn add_blob(&self, blob: &Descriptor, content: impl Read) -> Result<(), StoreError> {
+        // A registry of its own keeps it apart from other leases.
+        let registry = self.directory.path().display().to_string();
+        self.finish_download(self.resume_download(&registry, blob)?.unwrap(), blob, content)?;
+        downloads::remove_if_idle(downloads::path(self.layout, &registry, blob))
+    }
+
     /// Like [`Lease::commit_while_receiving`], for an image whose blobs have all been added.
     pub(crate) fn commit(
         &self,

@@ -39,9 +39,18 @@ pub(super) fn check(directory: &Path, size: u64, remaining: u64) -> io::Result<(
     }
 }
 
+/// Returns the free space that `size` bytes of an image's content need, including the reserve.
+pub(super) fn required_space(directory: &Path, size: u64) -> io::Result<u64> {
+    Ok(reserved_bytes(&rustix::fs::statvfs(directory)?).saturating_add(size))
+}
+
+fn reserved_bytes(disk: &StatVfs) -> u64 {
+    (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR).min(MAX_RESERVED_BYTES)
+}
+
 fn shortage(disk: &StatVfs, needed: u64) -> Option<String> {
     // Some file systems report a total of zero for what they do not limit.
-    let reserved_bytes = (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR).min(MAX_RESERVED_BYTES);
+    let reserved_bytes = reserved_bytes(disk);
     let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
     if disk.f_blocks > 0 && free_bytes < reserved_bytes.saturating_add(needed) {
         return Some(format!("no space left for the image, which must leave {reserved_bytes} bytes of the disk free"));

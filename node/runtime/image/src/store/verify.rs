@@ -56,6 +56,24 @@ impl Store {
         Ok(restored)
     }
 
+    /// Returns whether a layer's files are smaller or larger than they were when it was unpacked, or its
+    /// blob is damaged. Unlike [`Store::verify`], this writes nothing and unpacks nothing.
+    ///
+    /// # Errors
+    /// Fails if the image is missing, or on an I/O error.
+    pub fn shows_damage(&self, id: Digest) -> Result<bool, StoreError> {
+        let image = self.find(&id.to_string())?.ok_or_else(|| StoreError::NoImage(id.to_string()))?;
+        for layer in &image.layers {
+            let directory = self.layout.layer(layer.chain_id);
+            match differs_from_record(&directory, layer) {
+                Ok(false) => {}
+                Err(error) if !is_media_error(&error) => return Err(error).context("check", &directory),
+                _ => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+
     /// Marks a layer as damaged if its blob is.
     fn check_blob(&self, layer: &Layer) -> Result<(), StoreError> {
         let directory = self.layout.layer(layer.chain_id);
@@ -105,6 +123,28 @@ impl Store {
         layout::sync_directory(&directory)?;
         Ok(true)
     }
+}
+
+/// Sparse files and entries that replace earlier ones make an intact layer differ. Both are rare.
+fn differs_from_record(directory: &Path, layer: &Layer) -> io::Result<bool> {
+    let bytes = file_bytes(&directory.join(layers::FILES), &mut BTreeSet::new())?;
+    Ok(bytes != layer.unpacked_size || digest_of(&directory.join(layers::BLOB))? != layer.blob)
+}
+
+/// Returns the total length of the regular files in a tree. `linked` has the inodes with several
+/// names that have been counted.
+fn file_bytes(directory: &Path, linked: &mut BTreeSet<u64>) -> io::Result<u64> {
+    let mut total = 0_u64;
+    for name in names_in(directory)? {
+        let path = directory.join(name);
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_dir() {
+            total = total.saturating_add(file_bytes(&path, linked)?);
+        } else if metadata.is_file() && (metadata.nlink() == 1 || linked.insert(metadata.ino())) {
+            total = total.saturating_add(metadata.len());
+        }
+    }
+    Ok(total)
 }
 
 /// Compares two trees by names, types, modes, owners and contents. It follows no symbolic link, and

@@ -1,5 +1,7 @@
 //! The limits and the termination of commands that run in a container.
 
+use std::time::Duration;
+
 use nix::{
     errno::Errno,
     sys::signal::{self, Signal, killpg},
@@ -11,6 +13,10 @@ use crate::{ProbeFailure, ProbeResult, RuntimeError};
 
 /// Maximum number of output bytes retained for messages, as in the kubelet.
 const MAX_PROBE_OUTPUT: usize = 10 << 10;
+
+/// The time that a process gets to reap its killed children, and how many times it gets it.
+const REAP_INTERVAL: Duration = Duration::from_millis(5);
+const REAP_ROUNDS: usize = 40;
 
 /// The beginning of the output of a probe's or a hook's command.
 #[derive(Debug, Default)]
@@ -29,6 +35,47 @@ impl ProbeOutput {
         }
         Err(ProbeFailure::ExitCode { code, output: String::from_utf8_lossy(&self.0).trim_end().to_owned() })
     }
+}
+
+/// Kills the descendants of a container's command, the youngest generation first. Call it before [`kill`].
+///
+/// A process that dies together with its parent becomes a child of the container's first process, and
+/// most programs never reap those. Its own parent does.
+pub async fn kill_descendants(container: &str, pid: i32) {
+    for _ in 0..REAP_ROUNDS {
+        if !stats::contains_pid(container, pid) {
+            return;
+        }
+        let leaves: Vec<i32> = children(pid).into_iter().flat_map(leaves).collect();
+        if leaves.is_empty() {
+            return;
+        }
+        for leaf in leaves {
+            // It may have exited since.
+            let _ = signal::kill(Pid::from_raw(leaf), Signal::SIGKILL);
+        }
+        tokio::time::sleep(REAP_INTERVAL).await;
+    }
+}
+
+/// Returns the processes of a tree that have no children.
+fn leaves(root: i32) -> Vec<i32> {
+    let (mut pending, mut leaves) = (vec![root], Vec::new());
+    while let Some(pid) = pending.pop() {
+        let children = children(pid);
+        if children.is_empty() {
+            leaves.push(pid);
+        }
+        pending.extend(children);
+    }
+    leaves
+}
+
+/// A process that has exited has none.
+fn children(pid: i32) -> Vec<i32> {
+    let threads = procfs::process::Process::new(pid).and_then(|process| process.tasks());
+    let children = threads.into_iter().flatten().flatten().flat_map(|thread| thread.children()).flatten();
+    children.map(u32::cast_signed).collect()
 }
 
 /// Kills the process group of `pid` if that process belongs to the container.

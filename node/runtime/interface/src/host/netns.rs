@@ -37,20 +37,27 @@ pub async fn run<T: Send + 'static>(
     what: String,
     operation: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    let ((done, result), sandbox, runtime) = (oneshot::channel(), sandbox.to_owned(), Handle::current());
-    let run = move || {
-        let _runtime = runtime.enter();
-        // The caller may have been cancelled.
-        let _ = done.send(enter(&sandbox, &network).and_then(|()| operation()));
-    };
-    let finished = async {
-        thread::Builder::new().name("netns".to_owned()).spawn(run)?;
-        result.await.map_err(io::Error::other)?
-    };
+    let sandbox = sandbox.to_owned();
+    let finished = on_own_thread(move || enter(&sandbox, &network).and_then(|()| operation()));
     let Ok(finished) = tokio::time::timeout(TIMEOUT, finished).await else {
         return Err(RuntimeError::Timeout { what, seconds: TIMEOUT.as_secs() });
     };
     finished.map_err(|error| RuntimeError::host(what, error))
+}
+
+/// Runs `operation` on a thread that exits afterwards, so it may change its network namespace.
+pub async fn on_own_thread<T: Send + 'static>(
+    operation: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    let runtime = Handle::current();
+    let run = move || {
+        let _runtime = runtime.enter();
+        // The caller may have been cancelled.
+        let _ = done.send(operation());
+    };
+    thread::Builder::new().name("netns".to_owned()).spawn(run)?;
+    result.await.map_err(io::Error::other)?
 }
 
 /// Moves the current thread into a sandbox's network namespace permanently.

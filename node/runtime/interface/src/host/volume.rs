@@ -28,6 +28,8 @@ use std::{
 use nix::mount::MsFlags;
 use quorate_fs::{if_exists, list_names, submounts, tree};
 
+use quorate_objects::pod::container_options::FileOwner;
+
 use self::fs_group::{GroupAccess, RemappedRoot};
 use crate::{File, FsGroup, RuntimeError, Volume, VolumeSource};
 
@@ -104,7 +106,8 @@ pub(crate) fn pod_dir(dir: &Path, uid: &str) -> io::Result<PathBuf> {
     Ok(dir.join("pods").join(component(uid)?))
 }
 
-fn volumes_dir(dir: &Path) -> PathBuf {
+/// Returns the directory that holds the persistent volumes.
+pub fn volumes_dir(dir: &Path) -> PathBuf {
     dir.join("volumes")
 }
 
@@ -297,7 +300,10 @@ fn write(volume: &Path, files: &BTreeMap<String, File>, group: Option<FsGroup>, 
             }
             fs::write(&path, &file.content)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(file.mode))?;
-            root.assign_owner(&path)?;
+            match file.owner {
+                0 => root.assign_owner(&path)?,
+                uid => root.give_to(&path, FileOwner { uid, gid: 0 })?,
+            }
         }
         if let Some(group) = group {
             fs_group::apply(&new, group, GroupAccess::Read)?;

@@ -162,7 +162,7 @@ pub async fn pull_fails(runtime: &dyn Runtime, reference: &str, credentials: &[C
 async fn files_conform(runtime: &dyn Runtime) {
     let web = pod("web");
     let site = |greeting: &'static str| {
-        let file = File { content: greeting.into(), mode: 0o644 };
+        let file = File { content: greeting.into(), mode: 0o644, owner: 0 };
         let source = VolumeSource::Files { files: [("greeting".to_owned(), file)].into(), secret: false };
         [Volume { name: "site".into(), source, group: None }]
     };

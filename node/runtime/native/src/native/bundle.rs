@@ -4,7 +4,7 @@ use std::{num::NonZeroU32, path::Path};
 
 use nix::sys::signal::Signal;
 use quorate_image::{config::ImageConfig, store::LowerDirectories};
-use quorate_oci::{self as oci, Accounts, ConfigError, Namespace, UserError, UserRequest};
+use quorate_oci::{self as oci, Accounts, ConfigError, Conventions, Memberships, Namespace, UserError, UserRequest};
 use quorate_runtime::{
     CPU_PERIOD, ContainerSpec, FailureCause, RuntimeError, SecurityProfile,
     host::{
@@ -94,6 +94,7 @@ impl Containers {
             read_only_root: spec.read_only_root,
             process: process(&spec, image, &sandbox.hostname, user),
             privileged: spec.privileged,
+            conventions: if spec.is_of_compose { Conventions::Docker } else { Conventions::Kubelet },
             no_new_privileges: spec.no_new_privileges,
             capabilities: oci::Capabilities {
                 add: spec.add_capabilities.clone(),
@@ -124,8 +125,18 @@ impl Containers {
         if !spec.huge_pages.is_empty() && !self.cgroups.has_controller("hugetlb") {
             container.resources.huge_pages.clear();
         }
+        if let Some(directory) = &container.process.working_dir {
+            root::create_link_targets(&root, directory)
+                .context(format_args!("create the working directory {directory}"))?;
+        }
         device::inject(&mut container, &spec, &self.config.devices)?;
         mounts::add_anonymous_volumes(&mut container.mounts, &staging, &root, &image.volumes)?;
+        let mounts_own_cgroups = container.mounts.iter().any(|mount| Path::new(&mount.target).starts_with("/sys"));
+        if !spec.privileged && !mounts_own_cgroups {
+            container
+                .mounts
+                .extend(self.cgroups.mounts_of(&record.cgroup()).context("create the container's cgroups")?);
+        }
         mounts::inherit_restrictions(&mut container.mounts)?;
         let uncompiled_filter = self.write_config(&bundle, &workload.runtime, &container)?;
         entry.state.lock().uncompiled_filter = uncompiled_filter;
@@ -193,7 +204,13 @@ fn user(
         Some(user) => user.to_owned(),
     };
     let groups: Vec<_> = spec.groups.iter().map(i64::to_string).chain(spec.options.groups.iter().cloned()).collect();
-    let request = UserRequest { user: &user, groups: &groups, strict_groups: spec.strict_groups };
+    let has_run_as_group = !spec.is_of_compose && spec.user.as_ref().is_some_and(|user| user.contains(':'));
+    let memberships = match (spec.strict_groups, has_run_as_group) {
+        (true, _) => Memberships::Never,
+        (false, true) => Memberships::Always,
+        (false, false) => Memberships::UnlessGroupIsNamed,
+    };
+    let request = UserRequest { user: &user, groups: &groups, memberships };
     let locate = |file| mounts::locate_file(mounts, root, file).context(format_args!("find the container's {file}"));
     let user = Accounts::read_files(&locate("/etc/passwd")?, &locate("/etc/group")?)
         .and_then(|accounts| accounts.resolve(&request))

@@ -8,6 +8,7 @@
 use std::{
     fmt::Display,
     fs, io,
+    num::NonZeroU64,
     path::{Component, Path, PathBuf},
 };
 
@@ -18,7 +19,7 @@ use nix::{
 };
 use procfs::process::Process;
 use quorate_fs::if_exists;
-use quorate_oci::CgroupVersion;
+use quorate_oci::{CgroupVersion, Mount, MountAccess, MountRestrictions, MountSource, Propagation};
 use quorate_runtime::{CPU_PERIOD, FreezerState, Limits, RuntimeError, host::freezer::Freezer};
 
 use super::error::Context as _;
@@ -48,6 +49,8 @@ pub(super) fn pause_name(sandbox: &str) -> String {
 pub(super) struct Cgroups {
     pub(super) version: CgroupVersion,
     mount_points: Vec<PathBuf>,
+    /// Whether the mounts of v1 show only a subtree, as they do inside a container.
+    is_subtree: bool,
     /// Relative to each mount point.
     parent: PathBuf,
 }
@@ -60,14 +63,43 @@ impl Cgroups {
             return Err(RuntimeError::Rejected(format!("the parent cgroup {parent:?} must be a path like /quorate")));
         }
         if Path::new(ROOT).join("cgroup.controllers").exists() {
-            return Ok(Self { version: CgroupVersion::V2, mount_points: vec![ROOT.into()], parent: relative.into() });
+            return Ok(Self {
+                version: CgroupVersion::V2,
+                mount_points: vec![ROOT.into()],
+                is_subtree: false,
+                parent: relative.into(),
+            });
         }
         let mounts = Process::myself().and_then(|process| process.mountinfo()).context("read the mount table")?;
         let cgroups = mounts.0.into_iter().filter(|mount| matches!(mount.fs_type.as_str(), "cgroup" | "cgroup2"));
-        let mut mount_points: Vec<_> = cgroups.map(|mount| mount.mount_point).collect();
         // The table also lists mounts that a later one hides.
-        mount_points.retain(|path| path.starts_with(ROOT) && path.join("cgroup.procs").exists());
-        Ok(Self { version: CgroupVersion::V1, mount_points, parent: relative.into() })
+        let visible: Vec<_> = cgroups
+            .filter(|mount| mount.mount_point.starts_with(ROOT) && mount.mount_point.join("cgroup.procs").exists())
+            .collect();
+        let is_subtree = visible.iter().any(|mount| mount.root != "/");
+        let mount_points = visible.into_iter().map(|mount| mount.mount_point).collect();
+        Ok(Self { version: CgroupVersion::V1, mount_points, is_subtree, parent: relative.into() })
+    }
+
+    /// Returns the mounts that show a container its own limits, if the OCI runtime cannot be left to
+    /// make them. crun takes every mount for the root of its hierarchy, and would show the node's.
+    pub(super) fn mounts_of(&self, id: &str) -> io::Result<Vec<Mount>> {
+        if !self.is_subtree {
+            return Ok(Vec::new());
+        }
+        let root = MountSource::Tmpfs { size_bytes: NonZeroU64::new(4096), mode: 0o555, is_executable: false };
+        let mut mounts = vec![Mount { source: root, target: ROOT.to_owned(), access: MountAccess::ReadWrite }];
+        // A source must exist before the OCI runtime starts.
+        for directory in self.create(id)? {
+            let Some(hierarchy) = self.mount_points.iter().find(|path| directory.starts_with(path)) else { continue };
+            let source = MountSource::Bind {
+                path: directory.display().to_string(),
+                propagation: Propagation::None,
+                restrictions: MountRestrictions::default(),
+            };
+            mounts.push(Mount { source, target: hierarchy.display().to_string(), access: MountAccess::ReadOnly });
+        }
+        Ok(mounts)
     }
 
     /// Returns a cgroup's path within the hierarchies.

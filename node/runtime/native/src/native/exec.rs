@@ -89,6 +89,7 @@ impl Native {
         within: Duration,
     ) -> Result<ProbeResult, RuntimeError> {
         let launched = self.launch(id, &Command::new(command.to_vec(), false, false), OnDrop::Kill).await?;
+        let pid = launched.guard.pid();
         let mut output = relay::start(&self.execs.tasks, self.execs.register(None), launched, PROBE_LINGER)?.output;
         let mut written = ProbeOutput::default();
         let exited = async {
@@ -101,6 +102,9 @@ impl Native {
             Err(RuntimeError::Rejected("the command ended without an exit code".to_owned()))
         };
         let Ok(code) = tokio::time::timeout(within, exited).await else {
+            if let Some(pid) = pid {
+                quorate_runtime::host::command::kill_descendants(id, pid).await;
+            }
             // This kills the command.
             drop(output);
             return Ok(Err(ProbeFailure::CommandTimeout(within)));

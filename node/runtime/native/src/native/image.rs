@@ -16,16 +16,18 @@ use quorate_image::{
 };
 use quorate_objects::compose::COPY_IMAGE;
 use quorate_proto::{error::chain, rpc::image::ImageName};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio_util::io::{StreamReader, SyncIoBridge};
 
 use self::damage::Checker;
 pub(super) use self::damage::Verification;
 use quorate_runtime::{
-    Archive, ArchivedImage, FailureCause, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY, RuntimeError,
+    Archive, ArchivedImage, Container, FailureCause, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY,
+    RuntimeError,
     archive::pack,
     count_shared,
     host::{blocking, image_config, upload_stream},
+    select_source,
 };
 
 use super::{Native, error::Context as _};
@@ -104,6 +106,17 @@ impl Native {
             removed => removed.map(drop).context(format_args!("remove image {id}")),
         })
         .await
+    }
+
+    /// Checks the images of containers that have just failed. No lookup waits for that.
+    pub(super) fn check_failures(&self, listed: &[Container]) {
+        let failures = self.verification.observe(listed);
+        if !failures.is_empty() {
+            let checker = self.checker();
+            drop(tokio::task::spawn_blocking(move || {
+                failures.iter().for_each(|failure| checker.check_failure(failure));
+            }));
+        }
     }
 
     fn checker(&self) -> Checker {
@@ -197,22 +210,12 @@ fn import_error(error: &ArchiveError) -> RuntimeError {
 
 /// Converts the image that `reference` refers to.
 fn describe(reference: &str, image: &store::Image) -> Image {
-    let requested = reference.parse::<ImageName>().ok();
-    let is_source = |name: &&String| {
-        let (Some(requested), Ok(name)) = (&requested, name.parse::<ImageName>()) else { return false };
-        // An image can have the digests of an index and of its manifest. The requested one is kept.
-        let has_digest =
-            name.digest().is_some() && requested.digest().is_none_or(|digest| name.digest() == Some(digest));
-        has_digest && name.registry() == requested.registry() && name.repository() == requested.repository()
-    };
-    // The store has parsed this document, so it is JSON.
-    let document: Value = serde_json::from_slice(&image.config.raw).unwrap_or_default();
     Image {
         id: image.id.to_string(),
         size: image.size(),
-        source: image.names.iter().find(is_source).cloned(),
+        source: select_source(reference, &image.names),
         architecture: image.config.architecture.clone(),
-        config: Box::new(image_config::convert(&document["config"])),
+        config: Box::new(image_config::convert(&image.config.defaults())),
     }
 }
 

@@ -5,7 +5,10 @@
 
 use std::{fs::File, io, thread};
 
-use quorate_image::store::{Image, Store};
+use quorate_image::{
+    config::ImageConfig,
+    store::{Image, Store},
+};
 use quorate_monitor::{
     ContainerConfig, ContainerState, FailureKind, LogRotation, Monitor, MonitorError, record::START_FAILURE_CODE,
 };
@@ -49,17 +52,7 @@ impl Containers {
         let image = existing_image(images, if spec.image_id.is_empty() { &spec.image } else { &spec.image_id })?;
         let mounted = spec.image_mounts.iter().map(|mount| existing_image(images, &mount.image_id));
         let mounted: Vec<Image> = mounted.collect::<Result<_, _>>()?;
-        let record = Record {
-            id: self.new_id(),
-            node: self.config.node.clone(),
-            boot_id: self.boot_id.to_owned(),
-            pod: spec.pod_ref(),
-            attempt: spec.attempt,
-            grace: spec.grace,
-            created_nanos: self.now_nanos(),
-            limits: spec.limits,
-            kind: Kind::Workload(self.describe_workload(&spec, &image, &mounted)?),
-        };
+        let record = self.describe_container(&spec, &image.config, &mounted)?;
         if spec.keeps_files {
             self.set_layer_aside(&record)?;
         }
@@ -77,10 +70,29 @@ impl Containers {
         Ok(entry.record.id.clone())
     }
 
+    pub(super) fn describe_container(
+        &self,
+        spec: &ContainerSpec,
+        image: &ImageConfig,
+        mounted: &[Image],
+    ) -> Result<Record, RuntimeError> {
+        Ok(Record {
+            id: self.new_id(),
+            node: self.config.node.clone(),
+            boot_id: self.boot_id.to_owned(),
+            pod: spec.pod_ref(),
+            attempt: spec.attempt,
+            grace: spec.grace,
+            created_nanos: self.now_nanos(),
+            limits: spec.limits,
+            kind: Kind::Workload(self.describe_workload(spec, image, mounted)?),
+        })
+    }
+
     fn describe_workload(
         &self,
         spec: &ContainerSpec,
-        image: &Image,
+        image: &ImageConfig,
         mounted: &[Image],
     ) -> Result<Workload, RuntimeError> {
         let runtime = match &spec.runtime_handler {
@@ -100,7 +112,7 @@ impl Containers {
             mounted_images: mounted.iter().map(|image| image.id).collect(),
             devices: spec.devices.clone(),
             runtime: runtime.clone(),
-            stop_signal: bundle::parse_signal(spec.stop_signal.as_deref().unwrap_or(&image.config.stop_signal))?,
+            stop_signal: bundle::parse_signal(spec.stop_signal.as_deref().unwrap_or(&image.stop_signal))?,
             process_target: spec.process_target.clone().filter(|_| !spec.host_pid && !spec.share_processes),
             terminal: spec.tty,
             stdin: spec.stdin,

@@ -166,24 +166,48 @@ pub fn remove_files(config: &Config) -> BoxFuture<'_, Result<(), RuntimeError>> 
 /// Copies the images that the cluster has pulled, loaded or fetched from a peer. They keep their IDs,
 /// by which pods refer to them. Returns their number. Idempotent.
 ///
+/// An image that `source` cannot read or `target` refuses is skipped: no attempt would copy it, and
+/// the node must still start.
+///
 /// # Errors
-/// Fails if an image cannot be copied. `source` is not changed.
+/// Fails if a runtime is unavailable, or `target` cannot store an image. `source` is not changed.
 pub fn copy_images<'a>(source: &'a dyn Runtime, target: &'a dyn Runtime) -> BoxFuture<'a, Result<usize, RuntimeError>> {
     Box::pin(async move {
         let mut images = source.images().await?;
         images.retain(belongs_to_cluster);
+        let mut copied = 0;
         for image in &images {
-            let copy = async {
-                // The lookup removes a damaged image, which must not block the others.
-                if target.image(&image.id).await?.is_none() && source.image(&image.id).await?.is_some() {
-                    target.import(source.export(&image.id).await?).await?;
+            match copy_image(source, target, &image.id).await.context(format_args!("copy the image {}", image.id))? {
+                Ok(()) => copied += 1,
+                Err(error) => {
+                    tracing::warn!(id = image.id, names = ?image.names, %error, "skipping an unreadable image");
                 }
-                Ok::<(), RuntimeError>(())
-            };
-            copy.await.context(format_args!("copy the image {}", image.id))?;
+            }
         }
-        Ok(images.len())
+        Ok(copied)
     })
+}
+
+/// The inner error is a fault of the image, and the outer one a fault of the node.
+async fn copy_image(
+    source: &dyn Runtime,
+    target: &dyn Runtime,
+    id: &str,
+) -> Result<Result<(), RuntimeError>, RuntimeError> {
+    if target.image(id).await?.is_some() {
+        return Ok(Ok(()));
+    }
+    let archive = match source.export(id).await {
+        Ok(archive) => archive,
+        Err(error @ (RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. })) => return Err(error),
+        Err(error) => return Ok(Err(error)),
+    };
+    match target.import(archive).await {
+        Ok(_) => Ok(Ok(())),
+        // An export that breaks off also gives an invalid archive, so its runtime must still be there.
+        Err(error @ RuntimeError::Rejected(_)) => source.info().await.map(|_| Err(error)),
+        Err(error) => Err(error),
+    }
 }
 
 /// An image that was built with a node's Docker Engine and then loaded has the user's tag too. It is

@@ -1,47 +1,29 @@
-//! The pod bridge, and the veth pair that connects a sandbox to it.
-//!
-//! The kernel removes the pair with the sandbox's namespace, so it needs no cleanup.
+//! The pod bridge, and the connection of a sandbox to it.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     net::{IpAddr, Ipv4Addr},
-    os::fd::AsRawFd as _,
 };
 
 use futures_util::TryStreamExt as _;
 use ipnet::Ipv4Net;
 use nix::net::if_::if_nametoindex;
-use quorate_fs::if_exists;
 use quorate_runtime::{
     RuntimeError,
     host::{
         ipv6,
         netns::{self, PodNetwork, with_netlink},
+        veth::{self, mac_address},
     },
 };
 use rtnetlink::{
-    LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
-    packet_route::{
-        address::AddressAttribute,
-        link::{InfoData, InfoKind, InfoVeth, LinkAttribute},
-    },
+    LinkBridge, LinkUnspec,
+    packet_route::{address::AddressAttribute, link::LinkAttribute},
 };
 use tokio::runtime::Handle;
 
 use super::{config::Config, error::Context as _};
-
-const INTERFACE: &str = "eth0";
-/// The kernel numbers the bridge's ends, which avoids collisions with those that are being removed.
-const HOST_VETH_NAME: &str = "quorate_%d";
-
-/// The defaults of a pod's network below `/proc/sys/net`, in order. A kernel may lack some of them.
-const DEFAULT_SYSCTLS: [(&str, &str); 4] = [
-    ("ipv4/ip_unprivileged_port_start", "0"),
-    ("ipv4/ping_group_range", "0 2147483647"),
-    ("ipv6/conf/all/disable_ipv6", "1"),
-    ("ipv6/conf/lo/disable_ipv6", "0"),
-];
 
 /// Creates the bridge with the gateway's address, or adopts one that has it. Idempotent.
 ///
@@ -98,9 +80,12 @@ pub(super) async fn connect(
     network: &PodNetwork,
     address: Ipv4Addr,
 ) -> Result<(), RuntimeError> {
-    add_veth_pair(config, network, address).await.context(format_args!("connect the pod to {}", config.bridge))?;
+    let namespace = File::open(&network.path).context("open the pod's network")?;
+    veth::add_pair(&config.bridge, config.mtu, &namespace, address)
+        .await
+        .context(format_args!("connect the pod to {}", config.bridge))?;
     let (range, gateway) = (config.pod_range, config.gateway());
-    let configure = move || Handle::current().block_on(configure(address, range, gateway));
+    let configure = move || Handle::current().block_on(veth::configure(address, range, gateway));
     netns::run(sandbox, network.clone(), "setting up the pod's network".to_owned(), configure).await?;
     let dual_stack = &config.dual_stack;
     if let (Some(address), Some(range), Some(gateway)) =
@@ -109,40 +94,4 @@ pub(super) async fn connect(
         ipv6::add_address(sandbox, network.clone(), address, range.prefix_len(), gateway).await?;
     }
     Ok(())
-}
-
-async fn add_veth_pair(config: &Config, network: &PodNetwork, address: Ipv4Addr) -> io::Result<()> {
-    let (namespace, mtu) = (File::open(&network.path)?, u32::from(config.mtu));
-    let peer = LinkUnspec::new_with_name(INTERFACE).mtu(mtu).address(mac_address(address));
-    let peer = peer.setns_by_fd(namespace.as_raw_fd()).build();
-    let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
-        .name(HOST_VETH_NAME)
-        .mtu(mtu)
-        .controller(if_nametoindex(config.bridge.as_str())?)
-        .up()
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
-        .build();
-    with_netlink(|netlink| async move { netlink.link().add(pair).execute().await.map_err(io::Error::other) }).await
-}
-
-/// Configures the current thread's network namespace.
-async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> io::Result<()> {
-    for (name, value) in DEFAULT_SYSCTLS {
-        if_exists(fs::write(format!("/proc/sys/net/{name}"), value))?;
-    }
-    let (loopback, interface) = (if_nametoindex("lo")?, if_nametoindex(INTERFACE)?);
-    let requests = async |netlink: rtnetlink::Handle| {
-        for index in [loopback, interface] {
-            netlink.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
-        }
-        netlink.address().add(interface, address.into(), range.prefix_len()).execute().await?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(interface).gateway(gateway);
-        netlink.route().add(route.build()).execute().await
-    };
-    with_netlink(|netlink| async { requests(netlink).await.map_err(io::Error::other) }).await
-}
-
-/// Derives a local MAC address, so that ARP entries for an earlier pod with this address stay valid.
-fn mac_address(address: Ipv4Addr) -> Vec<u8> {
-    [0x02, 0x42].into_iter().chain(address.octets()).collect()
 }

@@ -61,8 +61,8 @@ impl Native {
 
         // The task outlives a cancelled call, to remove what the killed process has left.
         let pull = TaskTracker::new().spawn(async move {
-            let publish = |Progress { bytes, layers, complete }| {
-                fetched.send_replace(PullProgress { bytes, layers, complete });
+            let publish = |Progress { bytes, layers, complete, required_space }| {
+                fetched.send_replace(PullProgress { bytes, layers, complete, required_space });
             };
             let pulled = quorate_pull::run(&program, &request, &cancel, &publish).await;
             let cause = pulled.as_ref().err().map(|failure| failure.cause);

@@ -186,9 +186,9 @@ impl Record {
         quorate_runtime::container_name(container, &self.pod, self.attempt)
     }
 
-    /// Returns whether this is the sandbox with which the node tests itself. No listing shows it.
-    pub(super) fn is_probe(&self) -> bool {
-        self.pod.uid.is_empty() && self.as_workload().is_none()
+    /// Returns whether this is the sandbox or the container with which the node tests itself. No listing shows it.
+    pub(super) const fn is_probe(&self) -> bool {
+        self.pod.uid.is_empty()
     }
 
     /// Returns the cgroup of the container or of the sandbox's monitor, relative to the parent.

@@ -52,9 +52,10 @@ impl Containers {
     fn is_incomplete(&self, entry: &Entry) -> bool {
         let record = &entry.record;
         match record.kind {
+            _ if record.is_probe() => true,
             // A power cut may have taken the status of a complete sandbox.
-            Kind::Sandbox(_) if record.boot_id != self.boot_id => record.is_probe(),
-            Kind::Sandbox(_) => record.is_probe() || entry.state.lock().status.monitor.is_none(),
+            Kind::Sandbox(_) if record.boot_id != self.boot_id => false,
+            Kind::Sandbox(_) => entry.state.lock().status.monitor.is_none(),
             Kind::Workload(_) => matches!(self.config.bundle(&record.id).join(CONFIG_FILE).try_exists(), Ok(false)),
         }
     }

@@ -5,6 +5,7 @@ use std::{
     io,
     os::{
         fd::AsFd as _,
+        unix::ffi::OsStrExt as _,
         unix::fs::{MetadataExt as _, chown},
     },
     path::{Path, PathBuf},
@@ -18,7 +19,7 @@ use nix::{
 };
 use quorate_image::store::LowerDirectories;
 use quorate_tar::{handle_path, root::Root};
-use rustix::fs::OFlags;
+use rustix::{fs::OFlags, io::Errno};
 
 /// The directory in a bundle with the files that the container has written.
 pub(super) const UPPER: &str = "upper";
@@ -28,6 +29,9 @@ pub(super) const MOUNT_POINT: &str = "rootfs";
 
 /// The directory in a bundle that the overlay uses for itself.
 const WORK: &str = "work";
+
+/// The kernel's limit on the links in one path.
+const MAX_LINKS: usize = 40;
 
 /// Mounts a writable root at `target`. Its changes go into the bundle, which may already have some.
 /// With `is_kept`, they can be used after a crash.
@@ -45,6 +49,7 @@ pub(super) fn mount(bundle: &Path, target: &Path, lower: &LowerDirectories, is_k
     let volatile = if is_kept { "" } else { ",volatile" };
     let (upper, work) = (option_value(&upper)?, option_value(&work)?);
     let options = format!("lowerdir={},upperdir={upper},workdir={work},index=off{volatile}", lower.option());
+    // Device files work, as a chroot inside the image needs. The container's cgroup decides which.
     mount_overlay(&lower.base, target, MsFlags::empty(), &options)
 }
 
@@ -60,7 +65,7 @@ pub(super) fn mount_read_only(target: &Path, lower: &LowerDirectories) -> io::Re
     if lower.names.len() == 1 {
         options = format!("{options}:{}", option_value(target)?);
     }
-    mount_overlay(&lower.base, target, MsFlags::MS_RDONLY | MsFlags::MS_NOSUID, &options)
+    mount_overlay(&lower.base, target, MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV, &options)
 }
 
 /// Returns the host's path, without links, for a path in a mounted image. Links are resolved inside
@@ -73,6 +78,37 @@ pub(super) fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
         return Err(io::Error::other("it leads to a name that is not UTF-8"));
     }
     Ok(resolved)
+}
+
+/// Creates the directories that dangling links in a path of a mounted root lead to. OCI runtimes create
+/// a missing working directory, but fail on such a link.
+pub(super) fn create_link_targets(root: &Path, path: &str) -> io::Result<()> {
+    let root = Root::new(File::open(root)?.into());
+    let mut resolved = PathBuf::from(path);
+    for _ in 0..MAX_LINKS {
+        match replace_dangling_link(&root, &resolved)? {
+            Some(replaced) => resolved = replaced,
+            None if resolved == Path::new(path) => return Ok(()),
+            None => return Ok(root.ensure_directory(resolved.as_os_str().as_bytes()).map(drop)?),
+        }
+    }
+    Err(Errno::LOOP.into())
+}
+
+/// Returns a path with the target of its dangling link in place of that link, if it has one.
+fn replace_dangling_link(root: &Root, path: &Path) -> io::Result<Option<PathBuf>> {
+    let locate = |path: &Path, flags| root.locate(path.as_os_str().as_bytes(), flags);
+    let missing =
+        path.ancestors().take_while(|ancestor| matches!(locate(ancestor, OFlags::empty()), Err(Errno::NOENT)));
+    let Some(topmost) = missing.last() else { return Ok(None) };
+    let link = match locate(topmost, OFlags::NOFOLLOW) {
+        Err(Errno::NOENT) => return Ok(None),
+        link => link?,
+    };
+    let target = rustix::fs::readlinkat(link, "", Vec::new())?;
+    let mut replaced = topmost.with_file_name(std::ffi::OsStr::from_bytes(target.as_bytes()));
+    replaced.extend(path.components().skip(topmost.components().count()));
+    Ok(Some(replaced))
 }
 
 pub(super) fn copy_owner_and_mode(source: &Path, target: &Path) -> io::Result<()> {
@@ -91,8 +127,7 @@ fn mount_overlay(base: &Path, target: &Path, flags: MsFlags, options: &str) -> i
     let mount = || {
         unshare(CloneFlags::CLONE_FS)?;
         chdir(base)?;
-        // An image may contain device files.
-        nix::mount::mount(Some("overlay"), target, Some("overlay"), flags | MsFlags::MS_NODEV, Some(options))
+        nix::mount::mount(Some("overlay"), target, Some("overlay"), flags, Some(options))
     };
     thread::scope(|scope| {
         let mounted = thread::Builder::new().name("overlay".to_owned()).spawn_scoped(scope, mount)?.join();

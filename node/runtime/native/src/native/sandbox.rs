@@ -48,7 +48,7 @@ impl Containers {
     }
 
     /// SELinux options are ignored, as by Docker without SELinux. No container starts if it is enforcing.
-    pub(super) fn start_sandbox(&self, spec: &SandboxSpec) -> Result<(), RuntimeError> {
+    pub(super) fn start_sandbox(&self, spec: &SandboxSpec) -> Result<Arc<Entry>, RuntimeError> {
         if spec.user_namespace && spec.host_network {
             return Err(RuntimeError::Rejected(quorate_oci::ConfigError::HostNamespaceWithUserNamespace.to_string()));
         }
@@ -84,31 +84,11 @@ impl Containers {
         let entry = self.allocate_and_insert(spec, record, sandbox)?;
         self.set_up_or_remove(&entry, || self.launch_monitor(&entry, spec))?;
         self.new_sandboxes.send_replace(());
-        Ok(())
-    }
-
-    /// Checks that a sandbox and a container start. No setting comes from a pod.
-    pub(super) fn probe_sandbox(&self) -> Result<(), RuntimeError> {
-        // The program may be what is damaged.
-        *self.monitor_program.lock() = None;
-        self.remove_probes()?;
-        // Pods can use up the addresses, which is no fault of the node.
-        let has_free_address = ipam::next_free(self.config.pod_range, None, &self.taken_addresses()).is_ok();
-        let started = self.start_sandbox(&SandboxSpec {
-            host_network: !has_free_address,
-            // The pause container tests the OCI runtime.
-            share_processes: true,
-            ..SandboxSpec::probe(vec![self.config.gateway().to_string()])
-        });
-        started.and(self.remove_probes())
-    }
-
-    fn remove_probes(&self) -> Result<(), RuntimeError> {
-        self.all().iter().filter(|entry| entry.record.is_probe()).try_for_each(|entry| self.remove(&entry.record.id))
+        Ok(entry)
     }
 
     /// A sandbox whose monitor has died keeps its address until a listing notices.
-    fn taken_addresses(&self) -> BTreeSet<std::net::Ipv4Addr> {
+    pub(super) fn taken_addresses(&self) -> BTreeSet<std::net::Ipv4Addr> {
         let holds_address = |entry: &Entry| entry.record.address().filter(|_| !entry.has_recorded_end());
         self.all().iter().filter_map(|entry| holds_address(entry)).collect()
     }

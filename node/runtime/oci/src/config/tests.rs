@@ -141,8 +141,29 @@ fn default_container_is_confined_and_has_no_annotations() {
     assert_eq!(config.get("annotations"), None);
     assert_eq!(config["process"]["apparmorProfile"], APPARMOR_PROFILE_NAME);
     assert_eq!(column(&config["linux"]["namespaces"], "type"), ["mount", "network", "ipc", "uts", "pid", "cgroup"]);
-    assert_eq!(config["linux"]["resources"]["devices"], json!([{ "allow": false, "access": "rwm" }]));
+    let tun = json!({ "allow": true, "type": "c", "major": 10, "minor": 200, "access": "rwm" });
+    assert_eq!(config["linux"]["resources"]["devices"], json!([{ "allow": false, "access": "rwm" }, tun]));
     assert!(crate::apparmor_profile().contains("deny /proc/sysrq-trigger{,/**} w,"));
+}
+
+#[test]
+fn kubelet_conventions_kill_the_whole_group_and_show_a_privileged_container_all_cgroups() {
+    for (conventions, is_privileged, version, kills_group, has_namespace) in [
+        (Conventions::Kubelet, false, CgroupVersion::V2, true, true),
+        (Conventions::Kubelet, true, CgroupVersion::V2, true, false),
+        (Conventions::Docker, true, CgroupVersion::V2, false, true),
+        (Conventions::Kubelet, false, CgroupVersion::V1, false, false),
+    ] {
+        let config = build(|container, host| {
+            container.conventions = conventions;
+            container.privileged = is_privileged;
+            host.cgroup_version = version;
+        });
+        let linux = &config.unwrap()["linux"];
+        let case = format!("{conventions:?} {is_privileged} {version:?}");
+        assert_eq!(linux["resources"]["unified"]["memory.oom.group"] == "1", kills_group, "{case}");
+        assert_eq!(linux["namespaces"].to_string().contains("cgroup"), has_namespace, "{case}");
+    }
 }
 
 #[test]

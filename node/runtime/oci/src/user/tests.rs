@@ -2,13 +2,13 @@ use std::{fs, os::unix::fs::symlink, path::Path};
 
 use super::*;
 
-fn resolve(user: &str, strict_groups: bool) -> Result<User, UserError> {
+fn resolve(user: &str, memberships: Memberships) -> Result<User, UserError> {
     let accounts = Accounts {
         passwd: "# comment\nroot:x:0:0::/root:\n1000:x:0:0:::\nweb:x:100:101::/srv:\nshort\nwrap:x:4294967295:1:::"
             .to_owned(),
         group: "wheel:x:10:root\nstaff:x:50:db,web\nother:x:60:webmaster\n".to_owned(),
     };
-    accounts.resolve(&UserRequest { user, groups: &[], strict_groups })
+    accounts.resolve(&UserRequest { user, groups: &[], memberships })
 }
 
 fn read(root: &Path) -> Result<Accounts, UserError> {
@@ -17,26 +17,27 @@ fn read(root: &Path) -> Result<Accounts, UserError> {
 
 #[test]
 fn users_resolve_by_name_and_number() {
-    for (request, strict_groups, expected) in [
-        ("", false, "0:0 {0, 10}"),
-        ("web", false, "100:101 {50, 101}"),
-        ("100", false, "100:101 {50, 101}"),
-        ("web", true, "100:101 {101}"),
-        ("web:wheel", false, "100:10 {10}"),
-        (":7", false, "0:7 {7}"),
-        ("1000", false, "1000:0 {0}"),
+    for (request, memberships, expected) in [
+        ("", Memberships::default(), "0:0 {0, 10}"),
+        ("web", Memberships::default(), "100:101 {50, 101}"),
+        ("100", Memberships::default(), "100:101 {50, 101}"),
+        ("web", Memberships::Never, "100:101 {101}"),
+        ("web:wheel", Memberships::Always, "100:10 {10, 50}"),
+        ("web:wheel", Memberships::default(), "100:10 {10}"),
+        (":7", Memberships::default(), "0:7 {7}"),
+        ("1000", Memberships::default(), "1000:0 {0}"),
     ] {
-        let user = resolve(request, strict_groups).unwrap();
+        let user = resolve(request, memberships).unwrap();
         assert_eq!(format!("{}:{} {:?}", user.uid, user.gid, user.groups), expected, "{request}");
     }
 }
 
 #[test]
 fn unknown_and_malformed_users_do_not_become_root() {
-    assert!(matches!(resolve("nobody", false), Err(UserError::UnknownUser(_))));
-    assert!(matches!(resolve("web:nogroup", false), Err(UserError::UnknownGroup(_))));
+    assert!(matches!(resolve("nobody", Memberships::default()), Err(UserError::UnknownUser(_))));
+    assert!(matches!(resolve("web:nogroup", Memberships::default()), Err(UserError::UnknownGroup(_))));
     for request in ["short", "wrap", "-1", "2147483648", "4294967296", "web:4294967295"] {
-        assert!(matches!(resolve(request, false), Err(UserError::InvalidId(_))), "{request}");
+        assert!(matches!(resolve(request, Memberships::default()), Err(UserError::InvalidId(_))), "{request}");
     }
 }
 

@@ -25,6 +25,7 @@ fn mirrors_have_their_own_settings_and_paths() {
     let mirror = |host: &str, repository: &str, transport, ca_file: Option<&str>| Endpoint {
         host: host.to_owned(),
         repository: repository.to_owned(),
+        login: None,
         transport,
         falls_back_to_http: false,
         ca_file: ca_file.map(PathBuf::from),

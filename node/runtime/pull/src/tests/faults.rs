@@ -37,7 +37,7 @@ async fn interrupted_download_is_resumed_for_as_long_as_it_advances() {
     node.pull(&registry.image_name()).await.unwrap();
     node.assert_files(&registry.image_name(), &["a"]);
     assert_eq!(offsets(&registry)[1..], [100, 100, 100, 200, 300, 400, 500].map(Some));
-    assert_eq!(node.last_progress(), Progress { bytes: 2048, layers: 1, complete: 1 });
+    assert_eq!(node.last_progress(), Progress { bytes: 2048, layers: 1, complete: 1, required_space: 0 });
 }
 
 #[tokio::test]
@@ -175,4 +175,74 @@ async fn root_image_stops_before_the_disk_is_full() {
         let registry = Server::registry(&Image::new(&[layer]), |_, reply| reply);
         node.fails(&registry.image_name(), Cause::DiskFull, "must leave 209715 bytes of the disk free").await;
     }
+}
+
+#[tokio::test]
+async fn failed_pull_keeps_what_has_arrived() {
+    let node = Node::new();
+    let top = Layer::named("top").digest();
+    let registry = Server::registry(&Image::with_files(&["base", "top"]), move |call, reply| match call.repeats {
+        0 if call.path.ends_with(&top) => reply.ending(Ending::Truncated(700)),
+        1..=3 if call.path.ends_with(&top) => reply.ending(Ending::Truncated(0)),
+        _ => reply,
+    });
+    node.fails(&registry.image_name(), Cause::Unreachable, "failed to download").await;
+    node.store.collect(BTreeSet::new).unwrap();
+    node.pull(&registry.image_name()).await.unwrap();
+    node.assert_files(&registry.image_name(), &["base", "top"]);
+    assert_eq!(registry.calls(&Layer::named("top").digest())[4].offset(), Some(700));
+    assert_eq!(node.count("downloads"), 0);
+}
+
+#[tokio::test]
+async fn damaged_download_is_replaced_and_an_old_one_expires() {
+    let node = Node::new();
+    let registry = faulty_layer(|call, reply| match call.repeats {
+        0 => reply.ending(Ending::Truncated(700)),
+        1..=3 => reply.ending(Ending::Truncated(0)),
+        _ => reply,
+    });
+    node.fails(&registry.image_name(), Cause::Unreachable, "failed to download").await;
+    let kept = fs::read_dir(node.store.root().join("downloads")).unwrap().next().unwrap().unwrap().path();
+    fs::write(&kept, [1; 700]).unwrap();
+    node.pull(&registry.image_name()).await.unwrap();
+    node.assert_files(&registry.image_name(), &["a"]);
+    assert_eq!(offsets(&registry)[4..], [Some(700), None]);
+
+    fs::write(&kept, [1; 700]).unwrap();
+    node.store.prune_downloads(0).unwrap();
+    assert_eq!(node.count("downloads"), 1);
+    node.store.prune_downloads(i64::MAX).unwrap();
+    assert_eq!(node.count("downloads"), 0);
+}
+
+#[tokio::test]
+async fn slow_download_is_shared_for_as_long_as_it_runs() {
+    let mut node = Node::new();
+    node.timeouts.shared_layers = Duration::ZERO;
+    node.timeouts.stall = Duration::from_secs(3);
+    let registry = stalling_registry(&["a"], "a");
+    let name = registry.image_name();
+    let second = async {
+        wait_until(|| node.last_progress().bytes > 0).await;
+        node.pull(&name).await
+    };
+    let (first, second) = tokio::join!(node.pull(&name), second);
+    first.and(second).unwrap();
+    assert_eq!(offsets(&registry), [None, Some(700)]);
+}
+
+#[tokio::test]
+async fn temporary_failure_of_a_manifest_is_retried() {
+    let node = Node::new();
+    let busy = Server::registry(&Image::with_files(&["a"]), |call, reply| match call.repeats {
+        0 if call.path.contains("/manifests/") => Reply::new(503, ""),
+        1 if call.path.contains("/manifests/") => Reply::new(429, "").header("Retry-After", "0"),
+        _ => reply,
+    });
+    node.pull(&busy.image_name()).await.unwrap();
+
+    let closed = faulty_manifest(|| Reply::new(503, "").header("Retry-After", "3600"));
+    node.fails(&closed.image_name(), Cause::Other, "it asks for a pause of 3600 s").await;
+    assert_eq!(closed.calls("/manifests/").len(), 1);
 }

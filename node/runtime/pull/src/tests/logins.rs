@@ -72,7 +72,9 @@ async fn logins_are_tried_in_order_and_an_expired_token_is_renewed() {
     let calls = private.tokens.calls("");
     let sent: Vec<_> = calls[earlier..].iter().map(|call| call.header("authorization").unwrap()).collect();
     let owner = basic("owner", "secret");
-    assert_eq!(sent, [&basic("owner", "wrong"), &basic("guest", "secret"), &owner, &owner]);
+    // The first token of `guest` could have expired, so the manifest's challenge is answered too.
+    let guest = basic("guest", "secret");
+    assert_eq!(sent, [&basic("owner", "wrong"), &guest, &guest, &owner, &owner]);
     assert_eq!(calls[0].path, "/token?scope=repository%3Ashop%2Fweb%3Apull&service=test");
 
     node.logins.clear();
@@ -132,4 +134,110 @@ async fn proxy_is_used_except_for_loopback() {
     let manifest = &proxy.calls("/manifests/")[0];
     assert_eq!(manifest.path, "http://registry.test/v2/web/manifests/1");
     assert_eq!(manifest.header("proxy-authorization"), Some(basic("me", "secret").as_str()));
+}
+
+/// Starts a registry that asks for the password `secret` of `node`, but not at `/v2/`.
+fn private_registry() -> Server {
+    Server::registry(&Image::with_files(&["a"]), |call, reply| {
+        if call.path == "/v2/" || call.header("authorization") == Some(&basic("node", "secret")) {
+            return reply;
+        }
+        Reply::new(401, "").header("WWW-Authenticate", "Negotiate").header("WWW-Authenticate", "Basic realm=\"a\"")
+    })
+}
+
+#[tokio::test]
+async fn challenge_of_a_later_request_is_answered() {
+    let registry = private_registry();
+    let mut node = Node::new();
+    node.add_login("node", "wrong");
+    node.fails(&registry.image_name(), Cause::LoginRejected, "the login of \"node\" was rejected").await;
+    assert_eq!(registry.calls("").iter().filter(|call| call.header("authorization").is_some()).count(), 1);
+    node.add_login("node", "secret");
+    node.pull(&registry.image_name()).await.unwrap();
+}
+
+#[tokio::test]
+async fn token_of_a_redirect_target_goes_only_to_that_target() {
+    let target = Server::registry(&Image::with_files(&["a"]), |call, reply| {
+        if call.path.starts_with("/token") {
+            return Reply::new(200, json!({"token": "opaque"}).to_string());
+        }
+        let realm = format!("http://{}/token", call.header("host").unwrap());
+        let challenge = format!("Bearer realm={realm:?},scope=\"repository:other/web:pull\"");
+        let is_authorized = call.header("authorization") == Some("Bearer opaque");
+        if is_authorized { reply } else { Reply::new(401, "").header("WWW-Authenticate", &challenge) }
+    });
+    let address = target.address.clone();
+    let alias = Server::start(move |call| match call.path.as_str() {
+        "/v2/" => Reply::new(200, "{}"),
+        path => Reply::new(307, "").header("Location", &format!("http://{address}{path}")),
+    });
+    let mut node = Node::new();
+    node.add_login("user", "secret");
+    node.pull(&alias.image_name()).await.unwrap();
+    assert!(alias.calls("").iter().all(|call| call.header("authorization").is_none()));
+    let asked = &target.calls("/token")[0];
+    assert!(asked.path.contains("other%2Fweb") && asked.header("authorization").is_none(), "{asked:?}");
+}
+
+#[tokio::test]
+async fn outage_of_the_token_server_is_retried_and_blames_no_login() {
+    let tokens = Server::start(|call| match call.repeats {
+        0..5 => Reply::new(502, ""),
+        _ => Reply::new(200, json!({"token": token("user", 0)}).to_string()),
+    });
+    let challenge = format!("Bearer realm=\"http://{}/token\"", tokens.address);
+    let registry =
+        Server::registry(&Image::with_files(&["a"]), move |call, reply| match call.header("authorization") {
+            Some(_) => reply,
+            None => Reply::new(401, "").header("WWW-Authenticate", &challenge),
+        });
+    let mut node = Node::new();
+    node.add_login("user", "secret");
+    node.fails(&registry.image_name(), Cause::Other, "the token server failed: status 502").await;
+    node.pull(&registry.image_name()).await.unwrap();
+}
+
+#[tokio::test]
+async fn mirror_gets_the_login_of_its_own_table() {
+    let mirror = private_registry();
+    let node = Node::new();
+    let table = format!("[{:?}]\nusername = 'node'\npassword_file = 'password'", mirror.address);
+    node.configure(&format!("[\"127.0.0.1:1\"]\nmirrors = [{:?}]\n{table}", mirror.address));
+    node.fails("127.0.0.1:1/web:1", Cause::Unreachable, "failed to read the password in").await;
+    fs::write(node.path("password"), "\u{feff}secret\r\n").unwrap();
+    node.pull("127.0.0.1:1/web:1").await.unwrap();
+}
+
+#[tokio::test]
+async fn credential_provider_supplies_the_login() {
+    let registry = private_registry();
+    let node = Node::new();
+    let settings = "credential_provider = {program = 'provider', args = ['node'], env = {PASSWORD = 'secret'}}";
+    node.configure(&format!("[{:?}]\n{settings}", registry.address));
+    let install = |script: &str| {
+        fs::write(node.path("provider"), format!("#!/bin/sh\ncat >\"$0.request\"\n{script}")).unwrap();
+        fs::set_permissions(node.path("provider"), fs::Permissions::from_mode(0o755)).unwrap();
+    };
+    node.fails(&registry.image_name(), Cause::Other, "provider is not installed").await;
+    install("echo secret >&2; exit 1");
+    node.fails(&registry.image_name(), Cause::Other, "provider failed or timed out: run it").await;
+
+    let other = json!({"username": "other", "password": "other"});
+    let auth = json!({"other.test": other, &registry.address: {"username": "$1", "password": "$PASSWORD"}});
+    install(&format!("cat <<END\n{}\nEND", json!({"kind": "CredentialProviderResponse", "auth": auth})));
+    node.pull(&registry.image_name()).await.unwrap();
+    assert!(registry.calls("").iter().all(|call| call.header("authorization") != Some(&basic("other", "other"))));
+    let request: serde_json::Value = serde_json::from_slice(&fs::read(node.path("provider.request")).unwrap()).unwrap();
+    assert_eq!(request["image"], format!("{}/shop/web", registry.address));
+}
+
+#[tokio::test]
+async fn default_registry_has_its_usual_host_and_an_error_names_the_proxy() {
+    let proxy = Server::start(|_| Reply::new(403, ""));
+    let node = Node::new();
+    node.set_prefix(&format!("env HTTPS_PROXY=http://me:secret@{}", proxy.address));
+    let expected = format!("failed to connect to registry-1.docker.io:443 through the proxy {}: ", proxy.address);
+    node.fails("web:1", Cause::Unreachable, &expected).await;
 }

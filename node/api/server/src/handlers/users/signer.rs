@@ -92,8 +92,9 @@ impl Shared {
                 (id, txn)
             }
         };
-        let lifetime = request.at(&["spec", "expirationSeconds"]).and_then(Value::as_u64).map(Duration::from_secs);
-        let (leaf, _) = self.cluster.certify(&name, Some(&id), &der, lifetime)?;
+        // The authority limits the lifetime.
+        let seconds = request.at(&["spec", "expirationSeconds"]).and_then(Value::as_u64).unwrap_or(u32::MAX.into());
+        let (leaf, _) = self.cluster.certify(&name, Some(&id), &der, Some(Duration::from_secs(seconds)))?;
         Ok((pem::encode(&pem::Pem::new("CERTIFICATE", leaf)), txn))
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn warning(object: &Object, snapshot: &Snapshot) -> Option<String> {
         return Some(format!("the pod cannot run on its `nodeName`: {refusal}"));
     }
 
-    let nodes = || snapshot.list(&NODES).map(|node| &node.object).filter(|node| !node_role::is_witness(node));
+    let nodes = || snapshot.nodes().map(|node| &node.object).filter(|node| !node_role::is_witness(node));
     // The node that comes closest lacks the latest feature, so its refusal is the most specific.
     let (feature, node) = nodes().filter_map(|node| Some((missing_on(node)?, node.name()))).max()?;
     if nodes().all(|node| missing_on(node).is_some()) {

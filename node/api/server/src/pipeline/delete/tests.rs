@@ -2,6 +2,7 @@ use quorate_proto::{
     ids::NodeId,
     rpc::{Propagation, write::DeleteOptions},
 };
+use quorate_storage::{persistent_volume, stopping_pod};
 use serde_json::json;
 
 use crate::{
@@ -17,8 +18,62 @@ fn create_bound_pod(world: &mut TestCluster, name: &str) {
 }
 
 #[test]
-fn forced_delete_removes_pod_only_if_node_is_overdue() {
+fn forced_delete_frees_the_name_and_holds_the_claims_that_other_nodes_could_mount() {
     let mut world = TestCluster::new();
+    let mut manifest = pod("db");
+    manifest["spec"]["nodeName"] = json!("n1");
+    manifest["metadata"]["namespace"] = json!("default");
+    manifest["spec"]["volumes"] =
+        ["nfs", "local"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).into();
+    for (name, annotations) in [("nfs", json!({})), ("local", json!({persistent_volume::NODE_UID: "node-n1"}))] {
+        let metadata = json!({"name": name, "annotations": annotations});
+        world.put(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata}));
+        let (metadata, spec) = (json!({"name": name, "namespace": "default"}), json!({"volumeName": name}));
+        world.put(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}));
+    }
+    world.put(manifest);
+    world.delete("pod", "db", Some(0)).unwrap();
+    assert_eq!(world.get("pod", "db"), None);
+    let (shared, local) = (world.get("pvc", "nfs").unwrap(), world.get("pvc", "local").unwrap());
+    assert_eq!([stopping_pod::holder(&shared), stopping_pod::holder(&local)], [Some("n1"), None]);
+    assert_eq!(stopping_pod::time_left(&shared, world.wall), Some(stopping_pod::HOLD));
+}
+
+#[test]
+fn pod_whose_own_grace_period_is_zero_is_removed_at_once() {
+    let mut world = TestCluster::new();
+    for (name, requested, remains) in [("default", None, false), ("longer", Some(5), true)] {
+        let mut manifest = pod(name);
+        manifest["metadata"]["namespace"] = json!("default");
+        manifest["spec"]["nodeName"] = json!("n1");
+        manifest["spec"]["terminationGracePeriodSeconds"] = json!(0);
+        world.put(manifest);
+        world.delete("pod", name, requested).unwrap();
+        assert_eq!(world.get("pod", name).is_some(), remains, "{name}");
+    }
+}
+
+#[test]
+fn created_node_has_no_identity() {
+    let mut world = TestCluster::new();
+    let mut manifest = node("n9", NodeId(9), "True");
+    manifest["spec"]["podCIDR"] = json!("10.42.9.0/24");
+    world.create(&manifest).unwrap();
+    let unmarked = json!({"metadata": {"labels": {"quorate.dev/placeholder": null, "rack": "one"}}});
+    let created = world.patch("node", "n9", &unmarked).unwrap().object;
+    assert_eq!((created.label("rack"), created.as_node().spec().pod_cidr()), (Some("one"), None));
+    assert!(world.snapshot.node_by_id(NodeId(9)).is_none());
+    assert!(world.snapshot.nodes().chain(world.snapshot.members()).all(|node| node.key.name() != "n9"));
+    world.delete("node", "n9", None).unwrap();
+    assert_eq!(world.get("node", "n9"), None);
+}
+
+#[test]
+fn forced_delete_waits_for_an_older_node_until_it_is_overdue() {
+    let mut world = TestCluster::new();
+    let mut older = node("n1", NodeId(1), "True");
+    older["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.3.0"});
+    world.put(older);
     let delete = |name: &str, grace: u32, world: &mut TestCluster| {
         let warnings = world.delete("pod", name, Some(grace)).unwrap().warnings;
         (world.get("pod", name).is_some(), warnings)

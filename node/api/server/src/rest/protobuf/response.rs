@@ -14,11 +14,14 @@ use quorate_proto::{
     clock::Timestamp,
     codec::protobuf::{put_bytes, put_double, put_number},
 };
-use quorate_schema::schema::FieldType;
+use quorate_schema::{
+    go_types::{self, type_name},
+    schema::FieldType,
+};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 
-use super::{MAGIC, MEDIA_TYPE, TYPES, type_name};
+use super::{MAGIC, MEDIA_TYPE};
 use crate::rest::{
     response::{self, Encodable, Reply},
     status::HttpError,
@@ -104,7 +107,7 @@ fn typed_message(object: &Value) -> Vec<u8> {
 
 fn message(name: &str, object: &Value) -> Vec<u8> {
     let mut encoded = Vec::new();
-    for (number, field) in TYPES.get(name).into_iter().flatten() {
+    for (number, field) in go_types::fields(name).into_iter().flatten() {
         put(&mut encoded, *number, &field.type_, if field.name == "-" { object } else { &object[field.name] });
     }
     encoded
@@ -142,8 +145,12 @@ fn payload(type_: &FieldType, value: &Value) -> Option<Vec<u8>> {
     let mut fields = Vec::new();
     match type_ {
         FieldType::String => return Some(value.as_str()?.into()),
-        FieldType::Bytes => return BASE64.decode(value.as_str()?.as_bytes()).ok(),
-        FieldType::Object(name) if name.starts_with("JSONSchemaPropsOr") => return Some(message(name, &union(value))),
+        FieldType::Bytes => {
+            // The `base64` tool wraps lines.
+            let digits: Vec<u8> = value.as_str()?.bytes().filter(|byte| !matches!(byte, b'\r' | b'\n')).collect();
+            return BASE64.decode(&digits).ok();
+        }
+        FieldType::Object(name) if go_types::is_schema_union(name) => return Some(message(name, &union(value))),
         FieldType::Object(name) => return Some(message(name, value)),
         FieldType::Any => return Some(wrapped(value.to_string().as_bytes())),
         FieldType::Quantity => {

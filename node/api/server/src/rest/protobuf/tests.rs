@@ -1,4 +1,8 @@
+use std::collections::BTreeMap;
+
 use super::*;
+
+mod write_back;
 
 /// Request body of `kubectl create deployment web --image=nginx --port=80
 /// --replicas=0`, without the [`MAGIC`] prefix.
@@ -152,7 +156,7 @@ fn truncated_or_corrupt_body_does_not_panic() {
 
 /// Returns the JSON field names of a type, each with its type.
 fn fields(name: &str) -> BTreeMap<&'static str, String> {
-    let fields = TYPES.get(name).into_iter().flat_map(BTreeMap::values);
+    let fields = go_types::fields(name).into_iter().flat_map(BTreeMap::values);
     fields
         .flat_map(|field| match &field.type_ {
             FieldType::Object(inner) if field.name == "-" => self::fields(inner),
@@ -223,7 +227,7 @@ fn encoded_objects_decode_to_the_same_json() {
         "type": "object", "maximum": 1.5, "additionalProperties": false, "enum": [1, "a"],
         "properties": {"list": {"items": {"type": "string"}}, "map": {"additionalProperties": {"type": "integer"}}},
     });
-    let version = json!({"name": "v1", "served": true, "storage": false, "schema": {"openAPIV3Schema": schema}});
+    let version = json!({"name": "v1", "served": true, "storage": false, "schema": {"openAPIV3Schema": schema}, "subresources": {"status": {}}});
     for (api_version, kind, field, value) in [
         ("v1", "Pod", "spec", json!({"containers": [container], "priority": -5, "enableServiceLinks": false})),
         ("v1", "Secret", "data", json!({"password": "aHVudGVyMg=="})),

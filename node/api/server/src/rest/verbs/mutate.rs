@@ -319,7 +319,18 @@ pub(crate) fn to_json<'a>(content_type: &str, body: &'a [u8]) -> Result<Cow<'a, 
     }
     let text = str::from_utf8(body).map_err(|_| HttpError::bad_request("the request body is not valid UTF-8"))?;
     let value = quorate_offload::offload(|| manifest::parse_value(text, "the request body"));
-    Ok(value.map_err(|error| HttpError::bad_request(error.to_string()))?.to_string().into_bytes().into())
+    Ok(value.map_err(|error| yaml_error(&error))?.to_string().into_bytes().into())
+}
+
+/// Describes invalid YAML. For a duplicate key, it adds the phrase that Kubernetes clients look for.
+fn yaml_error(error: &manifest::ManifestError) -> HttpError {
+    if let manifest::ManifestError::Malformed { line, message, .. } = error
+        && let Some(key) = message.strip_prefix(manifest::DUPLICATE_KEY)
+    {
+        let key = key.trim_matches([' ', '`']);
+        return HttpError::bad_request(format!("{error} (line {line}: key \"{key}\" already set in map)"));
+    }
+    HttpError::bad_request(error.to_string())
 }
 
 /// Parses a JSON or protobuf body. An empty body is `null`.

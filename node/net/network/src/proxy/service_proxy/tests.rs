@@ -175,7 +175,7 @@ async fn service_port_coexists_with_wildcard_listener() {
 }
 
 #[tokio::test]
-async fn publish_not_ready_includes_pods_until_terminating() {
+async fn publish_not_ready_includes_starting_and_terminating_pods() {
     let cluster = TestCluster::new();
     let n1 = cluster.node("n1");
     let mut starting = endpoint("n1", echo().await, false);
@@ -188,7 +188,7 @@ async fn publish_not_ready_includes_pods_until_terminating() {
     assert!(connect_and_greet(address(35)).await.is_ok());
     starting.endpoint.terminating = true;
     publish(&starting);
-    assert_eq!(connect_and_greet(address(35)).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    assert!(connect_and_greet(address(35)).await.is_ok());
 }
 
 #[tokio::test]

@@ -26,6 +26,8 @@ pub(crate) struct LayerTracker {
     by_containerd: bool,
     /// Whether the engine already had one of the layers.
     has_reused: bool,
+    /// The digest that the pulled name refers to.
+    digest: Option<String>,
     /// The downloaded bytes when they last restarted the idle timeout.
     bytes_at_last_advance: u64,
 }
@@ -38,6 +40,9 @@ impl LayerTracker {
     /// Applies a progress message and returns the overall progress.
     pub(crate) fn update(&mut self, step: &CreateImageInfo) -> PullProgress {
         let status = step.status.as_deref().unwrap_or_default();
+        if let Some(digest) = status.strip_prefix("Digest: ") {
+            self.digest = Some(digest.to_owned());
+        }
         // The message about the whole image carries its tag as the ID.
         if let Some(id) = step.id.as_ref().filter(|_| !status.starts_with("Pulling from")) {
             let (bytes, complete) = self.known.entry(id.clone()).or_default();
@@ -52,6 +57,7 @@ impl LayerTracker {
             bytes: self.known.values().map(|(bytes, _)| bytes).sum(),
             layers: self.known.len(),
             complete: self.known.values().filter(|(_, complete)| *complete).count(),
+            required_space: 0,
         }
     }
 
@@ -76,6 +82,11 @@ impl LayerTracker {
     /// the engine reports no layers.
     pub(crate) fn downloaded_all(&self) -> bool {
         !self.known.is_empty() && !self.has_reused
+    }
+
+    /// Returns the digest of a finished pull.
+    pub(crate) fn digest(&self) -> Option<&str> {
+        self.digest.as_deref()
     }
 
     /// Returns the current idle timeout.
@@ -108,10 +119,16 @@ mod tests {
         after("a", "Already exists", None);
         after("b", "Pulling fs layer", None);
         after("c", "Downloading", Some(7));
-        assert_eq!(after("b", "Downloading", Some(30)), PullProgress { bytes: 37, layers: 3, complete: 1 });
+        assert_eq!(
+            after("b", "Downloading", Some(30)),
+            PullProgress { bytes: 37, layers: 3, complete: 1, required_space: 0 }
+        );
         after("b", "Downloading", Some(5));
         after("b", "Download complete", None);
-        assert_eq!(after("b", "Extracting", Some(90)), PullProgress { bytes: 37, layers: 3, complete: 2 });
+        assert_eq!(
+            after("b", "Extracting", Some(90)),
+            PullProgress { bytes: 37, layers: 3, complete: 2, required_space: 0 }
+        );
     }
 
     #[test]

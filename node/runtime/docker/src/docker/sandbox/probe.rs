@@ -8,13 +8,13 @@ use quorate_runtime::{Runtime as _, RuntimeError, SandboxSpec};
 
 use super::setup;
 use crate::docker::{
-    Docker,
+    Docker, OPERATION_TIMEOUT,
     container::convert::{self, SandboxNetwork},
     diagnose,
 };
 
 impl Docker {
-    /// Repairs the pod network and the sandbox image, and checks that a sandbox starts.
+    /// Repairs the pod network and the sandbox image, and checks that a sandbox starts, logs and runs a command.
     pub(crate) async fn probe_sandbox(&self) -> Result<(), RuntimeError> {
         self.prepare().await?;
         let mut probed = Box::pin(self.probe_any_network()).await;
@@ -83,7 +83,10 @@ impl Docker {
 
     async fn start_probe(&self, id: &str) -> Result<(), RuntimeError> {
         self.run_container(id).await?;
-        self.wait_until_ready(id).await
+        self.wait_until_ready(id).await?;
+        let command = [setup::SANDBOX_BINARY_PATH, "check"].map(str::to_owned);
+        let executed = self.exec_probe(id, &command, OPERATION_TIMEOUT).await?;
+        executed.map(drop).map_err(|failure| RuntimeError::host("a command failed in the test container", failure))
     }
 
     fn probe_name(&self) -> String {

@@ -131,7 +131,7 @@ impl Privileges {
 
     /// Looks up the user in the container, as the engine does for each command. Blocks.
     fn identity(&self, root: &OwnedFd) -> Result<Identity, RuntimeError> {
-        let request = UserRequest { user: &self.user, groups: &self.groups, strict_groups: false };
+        let request = UserRequest { user: &self.user, groups: &self.groups, ..UserRequest::default() };
         let user = Accounts::read(root).and_then(|accounts| accounts.resolve(&request));
         let user = user.map_err(|error| RuntimeError::Rejected(chain(&error)))?;
         Ok(Identity {

@@ -7,7 +7,7 @@ fn mount(dir: &Path, uid: &str, volumes: &[Volume]) -> Result<BTreeMap<String, S
 }
 
 fn files(list: &[(&str, &str)]) -> VolumeSource {
-    let file = |content: &str| File { content: content.to_owned().into(), mode: 0o640 };
+    let file = |content: &str| File { content: content.to_owned().into(), mode: 0o640, owner: 0 };
     let files = list.iter().map(|(name, content)| ((*name).to_owned(), file(content))).collect();
     VolumeSource::Files { files, secret: false }
 }

@@ -154,7 +154,10 @@ impl View {
         let Bundle { root, mut mounts, linux, .. } = bundle;
         // The contents of other mounts exist only while the container runs. The pod's shared memory is
         // left out too, because no cgroup of the pod would be charged for an upload.
-        mounts.retain(|mount| mount.kind == "bind" && mount.destination != "/dev/shm");
+        // The cgroups of a container that is not running are gone.
+        mounts.retain(|mount| {
+            mount.kind == "bind" && !mount.source.starts_with("/sys/fs/cgroup") && mount.destination != "/dev/shm"
+        });
         let id_map = linux.id_map();
         let entered = run_isolated(|| enter_private_namespace(&root, &mounts, id_map));
         let (directory, namespace) = entered.context(format_args!("mount the files of container {id}"))?;

@@ -95,6 +95,10 @@ pub(super) struct KillGuard {
 }
 
 impl KillGuard {
+    pub(super) const fn pid(&self) -> Option<i32> {
+        self.pid
+    }
+
     pub(super) const fn disarm(&mut self) {
         self.pid = None;
     }

@@ -1,6 +1,8 @@
 //! Detection, repair and removal of damaged images.
 //!
-//! Every lookup checks an image's records. Its files are verified only if it is a suspect.
+//! Every lookup checks an image's records. Its files are verified only if it is a suspect. A container
+//! that fails is usually at fault itself, so its image is checked in the background, and is unpacked
+//! again only on evidence of damage.
 //!
 //! Invariant: an image is removed only if the store finds it damaged, and never from under a running
 //! container. An image that cannot be verified counts as intact, because it may be the only copy.
@@ -13,15 +15,33 @@ use quorate_image::{
     store::{Image, Store, StoreError},
 };
 use quorate_proto::error::chain;
-use quorate_runtime::{Container, RunState, RuntimeError, host::volume::disk_usage, suspects::Suspects};
+use quorate_runtime::{
+    Container, RunState, RuntimeError,
+    host::volume::disk_usage,
+    suspects::{Suspects, Suspicion},
+};
 use tokio::time::Instant;
 
 use crate::native::{containers::Containers, error::Context as _};
+
+/// The exit codes of a program that could not be run or has crashed: by `SIGILL`, `SIGBUS` or `SIGSEGV`.
+const CRASH_CODES: [i32; 4] = [126, 132, 135, 139];
+
+/// An image of which a container has failed.
+pub(super) struct Failure {
+    image_id: String,
+    /// A crash is evidence of damage that leaves the files' sizes as they are.
+    has_crashed: bool,
+}
 
 /// In-memory state of image verification.
 #[derive(Debug, Default)]
 pub(in crate::native) struct Verification {
     suspects: Mutex<Suspects>,
+    /// The images of failed containers, which no lookup waits for.
+    failed: Mutex<Suspects>,
+    /// The IDs of the images that are being checked in the background.
+    in_background: Mutex<BTreeSet<String>>,
     /// Held during a verification, because each takes disk space.
     turn: Mutex<()>,
 }
@@ -32,12 +52,24 @@ impl Verification {
         self.suspects.lock().add(id);
     }
 
-    /// Suspects the images of the containers that have failed since the previous listing.
-    pub(in crate::native) fn observe(&self, listed: &[Container]) {
-        self.suspects.lock().observe(listed, Instant::now());
+    /// Returns the images to check because a container has failed since the previous listing.
+    pub(super) fn observe(&self, listed: &[Container]) -> Vec<Failure> {
+        let mut failed = self.failed.lock();
+        failed.observe(listed, Instant::now());
+        let mut failures = Vec::new();
+        for Container { image_id, .. } in listed {
+            if failed.take(image_id).is_some() && self.in_background.lock().insert(image_id.clone()) {
+                let mut of_image = listed.iter().filter(|container| container.image_id == *image_id);
+                let has_crashed = of_image.any(
+                    |container| matches!(container.state, RunState::Exited { code, .. } if CRASH_CODES.contains(&code)),
+                );
+                failures.push(Failure { image_id: image_id.clone(), has_crashed });
+            }
+        }
+        failures
     }
 
-    /// Drops the suspicion of an image that has just been stored.
+    /// Drops the suspicion of an image that has just been stored or verified.
     pub(super) fn acquit(&self, id: &str) {
         self.suspects.lock().take(id);
     }
@@ -112,17 +144,26 @@ impl Checker {
             // Another lookup has verified it, and may have found it damaged.
             return self.images.find(&image.id.to_string()).map(drop);
         }
-        let started = Instant::now();
         let verified = self.verify(image);
-        let mut suspects = self.verification.suspects.lock();
-        for id in ids {
-            if let Some(suspicion) = suspects.take(&id)
-                && verified.is_ok()
-            {
-                suspects.record_intact(&id, suspicion, started.elapsed(), Instant::now());
-            }
-        }
+        ids.iter().for_each(|id| self.verification.acquit(id));
         verified
+    }
+
+    /// Repairs the image of a failed container if it shows damage. If that is impossible, the store
+    /// marks it as damaged, and the next lookup removes it.
+    pub(super) fn check_failure(&self, Failure { image_id, has_crashed }: &Failure) {
+        let _turn = self.verification.turn.lock();
+        let started = Instant::now();
+        let checked = self.images.find(image_id).and_then(|found| match found {
+            Some(image) if *has_crashed || self.images.shows_damage(image.id)? => self.verify(&image),
+            _ => Ok(()),
+        });
+        if let Err(error) = checked {
+            tracing::warn!(image = image_id, error = %chain(&error), "the image of a failed container is unusable");
+        }
+        let cost = started.elapsed();
+        self.verification.failed.lock().record_intact(image_id, Suspicion::ContainerFailed, cost, Instant::now());
+        self.verification.in_background.lock().remove(image_id);
     }
 
     fn verify(&self, image: &Image) -> Result<(), StoreError> {

@@ -44,12 +44,17 @@ async fn run_failing_container(node: &TestNode) {
         ..ContainerSpec::default()
     };
     runtime.start(&runtime.create(&spec).await.unwrap()).await.unwrap();
-    let exited = async {
-        while !runtime.list().await.unwrap().iter().any(|listed| matches!(listed.state, RunState::Exited { .. })) {
+    let has_exited = |listed: &Container| matches!(listed.state, RunState::Exited { .. });
+    wait_until(async || runtime.list().await.unwrap().iter().any(has_exited)).await;
+}
+
+async fn wait_until(condition: impl AsyncFn() -> bool) {
+    let holds = async {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), exited).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(60), holds).await.unwrap();
 }
 
 #[test]
@@ -66,13 +71,15 @@ async fn root_failed_container_gets_its_image_repaired() {
     let node = TestNode::start(oci_runtimes()[0], 41).await;
     let program = layer_files(&node).join("bin/busybox");
     let intact = fs::read(&program).unwrap();
+    let id = node.runtime.images.find(IMAGE).unwrap().unwrap().id;
+    assert!(!node.runtime.images.shows_damage(id).unwrap(), "an intact image would be unpacked again");
     fs::write(&program, "").unwrap();
     assert!(node.runtime.image(IMAGE).await.unwrap().is_some());
     assert!(fs::read(&program).unwrap().is_empty(), "an ordinary lookup reads no layer");
 
     run_failing_container(&node).await;
+    wait_until(async || fs::read(&program).unwrap() == intact).await;
     assert!(node.runtime.image(IMAGE).await.unwrap().is_some());
-    assert!(fs::read(&program).unwrap() == intact);
 
     fs::write(&program, "").unwrap();
     load(&node, &save(&node).await.unwrap()).await.unwrap();
@@ -86,7 +93,7 @@ async fn root_image_with_a_damaged_blob_is_removed_with_its_exited_container() {
     damage_blob(&node);
     run_failing_container(&node).await;
 
-    assert_eq!(node.runtime.image(IMAGE).await.unwrap(), None);
+    wait_until(async || node.runtime.image(IMAGE).await.unwrap().is_none()).await;
     assert!(node.runtime.list().await.unwrap().iter().all(|container| container.role == Role::Sandbox));
     let id = load(&node, &archive).await.unwrap().remove(0).id;
     node.runtime.suspect_image(&id);
@@ -99,4 +106,13 @@ async fn root_failed_export_makes_its_image_a_suspect() {
     damage_blob(&node);
     assert!(save(&node).await.is_err());
     assert_eq!(node.runtime.image(IMAGE).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn root_unreadable_image_does_not_abort_a_copy_to_another_runtime() {
+    let (source, target) = (TestNode::start(oci_runtimes()[0], 44).await, TestNode::start(oci_runtimes()[0], 45).await);
+    let only = target.runtime.images().await.unwrap().remove(0);
+    target.runtime.delete_image(&only).await.unwrap();
+    damage_blob(&source);
+    assert_eq!(crate::maintenance::copy_images(&source.runtime, &target.runtime).await, Ok(0));
 }

@@ -103,7 +103,7 @@ async fn root_user_namespace_keeps_the_owners_of_files() {
         let isolated = |name| SandboxSpec { user_namespace: true, ..sandbox_spec(name) };
         let sysctls = [("net.ipv4.tcp_syncookies".to_owned(), "0".to_owned())].into();
         let web = node.start_pod(&SandboxSpec { sysctls, ..isolated("web") }).await;
-        let files = BTreeMap::from([("token".to_owned(), File { content: "secret\n".into(), mode: 0o400 })]);
+        let files = BTreeMap::from([("token".to_owned(), File { content: "secret\n".into(), mode: 0o400, owner: 0 })]);
         let volumes = [
             Volume { name: "disk".into(), source: VolumeSource::Empty { memory: false, size: None }, group: None },
             Volume { name: "secret".into(), source: VolumeSource::Files { files, secret: true }, group: None },

@@ -118,7 +118,11 @@ impl Resource {
         let mut item: Map<_, _> =
             supported.map(|operation| (operation.1.to_owned(), self.operation(operation))).collect();
         let variables = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
-        item.insert("parameters".to_owned(), variables.map(|name| self.parameter(name, "path")).collect());
+        let parameters: Vec<Value> = variables.map(|name| self.parameter(name, "path")).collect();
+        // Go's types drop an empty list, so a document that has one would not survive them.
+        if !parameters.is_empty() {
+            item.insert("parameters".to_owned(), parameters.into());
+        }
         (path, item.into())
     }
 

@@ -235,7 +235,8 @@ impl Path<'_> {
             ("oifname", text(output)),
             ("fib saddr type", text(if interface_to(source) == LOOPBACK { "local" } else { "unicast" })),
             ("fib saddr . iif oif", text(if interface_to(source) == input { BRIDGE } else { "missing" })),
-            // The model has no source ports, TCP options or neighbour discovery.
+            // The model has no source ports, socket marks, TCP options or neighbour discovery.
+            ("meta mark", None),
             ("udp sport", None),
             ("tcp flags", None),
             ("icmpv6 type", None),

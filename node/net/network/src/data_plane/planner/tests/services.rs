@@ -126,9 +126,21 @@ fn local_traffic_policies_apply_to_their_own_addresses() {
         let mut service = load_balancer(pods);
         service.routing.internal_local = internal_local;
         service.routing.external_local = external_local;
-        let fates = fates_by_address(&TestNode::new([service]), CLIENT);
+        let node = TestNode::new([service]);
+        let fates = fates_by_address(&node, OUTSIDER);
         assert_eq!(fates, expected, "{pods}, internal {internal_local}, external {external_local}");
+        // The node's own processes and pods are not external.
+        let all = pods.chars().map(String::from).collect::<Vec<_>>().join(" ");
+        for client in [CLIENT, NODE] {
+            assert_eq!(fates_by_address(&node, client), [expected[0], &all, &all, &all], "{pods} from {client}");
+        }
     }
+}
+
+#[test]
+fn service_of_another_proxy_is_not_served() {
+    let node = TestNode::new([with(load_balancer("ab"), |service| service.routing.is_foreign = true)]);
+    assert_eq!(fates_by_address(&node, CLIENT), ["rejected", "untranslated", "untranslated", "untranslated"]);
 }
 
 #[test]

@@ -1,0 +1,42 @@
+//! Admission of a Node that a client creates. No machine belongs to it.
+//!
+//! Invariant: such a Node has no ID, address or pod range, and no machine can join under its name.
+
+use quorate_objects::{
+    capability::Capability,
+    feature_gate,
+    kinds::{Kind, NODES},
+    node_role::PLACEHOLDER_LABEL,
+    object::Object,
+    snapshot::Snapshot,
+};
+use quorate_proto::error::{ApiError, Reason};
+
+use crate::errors::ErrorSubject;
+
+/// Refuses an apply that would create a Node. Its manifest was meant for a machine that has not joined.
+pub(crate) fn check_apply(kind: &Kind, subject: &ErrorSubject) -> Result<(), ApiError> {
+    if kind != &NODES {
+        return Ok(());
+    }
+    let because = "a node is created when a machine joins, and cannot be created from a manifest";
+    Err(subject.error(Reason::Forbidden, because).hint("run `quorate join` on the machine, or patch an existing node"))
+}
+
+/// Marks a new Node, whose protected fields have been discarded. Returns a warning for the client.
+pub(crate) fn mark(
+    kind: &Kind,
+    subject: &ErrorSubject,
+    node: &mut Object,
+    snapshot: &Snapshot,
+) -> Result<Option<String>, ApiError> {
+    if kind != &NODES {
+        return Ok(None);
+    }
+    if let Some(member) = feature_gate::member_without(snapshot, Capability::PlaceholderNodes) {
+        let because = format!("node {member} runs a release before 0.4, which would mistake it for a member");
+        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"));
+    }
+    node.set(&["metadata", "labels", PLACEHOLDER_LABEL], "true");
+    Ok(Some(format!("node {} has no machine, and none can join under its name until it is deleted", node.name())))
+}

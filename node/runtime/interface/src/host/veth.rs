@@ -1,0 +1,71 @@
+//! The veth pair that connects a network namespace to the pod bridge.
+//!
+//! The kernel removes the pair with the namespace, so it needs no cleanup.
+
+use std::{
+    fs::{self, File},
+    io,
+    net::Ipv4Addr,
+    os::fd::AsRawFd as _,
+};
+
+use ipnet::Ipv4Net;
+use nix::net::if_::if_nametoindex;
+use quorate_fs::if_exists;
+use rtnetlink::{
+    LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
+    packet_route::link::{InfoData, InfoKind, InfoVeth},
+};
+
+use super::netns::with_netlink;
+
+/// The name of the pod's end.
+pub const INTERFACE: &str = "eth0";
+/// The kernel numbers the bridge's ends, which avoids collisions with those that are being removed.
+const HOST_VETH_NAME: &str = "quorate_%d";
+
+/// The defaults of a pod's network below `/proc/sys/net`, in order. A kernel may lack some of them.
+const DEFAULT_SYSCTLS: [(&str, &str); 4] = [
+    ("ipv4/ip_unprivileged_port_start", "0"),
+    ("ipv4/ping_group_range", "0 2147483647"),
+    ("ipv6/conf/all/disable_ipv6", "1"),
+    ("ipv6/conf/lo/disable_ipv6", "0"),
+];
+
+/// Connects an empty network namespace to the bridge. `address` is the one that it will get.
+pub async fn add_pair(bridge: &str, mtu: u16, namespace: &File, address: Ipv4Addr) -> io::Result<()> {
+    let mtu = u32::from(mtu);
+    let peer = LinkUnspec::new_with_name(INTERFACE).mtu(mtu).address(mac_address(address));
+    let peer = peer.setns_by_fd(namespace.as_raw_fd()).build();
+    let pair = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
+        .name(HOST_VETH_NAME)
+        .mtu(mtu)
+        .controller(if_nametoindex(bridge)?)
+        .up()
+        .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
+        .build();
+    with_netlink(|netlink| async move { netlink.link().add(pair).execute().await.map_err(io::Error::other) }).await
+}
+
+/// Configures the current thread's network namespace.
+pub async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> io::Result<()> {
+    for (name, value) in DEFAULT_SYSCTLS {
+        if_exists(fs::write(format!("/proc/sys/net/{name}"), value))?;
+    }
+    let (loopback, interface) = (if_nametoindex("lo")?, if_nametoindex(INTERFACE)?);
+    let requests = async |netlink: rtnetlink::Handle| {
+        for index in [loopback, interface] {
+            netlink.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
+        }
+        netlink.address().add(interface, address.into(), range.prefix_len()).execute().await?;
+        let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(interface).gateway(gateway);
+        netlink.route().add(route.build()).execute().await
+    };
+    with_netlink(|netlink| async { requests(netlink).await.map_err(io::Error::other) }).await
+}
+
+/// Derives a local MAC address, so that ARP entries for an earlier pod with this address stay valid.
+#[must_use]
+pub fn mac_address(address: Ipv4Addr) -> Vec<u8> {
+    [0x02, 0x42].into_iter().chain(address.octets()).collect()
+}
