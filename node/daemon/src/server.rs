@@ -99,7 +99,7 @@ pub struct Services {
     pub(crate) upgrades: UpgradeService,
     /// Serves this node's metrics to peers.
     pub(crate) reports: NodeReports,
-    /// Answers `quorate doctor`, and takes part in the self-tests of other nodes.
+    /// Serves self-test requests from `quorate doctor` and from other nodes.
     pub(crate) self_test: SelfTest,
     /// Node heartbeats.
     pub(crate) heartbeats: Arc<NodeHeartbeats>,

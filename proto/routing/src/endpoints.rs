@@ -58,7 +58,7 @@ pub(crate) use self::{
 /// does not list.
 pub const ALL_PORTS: &str = "quorate.dev/all-ports";
 
-/// The labels with which kube-proxy ignores a Service, whatever their values.
+/// The labels that make kube-proxy ignore a Service, regardless of their values.
 const FOREIGN_LABELS: [&str; 2] = ["service.kubernetes.io/headless", "service.kubernetes.io/service-proxy-name"];
 
 /// Maximum number of endpoints of all ports of one Service together. Every node holds them all.

@@ -4,7 +4,7 @@
 //! pointer. Clients that read plain JSON index those keys, and JSON patches address them. They are
 //! listed in `zero_values/fields.txt`, and added when an object leaves the server.
 //!
-//! Invariant: Go cannot tell an object with these keys from one without them, so an update that sends them
+//! Invariant: Go decodes an object to the same value with or without these keys, so an update that sends them
 //! back changes nothing.
 
 mod scanner;

@@ -95,7 +95,7 @@ struct Attempt {
     outcome: Outcome,
 }
 
-/// What one attempt yields.
+/// The result of one attempt.
 enum Finding {
     Conclusive(Outcome),
     /// The attempt says nothing about this node, for this reason. The settled outcome stays.

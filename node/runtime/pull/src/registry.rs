@@ -43,7 +43,7 @@ pub(crate) struct Session {
     alias_of: Option<Origin>,
     /// The repository on this server.
     repository: String,
-    /// The image's registry. A mirror of several tells them apart by it.
+    /// The image's registry. It is the parameter `ns` of requests to a mirror.
     pub(crate) registry: String,
     is_mirror: bool,
     /// The requested tag or digest.

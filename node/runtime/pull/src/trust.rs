@@ -3,7 +3,7 @@
 //! A tenant chooses the registry, which chooses the token server and the targets of redirects. That
 //! holds for a registry on loopback too, because node ports are open there.
 //!
-//! Invariant: a server that may be a private service gives the registry nothing but a registry token.
+//! Invariant: a server that may be a private service gives another server nothing but a registry token.
 
 use std::net::SocketAddr;
 

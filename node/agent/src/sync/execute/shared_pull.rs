@@ -23,7 +23,7 @@ const HEAD_START: Duration = Duration::from_secs(10);
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What the other nodes of a template are doing about its image.
+/// The state of the image's pull on the other nodes of a template.
 #[derive(Debug, PartialEq, Eq)]
 enum Others {
     /// None is going to pull it.

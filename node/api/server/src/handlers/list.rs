@@ -61,7 +61,7 @@ impl Shared {
         let is_current = revision == snapshot.revision();
         let is_continued = page.after.is_some() && page.revision.is_some();
         if is_continued && self.page_revisions.record(revision, false, self.clock.now()) {
-            // The client tells by the revision that the rest of its list is inconsistent with the beginning.
+            // The new revision shows the client that the remaining pages are inconsistent with the first.
             if is_current {
                 self.advance_revision(&snapshot).await;
             }

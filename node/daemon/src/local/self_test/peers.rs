@@ -57,7 +57,7 @@ pub(crate) struct PeerReply {
     pub(super) answers: Vec<Option<Answer>>,
 }
 
-/// What a node has found out about one peer.
+/// The test results for one peer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Path {
     Works,

@@ -45,7 +45,7 @@ const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 const NODE_LIFETIME: Duration = Duration::days(30);
 /// Lifetime of a user certificate.
 const USER_LIFETIME: Duration = Duration::days(365);
-/// How long before its issue a certificate with a requested lifetime starts, as in Kubernetes.
+/// The backdating of `notBefore` in a certificate with a requested lifetime, as in Kubernetes.
 const BACKDATING: Duration = Duration::minutes(5);
 /// The `notBefore` of all other certificates. A machine without a clock battery boots in the past, and
 /// the issuer's clock may be ahead. Rejecting a certificate for that would disconnect members

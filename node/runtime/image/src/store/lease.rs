@@ -38,7 +38,7 @@ const BLOB_PREFIX: &str = "blob-";
 const CLAIM_PREFIX: &str = "claim-";
 const COPY_BUFFER_SIZE: usize = 128 << 10;
 
-/// A lease on the store. Dropping it discards its blobs and releases its pins.
+/// A lease on the store. Dropping it releases its pins and discards its blobs, but not their downloads.
 ///
 /// To pull an image, parse its [`Manifest`] and [`ImageConfig`], pass each of the
 /// [`Lease::missing_blobs`] to [`Lease::finish_download`], from any number of threads, and call

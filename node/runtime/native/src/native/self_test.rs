@@ -1,4 +1,4 @@
-//! The probe: a container with which the node tells its own faults from those of a pod.
+//! The self-test's container, which distinguishes faults of the node from faults of a pod.
 //!
 //! It takes the path of any other container. Its image is an empty directory, and its program is the monitor's.
 //!

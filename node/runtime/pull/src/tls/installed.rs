@@ -42,7 +42,7 @@ fn verify_installed(certificate: &CertificateDer<'_>, name: &ServerName<'_>, now
     if now > parsed.validity().not_after.timestamp() {
         return Err(CertificateError::Expired.into());
     }
-    // `openssl req -x509` writes only a common name, unless it is told otherwise.
+    // By default, `openssl req -x509` writes a common name and no subject alternative name.
     let mut common_names = parsed.subject().iter_common_name().flat_map(|common_name| common_name.as_str());
     let has_only_common_name = matches!(parsed.subject_alternative_name(), Ok(None));
     if has_only_common_name && common_names.any(|common_name| common_name.eq_ignore_ascii_case(&name.to_str())) {
