@@ -9,7 +9,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate},
     kinds::{CONFIGMAPS, Kind, NODES, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
-    pod::{container_options::has_completed, run_state},
+    pod::{READY_TO_START_CONTAINERS, container_options::has_completed, run_state},
 };
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
@@ -146,6 +146,11 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     if restarts == 0 || previous_run >= STABLE_RUN || is_in_second_run {
         return None;
     }
+    let current_start = state.running().and_then(|running| parse_time(running["startedAt"].as_str()));
+    // The node's clock may have been ahead when it started the pod.
+    if ran_in_earlier_sandbox(pod, previous, current_start.map_or(now, |start| start.max(now))) {
+        return None;
+    }
     if let Some(running) = state.running()
         && seconds_since(running["startedAt"].as_str()) > recovery_time(previous_run)
     {
@@ -166,6 +171,16 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
         format!("run `quorate logs {} -n {} -c {name} --previous`", pod.name(), pod.namespace().unwrap_or("default"))
     };
     Some(Finding::error("CrashLoop", cause).hint(hint))
+}
+
+/// Returns whether the pod got a new sandbox between the start of a run and `latest`, as it does after a
+/// reboot. That run's end is then no crash.
+fn ran_in_earlier_sandbox(pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
+    let sandbox = pod.as_pod().status().condition(READY_TO_START_CONTAINERS).filter(|sandbox| sandbox.is_true());
+    let (Some(sandbox_start), Some(run_start)) = (sandbox.and_then(changed), parse_time(run.started_at())) else {
+        return false;
+    };
+    run_start < sandbox_start && sandbox_start <= latest
 }
 
 /// Describes the end of a container, as the words that follow its name.

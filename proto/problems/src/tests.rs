@@ -164,6 +164,20 @@ fn crash_loop_stays_listed_between_its_first_back_off_and_the_next_run() {
 }
 
 #[test]
+fn reboots_are_no_crash_loop() {
+    let in_sandbox = |age: i64| {
+        let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(age)});
+        let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": ago(1)});
+        let pod = with(pod("a", true, 1, &crashed(running(1))), &json!({"status": {"conditions": [sandbox, ready]}}));
+        summary(&deployment(1, vec![pod]))
+    };
+    assert_eq!(in_sandbox(2), "");
+    assert_eq!(in_sandbox(202), "Error Deployment CrashLoop");
+    // The sandbox was started while the clock was ahead.
+    assert_eq!(in_sandbox(-3600), "Error Deployment CrashLoop");
+}
+
+#[test]
 fn init_container_that_ran_again_is_no_crash_loop() {
     let succeeded =
         |age: i64| json!({"terminated": {"exitCode": 0, "startedAt": ago(age + 1), "finishedAt": ago(age)}});

@@ -9,6 +9,7 @@ use quorate_objects::{
 };
 use quorate_policy::workload::disruption_budget::DISRUPTION_TARGET;
 use quorate_proto::clock::{Timestamp, rfc3339};
+use quorate_runtime::RunState;
 use serde_json::{Value, json};
 
 use super::{
@@ -28,6 +29,8 @@ struct Condition {
     holds: bool,
     reason: &'static str,
     message: String,
+    /// The time of the last transition, if the runtime has recorded it.
+    changed: Option<Timestamp>,
 }
 
 /// Returns a pod's `status.conditions`. `before` is the last status that this agent computed.
@@ -94,8 +97,14 @@ fn ready_to_start_containers(inputs: StatusInputs<'_>, phase: Phase, before: Opt
     let stays_true = inputs.bound.is_deleting() && earlier.is_some_and(|earlier| earlier.is_true());
     // The final status is written before the sandbox is removed.
     let is_finished = matches!(phase, Phase::Succeeded | Phase::Failed);
-    let holds = !is_finished && (stays_true || current_sandbox(inputs.observed).is_some());
-    Condition { holds, ..Condition::met(READY_TO_START_CONTAINERS) }
+    let sandbox = current_sandbox(inputs.observed).filter(|_| !is_finished);
+    let holds = !is_finished && (stays_true || sandbox.is_some());
+    // After a reboot, a new sandbox may run before the loss of the old one was reported.
+    let changed = match sandbox.map(|sandbox| &sandbox.state) {
+        Some(RunState::Running { started }) => Some(*started),
+        _ => None,
+    };
+    Condition { holds, changed, ..Condition::met(READY_TO_START_CONTAINERS) }
 }
 
 /// Returns whether the pod has running containers, and all are frozen on request.
@@ -169,11 +178,19 @@ fn containers_ready(kind: &'static str, tally: &ContainerTally, phase: Phase) ->
 
 impl Condition {
     const fn met(kind: &'static str) -> Self {
-        Self { kind, holds: true, reason: "", message: String::new() }
+        Self { kind, holds: true, reason: "", message: String::new(), changed: None }
     }
 
     const fn unmet(kind: &'static str, reason: &'static str) -> Self {
-        Self { kind, holds: false, reason, message: String::new() }
+        Self { kind, holds: false, reason, message: String::new(), changed: None }
+    }
+
+    /// Returns whether a reported time can be that of the last transition. Earlier releases reported
+    /// when they saw it, which is slightly later than it happened.
+    fn is_last_transition(&self, reported: &str, wall: Timestamp) -> bool {
+        let Some(changed) = self.changed else { return true };
+        let plausible = changed.as_second()..=wall.as_second();
+        reported.parse::<Timestamp>().is_ok_and(|reported| plausible.contains(&reported.as_second()))
     }
 
     fn to_json(&self, bound: &BoundPod, before: Option<&Value>, wall: Timestamp) -> Value {
@@ -181,9 +198,10 @@ impl Condition {
         let earlier = previous_statuses(bound, before).find_map(|earlier| PodStatus::new(earlier).condition(self.kind));
         // Only a change of the status is a transition. A new reason or message is not.
         let unchanged = earlier.filter(|earlier| earlier.status() == Some(status));
-        let since = match unchanged.and_then(|unchanged| unchanged.last_transition_time()) {
+        let reported = unchanged.and_then(|unchanged| unchanged.last_transition_time());
+        let since = match reported.filter(|reported| self.is_last_transition(reported, wall)) {
             Some(since) => since.to_owned(),
-            None => rfc3339(wall),
+            None => rfc3339(self.changed.unwrap_or(wall)),
         };
         let mut condition = json!({"type": self.kind, "status": status, "lastTransitionTime": since});
         if !self.reason.is_empty() {

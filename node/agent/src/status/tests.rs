@@ -101,7 +101,8 @@ fn running_pod_status_matches_kubernetes() {
         "phase": "Running", "reason": null, "message": null, "hostIP": "192.0.2.1", "hostIPs": [{"ip": "192.0.2.1"}],
         "podIP": "10.214.0.2", "podIPs": [{"ip": "10.214.0.2"}], "startTime": always, "qosClass": "BestEffort",
         "conditions": [
-            yes("PodReadyToStartContainers"), yes("Initialized"), yes("Ready"), yes("ContainersReady"),
+            {"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": "2027-01-15T08:00:00Z"},
+            yes("Initialized"), yes("Ready"), yes("ContainersReady"),
             yes("PodScheduled"),
         ],
         "containerStatuses": [{
@@ -128,6 +129,19 @@ fn host_network_pod_has_node_address() {
     let reported =
         status(&bound("web", spec), &[container(Role::Sandbox, 0, RunState::Running { started: wall(0) })], None);
     assert_eq!((&reported["podIP"], &reported["hostIP"]), (&json!("192.0.2.1"), &json!("192.0.2.1")));
+}
+
+#[test]
+fn new_sandbox_is_a_transition_even_if_its_absence_was_not_reported() {
+    let bound = bound("web", spec("Always"));
+    let sandbox = |started| [container(Role::Sandbox, 0, RunState::Running { started: wall(started) })];
+    let before = status(&bound, &sandbox(0), None);
+    let since = |started| {
+        let patch = compute_at(&bound, &sandbox(started), None, Some(&before), 50).patch;
+        patch["conditions"][0]["lastTransitionTime"].clone()
+    };
+    assert_eq!(since(0), "2027-01-15T08:00:00Z");
+    assert_eq!(since(40), "2027-01-15T08:00:40Z");
 }
 
 #[test]
