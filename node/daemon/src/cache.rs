@@ -13,6 +13,7 @@ pub(crate) mod agent_view;
 mod decryption;
 pub(crate) mod local_overlay;
 pub(crate) mod sweeper;
+mod wake_limiter;
 pub(crate) mod watch_router;
 
 use std::sync::Arc;
@@ -22,10 +23,13 @@ use quorate_offload::{offload, offload_if};
 use quorate_proto::{kv::txn::Revision, rpc::kv::PREFIX, task_health::TaskHandle};
 use quorate_raft::{Store, WatchError};
 use thiserror::Error;
-use tokio::sync::watch;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
-use self::{decryption::Decryptor, sweeper::Sweeper, watch_router::WatchRouter};
+use self::{decryption::Decryptor, sweeper::Sweeper, wake_limiter::WakeLimiter, watch_router::WatchRouter};
 use crate::keys::sealer::SecretSealer;
 
 /// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
@@ -67,7 +71,7 @@ pub(crate) struct ObjectCache {
 
 /// The channels on which snapshots are published.
 pub(crate) struct SnapshotPublisher {
-    /// The latest snapshot. Receivers are woken when an object changes.
+    /// The latest snapshot. Receivers are woken when an object changes, as [`WakeLimiter`] allows.
     pub(crate) snapshots: watch::Sender<Arc<Snapshot>>,
     /// The latest revision. Receivers are woken whenever it advances.
     pub(crate) revision: watch::Sender<Revision>,
@@ -113,6 +117,7 @@ pub(crate) async fn run(
     let mut snapshot = Snapshot::clone(&publisher.snapshots.borrow());
     let mut sweeper = Sweeper::default();
     sweeper.schedule();
+    let mut wake_ups = WakeLimiter::default();
     loop {
         let mut changes = match store.watch(snapshot.revision()) {
             Ok(changes) => changes,
@@ -127,6 +132,7 @@ pub(crate) async fn run(
             Err(WatchError::Stopped) => return Ok(()),
             Err(_) if is_fenced(&store) => {
                 // The agent, DNS and the proxy continue with the last known state.
+                publisher.publish(&snapshot, wake_ups.deadline().is_some());
                 shutdown.cancelled().await;
                 return Ok(());
             }
@@ -136,6 +142,7 @@ pub(crate) async fn run(
         // Runs until the watch's revision is compacted. Installing a Raft snapshot discards the
         // earlier changes.
         loop {
+            let deadline = wake_ups.deadline();
             let batch = tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Ok(()),
@@ -144,6 +151,11 @@ pub(crate) async fn run(
                         // Readers release the old objects only when they move to this snapshot.
                         publisher.publish(&snapshot, true);
                     }
+                    continue;
+                }
+                () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
+                    wake_ups.record_wake_up(Instant::now());
+                    publisher.publish(&snapshot, true);
                     continue;
                 }
                 batch = changes.next_batch_outside(PREFIX) => batch,
@@ -156,10 +168,11 @@ pub(crate) async fn run(
             };
             announcer.announce(&batch);
             let mut changes = batch.revisions.iter().flat_map(|revision| revision.iter());
+            let must_wake = wake_ups.admit(changes.clone().map(|change| &change.key), Instant::now());
             let is_long = changes.clone().nth(MAX_INLINE_CHANGES).is_some();
             offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(&cache.decryptor.change(change))))?;
             snapshot.advance(batch.upto);
-            publisher.publish(&snapshot, !batch.revisions.is_empty());
+            publisher.publish(&snapshot, must_wake);
             task.succeeded();
             if !batch.revisions.is_empty() {
                 sweeper.schedule();

@@ -10,6 +10,7 @@ mod agent;
 mod cluster;
 mod generator;
 mod meter;
+mod request_cost;
 
 use std::collections::BTreeSet;
 
