@@ -9,6 +9,7 @@
 
 use std::{collections::BTreeSet, future, path::Path};
 
+use quorate_native::maintenance::copy_images;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,
@@ -22,6 +23,9 @@ use crate::{
 };
 
 const SWITCH_FAILED: &str = "failed to switch the container runtime";
+
+/// Holds the archives of images that the new runtime has refused, in the data directory.
+const REFUSED_IMAGES_DIR: &str = "refused-images";
 
 /// Maximum number of pods that an error names.
 const MAX_NAMED_PODS: usize = 5;
@@ -79,7 +83,8 @@ impl Daemon {
             self.save_runtime(stored, SWITCH_FAILED)?;
             if let Some(source) = source {
                 let target = factory.open_offline(new).await.map_err(unchanged)?;
-                let images = quorate_native::maintenance::copy_images(&*source, &*target).await.map_err(unchanged)?;
+                let refused = factory.data.join(REFUSED_IMAGES_DIR);
+                let images = copy_images(&*source, &*target, &refused).await.map_err(unchanged)?;
                 tracing::info!(images, "copied the cluster's images to the new runtime");
             }
             self.save_runtime(RuntimeRecord { runtime: new, previous: Some(old) }, SWITCH_FAILED)?;

@@ -114,5 +114,24 @@ async fn root_unreadable_image_does_not_abort_a_copy_to_another_runtime() {
     let only = target.runtime.images().await.unwrap().remove(0);
     target.runtime.delete_image(&only).await.unwrap();
     damage_blob(&source);
-    assert_eq!(crate::maintenance::copy_images(&source.runtime, &target.runtime).await, Ok(0));
+    let refused = tempfile::tempdir().unwrap();
+    assert_eq!(crate::maintenance::copy_images(&source.runtime, &target.runtime, refused.path()).await, Ok(0));
+    assert_eq!(quorate_fs::list_names(refused.path()).unwrap(), [""; 0]);
+}
+
+#[tokio::test]
+async fn root_refused_image_is_kept_as_an_archive() {
+    use quorate_runtime::simulated::{Config, Simulated};
+
+    let target = TestNode::start(oci_runtimes()[0], 46).await;
+    let config = Config { node: "n1".to_owned(), pod_range: target.config.pod_range, cpus: 1, memory: 1 << 30 };
+    let source = Simulated::new(config, Arc::new(quorate_proto::testing::TestClock::new()));
+    // The configuration of a simulated image is not JSON.
+    let id = source.image("web:1").await.unwrap().unwrap().id;
+    let refused = tempfile::tempdir().unwrap();
+
+    assert_eq!(crate::maintenance::copy_images(&source, &target.runtime, refused.path()).await, Ok(0));
+    let original: Vec<bytes::Bytes> = source.export(&id).await.unwrap().try_collect().await.unwrap();
+    let kept = quorate_fs::list_paths(refused.path()).unwrap();
+    assert_eq!(kept.iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>(), [original.concat()]);
 }
