@@ -145,8 +145,13 @@ fn entries(snapshot: &Snapshot, namespace: &str, name: &str) -> Result<Map<Strin
         key,
         source,
     })?;
-    let entries = if format == CONFIG_JSON { &content["auths"] } else { &content };
-    entries.as_object().cloned().ok_or(PullSecretError::NoRegistries { secret, key })
+    let entries = if format == CONFIG_JSON { field(&content, "auths") } else { Some(&content) };
+    entries.and_then(Value::as_object).cloned().ok_or(PullSecretError::NoRegistries { secret, key })
+}
+
+/// Looks up a field in any letter case, as the kubelet does.
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object.as_object()?.iter().rev().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 /// The content of a Secret's entry for one registry.
@@ -168,7 +173,7 @@ fn credentials(image: &ImageName, entry: &Value) -> Entry {
             password: password.to_owned(),
         })
     };
-    let text = |field: &str| entry[field].as_str().filter(|text| !text.is_empty());
+    let text = |name: &str| field(entry, name)?.as_str().filter(|text| !text.is_empty());
     if let (Some(username), Some(password)) = (text("username"), text("password")) {
         return valid(username, password);
     }
@@ -209,6 +214,12 @@ mod tests {
             .into_iter()
             .map(|found| format!("{}:{}", found.username, found.password))
             .collect()
+    }
+
+    #[test]
+    fn keys_match_in_any_letter_case() {
+        let config = json!({"Auths": {"r.example": {"Username": "a", "PASSWORD": "1"}}});
+        assert_eq!(users(&[("login", CONFIG_JSON.type_, CONFIG_JSON.key, config)], "r.example/app"), ["a:1"]);
     }
 
     #[test]

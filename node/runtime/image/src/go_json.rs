@@ -53,6 +53,18 @@ pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     Ok(value)
 }
 
+/// Go decodes a repeated key into the value that it already has, so objects add up.
+fn merge(present: &mut Value, later: Value) {
+    match (present, later) {
+        (Value::Object(present), Value::Object(later)) => {
+            for (key, value) in later {
+                merge(present.entry(key).or_insert(Value::Null), value);
+            }
+        }
+        (present, later) => *present = later,
+    }
+}
+
 struct KnownFields;
 
 impl<'de> DeserializeSeed<'de> for KnownFields {
@@ -79,7 +91,7 @@ impl<'de> Visitor<'de> for KnownFields {
             };
             let value = if MAPS.contains(&field) { members.next_value()? } else { members.next_value_seed(Self)? };
             if !value.is_null() {
-                object.insert(field.to_owned(), value);
+                merge(object.entry(field).or_insert(Value::Null), value);
             }
         }
         Ok(Value::Object(object))
@@ -129,6 +141,8 @@ mod tests {
     fn last_spelling_wins_and_keys_of_maps_stay() {
         let text = b"{\"user\":\"1\",\"User\":\"2\",\"USER\":null,\"volumes\":{\"/A\":{}},\"author\":\"\xff\"}";
         assert_eq!(parse(text).unwrap(), json!({"User": "2", "Volumes": {"/A": {}}}));
+        let twice = br#"{"config":{"User":"1"},"Config":{"Env":[]}}"#;
+        assert_eq!(parse(twice).unwrap(), json!({"config": {"User": "1", "Env": []}}));
         assert!(parse(b"{} {}").is_err());
     }
 

@@ -1,8 +1,7 @@
 //! The messages of a registry's token authentication: the challenge and the token (pure).
 
 use data_encoding::BASE64URL_NOPAD;
-use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// A registry's demand for a bearer token.
 #[derive(Debug, PartialEq, Eq)]
@@ -84,13 +83,13 @@ fn unquote(value: &str) -> String {
 
 /// Returns the token in the response of a token server.
 pub(crate) fn read_token(body: &[u8]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Response {
-        token: Option<String>,
-        access_token: Option<String>,
-    }
-    let Response { token, access_token } = serde_json::from_slice(body).ok()?;
-    token.into_iter().chain(access_token).find(|token| !token.is_empty())
+    let response: Map<String, Value> = serde_json::from_slice(body).ok()?;
+    // Go clients match keys in any letter case.
+    let text = |name: &str| {
+        let values = response.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
+        values.filter_map(|(_, value)| value.as_str()).find(|token| !token.is_empty())
+    };
+    text("token").or_else(|| text("access_token")).map(str::to_owned)
 }
 
 /// Returns whether a token has the format that the Distribution registry requires: a JWT whose claim
@@ -143,6 +142,7 @@ mod tests {
         for body in [r#"{"token":"a","access_token":"b"}"#, r#"{"token":"","access_token":"a"}"#] {
             assert_eq!(read_token(body.as_bytes()).as_deref(), Some("a"), "{body}");
         }
+        assert_eq!(read_token(br#"{"Token": "a"}"#).as_deref(), Some("a"));
         assert_eq!(read_token(b"{}"), None);
     }
 
