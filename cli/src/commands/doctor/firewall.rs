@@ -64,7 +64,11 @@ mod tests {
             fix(None, "-A INPUT -j REJECT --reject-with icmp-host-prohibited\n", "").unwrap().starts_with("iptables")
         );
         assert_eq!(fix(Some(true), "", ""), None);
-        let ufw = |protocol| format!("-P INPUT DROP\n-A ufw-user-input -p {protocol} --dport 7443 -j ACCEPT\n");
+        let ufw = |protocol| {
+            format!(
+                "-P INPUT DROP\n-A INPUT -j ufw-user-input\n-A ufw-user-input -p {protocol} --dport 7443 -j ACCEPT\n"
+            )
+        };
         assert_eq!(fix(None, &ufw("tcp"), "").unwrap(), "ufw allow 7443/udp");
         assert_eq!(fix(None, &ufw("udp"), ""), None);
         let chain = "table inet site {\nchain in {\ntype filter hook input priority filter; policy drop;\n";

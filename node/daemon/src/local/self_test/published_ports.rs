@@ -1,6 +1,7 @@
 //! The check of the TCP ports that outside clients use: those of the Ingress proxy and of load balancers.
 //!
-//! A port is tested only if it accepts the node's own connection, so a failure lies in the way to it.
+//! A port is tested only if it accepts the node's own connection, so a failure lies in the way to it. A
+//! load balancer's refusal is a fault of its pods, and that of the Ingress proxy one of the node.
 //! A member on the same LAN connects to it. Without one, the probe pod does.
 
 use std::{
@@ -104,6 +105,12 @@ impl Tester {
         let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
         let mut ports = ports_in_use(&self.snapshot(), &services, &self.node.own, &local_addresses::local());
         let own_answers = join_all(ports.keys().map(|port| handshake::from_host(*port))).await;
+        for ((port, server), answer) in ports.iter().zip(&own_answers) {
+            if *server == Server::Ingress && *answer == Some(Answer::Refused) {
+                let cause = format!("the Ingress proxy does not listen at {port}");
+                return Outcome::failed(cause, "check the node's tasks in `quorate status`, and the daemon's log");
+            }
+        }
         let mut own_answers = own_answers.into_iter();
         ports.retain(|_, _| own_answers.next() == Some(Some(Answer::Open)));
         if ports.is_empty() {

@@ -2,6 +2,8 @@
 //!
 //! The rules are not simulated. They only explain a test that has failed, or warn before there is a node to test.
 
+use std::collections::BTreeMap;
+
 use quorate_objects::ports::Protocol;
 
 use crate::{
@@ -9,6 +11,9 @@ use crate::{
     kernel::{command::run, firewalld},
     pod_network::PodNetwork,
 };
+
+/// The words that precede the name of another chain.
+const JUMPS: [&str; 4] = ["-j", "-g", "jump", "goto"];
 
 /// The rules of other programs on this machine.
 #[derive(Debug, Default)]
@@ -41,12 +46,12 @@ pub struct Blocker {
     pub command: String,
 }
 
-/// A chain of nftables that is attached to a hook.
-struct BaseChain<'a> {
+/// A chain of nftables or iptables.
+struct Chain<'a> {
     /// The family and the name, such as `inet filter`.
     table: &'a str,
     name: &'a str,
-    /// The line with its hook and policy, and its rules.
+    /// The line with its hook and policy, if it has one, and its rules.
     lines: Vec<&'a str>,
 }
 
@@ -94,7 +99,7 @@ impl ForeignRules {
     #[must_use]
     pub fn blockers(&self, traffic: Traffic<'_>) -> Vec<Blocker> {
         let mut blockers = Vec::from_iter(self.iptables_blocker(traffic));
-        for chain in base_chains(&self.nftables) {
+        for chain in nftables_chains(&self.nftables) {
             // iptables keeps its rules in such chains, and cannot list a table that `nft` has changed.
             let is_of_iptables = matches!(chain.name, "INPUT" | "FORWARD") && !chain.table.starts_with("inet ");
             if !is_of_iptables || self.iptables.is_empty() {
@@ -106,17 +111,14 @@ impl ForeignRules {
         blockers
     }
 
-    /// Returns whether any rule accepts a port by its number, in a list or in a range.
+    /// Returns whether any rule for incoming packets accepts a port by its number, in a list or in a range.
     #[must_use]
     pub fn accepts_port(&self, protocol: Protocol, port: u16) -> bool {
-        let covers = |word: &str| {
-            let (first, last) = word.split_once([':', '-']).unwrap_or((word, word));
-            matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
-        };
-        self.iptables.lines().chain(self.nftables.lines()).any(|rule| {
-            let Some((_, ports)) = rule.split_once("dport") else { return false };
+        let mut rules = input_rules(&iptables_chains(&self.iptables));
+        rules.extend(input_rules(&nftables_chains(&self.nftables)));
+        rules.into_iter().any(|rule| {
             let is_accept = rule.to_ascii_lowercase().contains("accept");
-            is_accept && rule.contains(keyword(protocol)) && ports.split([' ', ',']).any(covers)
+            is_accept && rule.contains(keyword(protocol)) && has_destination_port(rule, port)
         })
     }
 
@@ -159,7 +161,7 @@ impl ForeignRules {
     }
 }
 
-impl BaseChain<'_> {
+impl Chain<'_> {
     fn blocker(&self, traffic: Traffic<'_>) -> Option<Blocker> {
         let hook = if matches!(traffic, Traffic::Forwarded(_)) { "filter hook forward" } else { "filter hook input" };
         let header = self.lines.iter().find(|line| line.starts_with("type ") && line.contains(hook))?;
@@ -189,7 +191,7 @@ impl BaseChain<'_> {
 }
 
 /// Returns the chains of other programs that see IPv4 packets.
-fn base_chains(ruleset: &str) -> Vec<BaseChain<'_>> {
+fn nftables_chains(ruleset: &str) -> Vec<Chain<'_>> {
     // The names end up in a shell command.
     let is_plain = |name: &str| name.chars().all(|letter| letter.is_ascii_alphanumeric() || " _-./".contains(letter));
     let mut chains = Vec::new();
@@ -202,10 +204,50 @@ fn base_chains(ruleset: &str) -> Vec<BaseChain<'_>> {
             let is_own = name.to_ascii_lowercase().contains(" quorate");
             table = (sees_ipv4 && !is_own && is_plain(name)).then_some(name);
         } else if let Some((table, name)) = table.zip(opened("chain ").filter(|name| is_plain(name))) {
-            chains.push(BaseChain { table, name, lines: lines.by_ref().take_while(|line| *line != "}").collect() });
+            chains.push(Chain { table, name, lines: lines.by_ref().take_while(|line| *line != "}").collect() });
         }
     }
     chains
+}
+
+fn iptables_chains(listing: &str) -> Vec<Chain<'_>> {
+    let mut rules = BTreeMap::<&str, Vec<&str>>::new();
+    for (name, rule) in listing.lines().filter_map(|line| line.strip_prefix("-A ")?.split_once(' ')) {
+        rules.entry(name).or_default().push(rule);
+    }
+    rules.into_iter().map(|(name, lines)| Chain { table: "ip filter", name, lines }).collect()
+}
+
+/// Returns the rules that a packet for this machine can reach. Docker's, for one, are for forwarded packets.
+fn input_rules<'a>(chains: &[Chain<'a>]) -> Vec<&'a str> {
+    let is_input = |chain: &&Chain<'_>| {
+        chain.name == "INPUT" || chain.lines.iter().any(|line| line.starts_with("type filter hook input"))
+    };
+    let (mut reached, mut others): (Vec<_>, Vec<_>) = chains.iter().partition(is_input);
+    let mut rules = Vec::new();
+    while let Some(chain) = reached.pop() {
+        let words: Vec<&str> = chain.lines.iter().flat_map(|rule| rule.split([' ', ','])).collect();
+        let leads_to = |name: &str| words.windows(2).any(|pair| JUMPS.contains(&pair[0]) && pair[1] == name);
+        reached.extend(others.extract_if(.., |other| other.table == chain.table && leads_to(other.name)));
+        rules.extend(&chain.lines);
+    }
+    rules
+}
+
+/// Returns whether the operand of a rule's `dport`, `--dport` or `--dports` includes a port.
+fn has_destination_port(rule: &str, port: u16) -> bool {
+    let Some((before, after)) = rule.split_once("dport") else { return false };
+    let after = after.trim_start_matches('s').trim_start();
+    let operand = match after.strip_prefix('{') {
+        Some(set) => set.split('}').next(),
+        None => after.split(' ').next(),
+    };
+    let covers = |word: &str| {
+        let (first, last) = word.split_once([':', '-']).unwrap_or((word, word));
+        matches!((first.parse::<u16>(), last.parse::<u16>()), (Ok(first), Ok(last)) if (first..=last).contains(&port))
+    };
+    let is_negated = before.ends_with("! --");
+    !is_negated && operand.is_some_and(|operand| operand.split([' ', ',']).any(covers))
 }
 
 const fn keyword(protocol: Protocol) -> &'static str {
@@ -308,10 +350,23 @@ mod tests {
             ("-A INPUT -p udp -m udp --dport 7443 -j DROP", false),
             ("-A INPUT -p udp -m udp --dport 7443 -j ACCEPT", true),
             ("-A INPUT -p udp -m multiport --dports 53,7000:8000 -j ACCEPT", true),
-            ("udp dport { 53, 7400-7500 } accept", true),
+            ("-A INPUT -p udp -m udp ! --dport 7443 -j ACCEPT", false),
+            ("-A FORWARD -j DOCKER\n-A DOCKER -p udp -m udp --dport 7443 -j ACCEPT", false),
+            ("-A INPUT -j before\n-A before -j user\n-A user -p udp -m udp --dport 7443 -j ACCEPT", true),
         ] {
             let rules = ForeignRules { iptables: rule.to_owned(), ..ForeignRules::default() };
             assert_eq!(rules.accepts_port(Protocol::Udp, 7443), expected, "{rule}");
+        }
+        for (hook, rules, expected) in [
+            ("input", "udp dport { 53, 7400-7500 } accept\n", true),
+            ("output", "udp dport 7443 accept\n", false),
+            ("input", "udp dport 53 counter packets 7443 bytes 9 accept\n", false),
+            ("input", "iifname \"eth0\" goto lan\n}\nchain lan {\nudp dport 7443 accept\n", true),
+            ("input", "}\nchain lan {\nudp dport 7443 accept\n", false),
+        ] {
+            let foreign =
+                ForeignRules { nftables: table("inet site", "in", hook, "drop", rules), ..Default::default() };
+            assert_eq!(foreign.accepts_port(Protocol::Udp, 7443), expected, "{hook}: {rules}");
         }
     }
 }
