@@ -20,6 +20,9 @@ use crate::persistent_volume;
 /// The annotation of a claim, with the node's name and the start of the hold, separated by a space.
 pub const STOPPING_ON: &str = "quorate.dev/stopping-on";
 
+/// The holder of a claim that more than one node may still use. It is no node's name, so all of them wait.
+const SEVERAL_NODES: &str = "*";
+
 /// Long enough for a node to stop a container, or to be found unreachable.
 pub const HOLD: Duration = Duration::from_secs(15);
 
@@ -41,6 +44,8 @@ pub fn shared_claims<'a>(snapshot: &'a Snapshot, pod: &Object) -> Vec<&'a Stored
 /// Adds the hold on a claim to a transaction.
 #[must_use]
 pub fn hold(txn: Txn, claim: &Stored, node: &str, wall: Timestamp) -> Txn {
+    let is_held_elsewhere = holder(&claim.object).is_some_and(|holder| holder != node);
+    let node = if is_held_elsewhere { SEVERAL_NODES } else { node };
     let mut held = claim.object.clone();
     held.set(&["metadata", "annotations", STOPPING_ON], format!("{node} {}", rfc3339(wall)));
     txn.update(claim.key.clone(), claim.modified, held.to_document())

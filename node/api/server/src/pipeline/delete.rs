@@ -81,9 +81,12 @@ fn plan_object(
         let has_ended = object.as_pod().is_finished();
         let is_forced = has_ended || grace_seconds == Some(0);
         let own_grace = object.as_pod().spec().termination_grace_period_seconds();
-        if grace_seconds.map(i64::from).or(own_grace) == Some(0)
-            && let Some(plan) = remove_running_pod(stored, node, snapshot, context.wall)
-        {
+        // A hold on a claim only gives the node time, so it replaces the node's report only on request.
+        let is_immediate = match grace_seconds {
+            Some(seconds) => seconds == 0,
+            None => own_grace == Some(0) && stopping_pod::shared_claims(snapshot, object).is_empty(),
+        };
+        if is_immediate && let Some(plan) = remove_running_pod(stored, node, snapshot, context.wall) {
             return Ok(plan);
         }
         if !is_forced || !object.finalizers().is_empty() || !is_overdue(object, node, context.wall) {

@@ -1,5 +1,6 @@
 use quorate_proto::{
     ids::NodeId,
+    kv::txn::Txn,
     rpc::{Propagation, write::DeleteOptions},
 };
 use quorate_storage::{persistent_volume, stopping_pod};
@@ -31,12 +32,21 @@ fn forced_delete_frees_the_name_and_holds_the_claims_that_other_nodes_could_moun
         let (metadata, spec) = (json!({"name": name, "namespace": "default"}), json!({"volumeName": name}));
         world.put(json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}));
     }
+    manifest["spec"]["terminationGracePeriodSeconds"] = json!(0);
     world.put(manifest);
+    world.delete("pod", "db", None).unwrap();
+    assert!(world.get("pod", "db").is_some(), "without force, the pod waits for its node's report");
     world.delete("pod", "db", Some(0)).unwrap();
     assert_eq!(world.get("pod", "db"), None);
     let (shared, local) = (world.get("pvc", "nfs").unwrap(), world.get("pvc", "local").unwrap());
     assert_eq!([stopping_pod::holder(&shared), stopping_pod::holder(&local)], [Some("n1"), None]);
     assert_eq!(stopping_pod::time_left(&shared, world.wall), Some(stopping_pod::HOLD));
+
+    // The deletion of a successor on another node must not let that node mount the claim.
+    let claim = world.snapshot.find(&quorate_objects::kinds::PERSISTENTVOLUMECLAIMS, Some("default"), "nfs").unwrap();
+    let txn = stopping_pod::hold(Txn::new(), claim, "n2", world.wall);
+    world.snapshot.commit(&txn).unwrap();
+    assert_eq!(stopping_pod::holder(&world.get("pvc", "nfs").unwrap()), Some("*"));
 }
 
 #[test]
