@@ -236,8 +236,14 @@ impl Task {
         let oversized =
             decision.operations.extract_if(.., |txn| txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN);
         for txn in oversized {
-            let reason = format!("transaction of {} bytes exceeds the limit of {MAX_TXN} bytes", txn.size());
-            decision.reasons.extend(txn.writes.first().map(|write| (write.key().clone(), reason)));
+            let reason = format!(
+                "a change of {} operations and {} bytes exceeds the limits of {MAX_OPERATIONS} and {MAX_TXN}",
+                txn.operations(),
+                txn.size()
+            );
+            // The first write may be of an object that does not exist, and that nobody would ask about.
+            let subject = reconciled.map(|object| &object.key).or(txn.writes.first().map(|write| write.key()));
+            decision.reasons.extend(subject.map(|key| (key.clone(), reason)));
         }
         decision
     }

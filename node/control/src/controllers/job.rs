@@ -87,6 +87,11 @@ pub(crate) fn is_external_pod(objects: &Snapshot, pod: &Object) -> bool {
     objects.controller_of(&JOBS, pod).is_some_and(|job| is_managed_externally(&job.object))
 }
 
+/// Returns whether a Job starts another pod while that of an unreachable node has not ended.
+pub(crate) fn replaces_lost_pods(job: &Object) -> bool {
+    Spec::parse(job).is_ok_and(|spec| spec.replaces_lost_pods())
+}
+
 /// Removes the tracking finalizer of a pod that no Job will count.
 pub(crate) fn release_abandoned_pod(
     state: &ClusterState<'_>,

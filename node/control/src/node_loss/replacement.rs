@@ -12,7 +12,10 @@ use quorate_proto::rpc::node_loss::{PodOutcome, VolumeLoss};
 use quorate_storage::{csi, persistent_volume, replicated_volume::Slot};
 use serde_json::Value;
 
-use crate::object::taint::{self, NO_EXECUTE, UNREACHABLE};
+use crate::{
+    controllers::job,
+    object::taint::{self, NO_EXECUTE, UNREACHABLE},
+};
 
 const RELEASE_HINT: &str = "once the machine is off, give its node the taint `node.kubernetes.io/out-of-service`";
 
@@ -70,7 +73,7 @@ pub(super) fn check_after_loss(
         return Err(Setback::new(PodOutcome::NotReplaced, cause, RELEASE_HINT));
     }
     // A failover deletes the volume's pods, whatever their controller and their tolerations.
-    if fails_over { Ok(()) } else { check_eviction(pod) }
+    if fails_over { Ok(()) } else { check_eviction(objects, pod) }
 }
 
 /// Checks that a pod would be created again, for any node, if it were deleted.
@@ -91,12 +94,17 @@ pub(super) fn check_controller(objects: &Snapshot, pod: &Object) -> Result<(), S
 }
 
 /// Checks that a pod is evicted from an unreachable node, and that its controller does not wait for its end.
-fn check_eviction(pod: &Object) -> Result<(), Setback> {
+fn check_eviction(objects: &Snapshot, pod: &Object) -> Result<(), Setback> {
     let unreachable = Taint { key: UNREACHABLE.to_owned(), effect: NO_EXECUTE.to_owned(), ..Taint::default() };
     let toleration = taint::tolerations(pod).into_iter().find(|own| taint::tolerates(own, &unreachable));
     if toleration.is_some_and(|toleration| toleration.toleration_seconds.is_none()) {
         let cause = "it tolerates an unreachable node without a limit";
         return Err(Setback::new(PodOutcome::NotReplaced, cause, "give the toleration `tolerationSeconds`"));
+    }
+    if objects.controller_of(&JOBS, pod).is_some_and(|job| !job::replaces_lost_pods(&job.object)) {
+        let cause = "its Job waits for the end of a lost pod, or fails with it";
+        let hint = "use a `backoffLimit` above 0, and the `podReplacementPolicy` `TerminatingOrFailed`";
+        return Err(Setback::new(PodOutcome::NotReplaced, cause, hint));
     }
     let replacing_kinds = [&REPLICASETS, &REPLICATIONCONTROLLERS, &JOBS];
     match pod.controller() {

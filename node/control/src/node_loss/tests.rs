@@ -6,7 +6,7 @@ use quorate_storage::replicated_volume::{CLASS, Health};
 use serde_json::json;
 
 use super::*;
-use crate::testing::{Cluster, deployment, statefulset};
+use crate::testing::{Cluster, deployment, job, statefulset};
 
 fn predict_n1(cluster: &Cluster, keeps_quorum: bool) -> NodeLoss {
     predict(&cluster.objects, cluster.objects.find(&NODES, None, "n1").unwrap(), keeps_quorum, cluster.context().wall)
@@ -60,4 +60,18 @@ fn pod_that_writes_to_a_host_path_moves_without_its_data() {
 
     assert_eq!(outcomes(&predict_n1(&cluster, true)), [("web", PodOutcome::MovesWithoutData, false)]);
     assert_eq!(summary(&cluster).survives, Some(false));
+}
+
+#[test]
+fn job_moves_only_if_it_replaces_a_lost_pod() {
+    for (spec, expected) in [
+        (json!({}), PodOutcome::Moves),
+        (json!({"backoffLimit": 0}), PodOutcome::NotReplaced),
+        (json!({"podReplacementPolicy": "Failed"}), PodOutcome::NotReplaced),
+    ] {
+        let mut cluster = Cluster::with_nodes(2);
+        cluster.apply(job("work", &spec));
+        cluster.run();
+        assert_eq!(predict_n1(&cluster, true).workloads[0].outcome, expected, "{spec}");
+    }
 }

@@ -53,8 +53,7 @@ impl<'a> JobPods<'a> {
         for &stored in pods {
             let pod = &stored.object;
             if pod.as_pod().is_active() {
-                let may_overlap = !spec.replace_only_terminated && spec.backoff_limit > 0;
-                let is_replaced = may_overlap && pod.as_pod().is_lost() && pod.as_pod().is_displaced();
+                let is_replaced = spec.replaces_lost_pods() && pod.as_pod().is_lost() && pod.as_pod().is_displaced();
                 if is_replaced { &mut sorted.displaced } else { &mut sorted.active }.push(stored);
                 continue;
             }
