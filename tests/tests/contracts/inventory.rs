@@ -31,7 +31,7 @@ enforces this inventory on every write, including writes to subresources and the
 - On a Node, every unlisted key in `quorate.dev` or one of its subdomains is cluster-only. Removing one that an earlier
   release stored needs `update` on `noderoles`.
 - Setting an unlisted label or annotation in `quorate.dev`, or a listed one on the wrong kind, causes a warning.
-- Nodes cannot be created through the API.
+- A Node that is created through the API has no machine and no identity.
 - Nodes, the objects that need a permission, and the namespace `kube-system` are never garbage collected, and new
   owner references on them are ignored. Deleting `kube-system` needs the permissions for those objects.
 ";
