@@ -100,6 +100,15 @@ impl DevCluster {
         Self::new(None)
     }
 
+    /// Creates a handle without any hosts, for a test that needs the native runtime.
+    ///
+    /// # Panics
+    /// If this machine cannot run dev hosts.
+    #[must_use]
+    pub fn on_native() -> Self {
+        Self::new(Some("native".to_owned()))
+    }
+
     fn new(runtimes: Option<String>) -> Self {
         let machine = MachineGuard::acquire();
         machine.ensure_no_cluster();

@@ -166,7 +166,8 @@ fn lost_packets_between_two_nodes_are_reported_by_both() {
 
 #[test]
 fn upgrade_to_a_version_that_starts_no_container_is_undone() {
-    let cluster = DevCluster::single_node();
+    // The broken version would still start containers with Docker.
+    let cluster = DevCluster::on_native().with_one_host();
     cluster.load_images();
     let package = packages::build(cluster.directory(), Behavior::StartsNoContainers, 1).unwrap();
     let _ = cluster.run_ok(&format!("upgrade {} --detach --backup backup", package.path.display()));

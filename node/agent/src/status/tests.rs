@@ -135,7 +135,7 @@ fn host_network_pod_has_node_address() {
 fn new_sandbox_is_a_transition_even_if_its_absence_was_not_reported() {
     let bound = bound("web", spec("Always"));
     let sandbox = |started| [container(Role::Sandbox, 0, RunState::Running { started: wall(started) })];
-    let before = status(&bound, &sandbox(0), None);
+    let before = compute_at(&bound, &sandbox(0), None, None, 10);
     let since = |started| {
         let patch = compute_at(&bound, &sandbox(started), None, Some(&before), 50).patch;
         patch["conditions"][0]["lastTransitionTime"].clone()

@@ -83,7 +83,7 @@ impl Metric {
             Self::WholeImageBytes => "moving a whole image, KiB",
             Self::ChangedImageBytes => "moving a changed image, KiB",
             Self::ChangedImageFraction => "moving a changed image, of the whole",
-            Self::BadLinkCost => "three nodes pull over a bad link, image sizes",
+            Self::BadLinkCost => "pull over a bad link, image sizes",
             Self::FollowerLoss => "follower lost → 9 replicas run, s",
             Self::LeaderLoss => "leader lost → 9 replicas run, s",
         }

@@ -125,7 +125,7 @@ async fn root_refused_image_is_kept_as_an_archive() {
 
     let target = TestNode::start(oci_runtimes()[0], 46).await;
     let config = Config { node: "n1".to_owned(), pod_range: target.config.pod_range, cpus: 1, memory: 1 << 30 };
-    let source = Simulated::new(config, Arc::new(quorate_proto::testing::TestClock::new()));
+    let source = Arc::new(Simulated::new(config, Arc::new(quorate_proto::testing::FakeClock::default())));
     // The configuration of a simulated image is not JSON.
     let id = source.image("web:1").await.unwrap().unwrap().id;
     let refused = tempfile::tempdir().unwrap();
