@@ -13,6 +13,9 @@ use super::{
     process,
 };
 
+/// The Docker label with the UID of a container's pod. It is empty for the self-test.
+const POD_UID_LABEL: &str = "io.kubernetes.pod.uid";
+
 /// Summary of a pod.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
@@ -157,7 +160,7 @@ pub fn ready(cluster: &DevCluster, app: &str, count: usize, hosts: &[&str]) -> R
 }
 
 /// Returns the host and the PID of every pod container, keyed by container ID. Docker adds its name and
-/// its start time.
+/// its start time. The self-test's container, which comes and goes at any time, is left out.
 ///
 /// # Panics
 /// If a `docker` command fails.
@@ -173,12 +176,16 @@ pub fn containers(cluster: &DevCluster) -> BTreeMap<String, String> {
 #[must_use]
 pub fn containers_on(cluster: &DevCluster, host: &str) -> BTreeMap<String, String> {
     if !cluster.has_docker(host) {
-        return first_processes(host).into_iter().map(|(id, pid)| (id, format!("{host} {pid}"))).collect();
+        let mut processes = first_processes(host);
+        processes.retain(|cgroup, pid| !is_native_self_test(cluster, host, cgroup, *pid));
+        return processes.into_iter().map(|(id, pid)| (id, format!("{host} {pid}"))).collect();
     }
     let mut found = BTreeMap::new();
-    let ids =
-        cluster.exec_on(host, "docker ps --quiet --no-trunc --filter label=io.kubernetes.pod.uid").expect_success();
-    let ids: Vec<_> = ids.split_whitespace().collect();
+    let list = format!("docker ps --no-trunc --filter label={POD_UID_LABEL} --format {{{{.ID}}}},{{{{.Labels}}}}");
+    let listed = cluster.exec_on(host, &list).expect_success();
+    let has_no_pod = |line: &str| line.split(',').any(|label| label.strip_suffix('=') == Some(POD_UID_LABEL));
+    let ids: Vec<_> =
+        listed.lines().filter(|line| !has_no_pod(line)).filter_map(|line| line.split(',').next()).collect();
     if ids.is_empty() {
         return found;
     }
@@ -189,6 +196,17 @@ pub fn containers_on(cluster: &DevCluster, host: &str) -> BTreeMap<String, Strin
         found.insert(id.to_owned(), format!("{host} {rest}"));
     }
     found
+}
+
+/// Returns whether a cgroup, whose first process is `pid`, belongs to the self-test of the native runtime.
+fn is_native_self_test(cluster: &DevCluster, host: &str, cgroup: &str, pid: i32) -> bool {
+    let id = cgroup.strip_suffix("-pause").unwrap_or(cgroup);
+    let path = cluster.data_dir(host).join("runtime/containers").join(id).join("container.json");
+    match fs::read(path) {
+        Ok(record) => serde_json::from_slice::<Value>(&record).unwrap()["pod"]["uid"] == "",
+        // It has been removed meanwhile. A process that outlives its record is a leak, which tests must see.
+        Err(_) => !process::is_running(pid),
+    }
 }
 
 /// Returns the first process in each cgroup of a host, keyed by the cgroup's name. Both runtimes
