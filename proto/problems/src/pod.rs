@@ -9,7 +9,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate},
     kinds::{CONFIGMAPS, Kind, NODES, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
-    pod::{READY_TO_START_CONTAINERS, container_options::has_completed, run_state},
+    pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state},
 };
 use quorate_proto::clock::Timestamp;
 use serde_json::Value;
@@ -78,7 +78,8 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     }
     // An init container that fails keeps the others waiting.
     for container in status.init_container_statuses().chain(status.container_statuses()) {
-        let finding = check_start(inspector, pod, container).or_else(|| check_restarts(pod, container, inspector.now));
+        let finding =
+            check_start(inspector, pod, container).or_else(|| check_restarts(warnings, pod, container, inspector.now));
         if let Some(finding) = finding {
             return Some(finding.tolerated(pod.creation_time(), SHORT_GRACE));
         }
@@ -135,7 +136,12 @@ const fn recovery_time(previous_run: i64) -> i64 {
     2 * previous_run + START_GRACE
 }
 
-fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) -> Option<Finding> {
+fn check_restarts(
+    warnings: &Warnings,
+    pod: &Object,
+    container: ContainerStatus<'_>,
+    now: Timestamp,
+) -> Option<Finding> {
     let state = container.state();
     let previous = container.last_state().terminated()?;
     let restarts = container.restart_count().unwrap_or_default();
@@ -148,7 +154,7 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     }
     let current_start = state.running().and_then(|running| parse_time(running["startedAt"].as_str()));
     // The node's clock may have been ahead when it started the pod.
-    if ran_in_earlier_sandbox(pod, previous, current_start.map_or(now, |start| start.max(now))) {
+    if ended_with_node(warnings, pod, previous, current_start.map_or(now, |start| start.max(now))) {
         return None;
     }
     if let Some(running) = state.running()
@@ -173,14 +179,15 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     Some(Finding::error("CrashLoop", cause).hint(hint))
 }
 
-/// Returns whether the pod got a new sandbox between the start of a run and `latest`, as it does after a
-/// reboot. That run's end is then no crash.
-fn ran_in_earlier_sandbox(pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
+/// Returns whether a run was ended by a reboot, and not by a crash: the pod got a new sandbox between the
+/// start of the run and `latest`, and the daemon did not see the old one end.
+fn ended_with_node(warnings: &Warnings, pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
     let sandbox = pod.as_pod().status().condition(READY_TO_START_CONTAINERS).filter(|sandbox| sandbox.is_true());
     let (Some(sandbox_start), Some(run_start)) = (sandbox.and_then(changed), parse_time(run.started_at())) else {
         return false;
     };
-    run_start < sandbox_start && sandbox_start <= latest
+    let sandbox_crashed = warnings.latest(pod, &[SANDBOX_CHANGED]).is_some_and(|event| event.last_seen > run_start);
+    run_start < sandbox_start && sandbox_start <= latest && !sandbox_crashed
 }
 
 /// Describes the end of a container, as the words that follow its name.

@@ -400,6 +400,22 @@ async fn sandbox_crash_recreates_sandbox_and_containers() {
     let observed = sim.runtime.list().await.unwrap();
     let new = observed.iter().find(|observed| observed.role == Role::Sandbox).unwrap();
     assert_ne!(new.id, sandbox.id);
+    assert_eq!(sim.store.events().iter().filter(|event| event.starts_with("SandboxChanged")).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sandbox_that_ended_with_the_daemon_causes_no_warning() {
+    let Sim { runtime, store, clock, running } = sim();
+    store.pod("web", web());
+    store.until_ready("web").await;
+    running.stop().await;
+    for container in runtime.list().await.unwrap() {
+        runtime.crash(&container.id, 137);
+    }
+    let _again = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, clock);
+    store.until("the container restarts", |store| restarts(store, "web") == 1).await;
+    store.until_ready("web").await;
+    assert!(!store.events().iter().any(|event| event.starts_with("SandboxChanged")), "{:?}", store.events());
 }
 
 #[tokio::test(start_paused = true)]

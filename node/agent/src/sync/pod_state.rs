@@ -18,7 +18,10 @@ use quorate_runtime::{Container, Limits, Role, RunState};
 use serde_json::Value;
 
 use crate::{
-    pod::{BoundPod, Stage, observed::current},
+    pod::{
+        BoundPod, Stage,
+        observed::{current, current_sandbox},
+    },
     probe::ContainerHealth,
     status::{
         self, ReportedStatus,
@@ -110,6 +113,9 @@ pub(crate) struct PodState {
     /// The cause of the last failure to set up the sandbox, which will be retried.
     pub(crate) setup_error: Option<Waiting>,
     pub(crate) failures: FailureBackoff,
+    /// Whether this agent has seen a sandbox of the pod run since the last stop on request. A reboot has then
+    /// not caused the need for another.
+    pub(crate) has_seen_sandbox: bool,
     /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
     /// Whether this agent has seen the pod's object disappear.
@@ -144,6 +150,8 @@ impl PodState {
         }
         self.enforce_active_deadline(bound, now, wall);
         self.observe_requests(bound, observed);
+        self.has_seen_sandbox |= current_sandbox(observed).is_some();
+        self.has_seen_sandbox &= !bound.is_stopped();
         for (container, _) in bound.containers() {
             let memory = self.containers.entry(container.name.clone()).or_default();
             let Some(current) = current(observed, &container.name) else { continue };
