@@ -100,19 +100,40 @@ fn ports_in_use(
     ports
 }
 
+/// Adds the ports at which the Ingress proxy does not listen to the outcome of all others.
+fn add_missing_proxy(others: Outcome, without_proxy: &[SocketAddrV4]) -> Outcome {
+    if without_proxy.is_empty() {
+        return others;
+    }
+    let ports: Vec<String> = without_proxy.iter().map(ToString::to_string).collect();
+    let cause = format!("the Ingress proxy does not listen at {}", ports.join(", "));
+    match others {
+        // That remedy is a command, which must stay as it is.
+        Outcome::Failed(other) => Outcome::failed(format!("{cause}, and {}", other.cause), other.fix),
+        Outcome::Passed(_) | Outcome::Skipped(_) => {
+            Outcome::failed(cause, "check the node's tasks in `quorate status`, and the daemon's log")
+        }
+    }
+}
+
 impl Tester {
     pub(super) async fn check_published_ports(&self) -> Outcome {
         let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
-        let mut ports = ports_in_use(&self.snapshot(), &services, &self.node.own, &local_addresses::local());
+        let ports = ports_in_use(&self.snapshot(), &services, &self.node.own, &local_addresses::local());
         let own_answers = join_all(ports.keys().map(|port| handshake::from_host(*port))).await;
-        for ((port, server), answer) in ports.iter().zip(&own_answers) {
-            if *server == Server::Ingress && *answer == Some(Answer::Refused) {
-                let cause = format!("the Ingress proxy does not listen at {port}");
-                return Outcome::failed(cause, "check the node's tasks in `quorate status`, and the daemon's log");
+        let mut listening = Ports::new();
+        let mut without_proxy = Vec::new();
+        for ((port, server), answer) in ports.into_iter().zip(own_answers) {
+            match answer {
+                Some(Answer::Open) => _ = listening.insert(port, server),
+                Some(Answer::Refused) if server == Server::Ingress => without_proxy.push(port),
+                _ => {}
             }
         }
-        let mut own_answers = own_answers.into_iter();
-        ports.retain(|_, _| own_answers.next() == Some(Some(Answer::Open)));
+        add_missing_proxy(self.check_from_outside(listening).await, &without_proxy)
+    }
+
+    async fn check_from_outside(&self, ports: Ports) -> Outcome {
         if ports.is_empty() {
             return Outcome::Skipped("no port of the Ingress proxy or of a load balancer is in use".to_owned());
         }
@@ -209,5 +230,24 @@ impl Tester {
         traffic.extend(has_load_balancer.then_some(Traffic::Forwarded(&self.node.network)));
         let fix = firewall_fix(&traffic, "allow these ports in the firewall between the machines of this LAN").await;
         Outcome::failed(format!("other machines cannot connect to {}", named.join(", ")), fix)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_proxy_fails_the_check_and_hides_no_other_port() {
+        let port = ["10.0.0.1:80".parse().unwrap()];
+        let skipped = Outcome::Skipped("no port is in use".to_owned());
+        assert_eq!(add_missing_proxy(skipped.clone(), &[]), skipped);
+
+        let alone = add_missing_proxy(skipped, &port);
+        assert_eq!(alone.failure().unwrap().cause, "the Ingress proxy does not listen at 10.0.0.1:80");
+
+        let both = add_missing_proxy(Outcome::failed("port 5432 is blocked", "ufw allow 5432/tcp"), &port);
+        let cause = "the Ingress proxy does not listen at 10.0.0.1:80, and port 5432 is blocked";
+        assert_eq!(both, Outcome::failed(cause, "ufw allow 5432/tcp"));
     }
 }
