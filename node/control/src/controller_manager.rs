@@ -233,19 +233,25 @@ impl Task {
             let admitted = mem::take(&mut decision.operations).into_iter();
             decision.operations = admitted.map(|txn| events::describe(txn, object, state.objects, context)).collect();
         }
-        let oversized =
-            decision.operations.extract_if(.., |txn| txn.operations() > MAX_OPERATIONS || txn.size() > MAX_TXN);
-        for txn in oversized {
-            let reason = format!(
-                "a change of {} operations and {} bytes exceeds the limits of {MAX_OPERATIONS} and {MAX_TXN}",
-                txn.operations(),
-                txn.size()
-            );
-            // The first write may be of an object that does not exist, and that nobody would ask about.
-            let subject = reconciled.map(|object| &object.key).or(txn.writes.first().map(|write| write.key()));
-            decision.reasons.extend(subject.map(|key| (key.clone(), reason)));
-        }
+        reject_oversized(&mut decision, reconciled.map(|object| &object.key));
         decision
+    }
+}
+
+/// Removes the transactions that the store would refuse, and gives the reason to the reconciled object.
+fn reject_oversized(decision: &mut Decision, reconciled: Option<&Key>) {
+    for txn in mem::take(&mut decision.operations) {
+        let reason = if txn.operations() > MAX_OPERATIONS {
+            format!("a change of {} operations exceeds the limit of {MAX_OPERATIONS}", txn.operations())
+        } else if txn.size() > MAX_TXN {
+            format!("a change of {} bytes exceeds the limit of {MAX_TXN}", txn.size())
+        } else {
+            decision.operations.push(txn);
+            continue;
+        };
+        // The first write may be of an object that does not exist, and that nobody would ask about.
+        let subject = reconciled.or(txn.writes.first().map(|write| write.key()));
+        decision.reasons.extend(subject.map(|key| (key.clone(), reason)));
     }
 }
 

@@ -1,6 +1,9 @@
 //! Tests of the work that a change causes. Every controller test also checks for missed updates.
 
-use quorate_objects::kinds::{EVENTS, PODS};
+use quorate_objects::{
+    kinds::{EVENTS, PODS},
+    object::Object,
+};
 use serde_json::json;
 
 use super::*;
@@ -136,4 +139,21 @@ fn backlog_of_one_namespace_does_not_delay_another() {
     let (decision, _) = manager.reconcile(&cluster.state(), &cluster.context(), |_| false);
     let mut written = decision.operations.iter().flat_map(|txn| &txn.writes).map(|write| write.key());
     assert!(written.any(|key| key.namespace() == Some("zoo") && key.resource() == "replicasets"));
+}
+
+#[test]
+fn oversized_change_is_dropped_and_names_the_limit_that_it_exceeds() {
+    let (cluster, _) = converged(1);
+    let pod = cluster.active("d0")[0];
+    let put = |txn: Txn, document| txn.put(pod.key.clone(), document);
+    let small = put(Txn::new(), pod.object.to_document());
+    let many = std::iter::repeat_n(pod.object.to_document(), MAX_OPERATIONS + 1).fold(Txn::new(), put);
+    let text = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a"}, "text": "a".repeat(MAX_TXN)});
+    let large = put(Txn::new(), Object::from_value(text).unwrap().to_document());
+    for (txn, unit) in [(many, "operations"), (large, "bytes")] {
+        let mut decision = Decision { operations: vec![txn, small.clone()], ..Decision::default() };
+        reject_oversized(&mut decision, None);
+        assert_eq!(decision.operations, std::slice::from_ref(&small));
+        assert!(decision.reasons[&pod.key].contains(&format!("{unit} exceeds the limit")), "{:?}", decision.reasons);
+    }
 }
