@@ -9,4 +9,4 @@ mod native;
 
 #[cfg(any(test, feature = "testing"))]
 pub use native::testing;
-pub use native::{Config, Native, PullConfig, maintenance};
+pub use native::{Config, Native, PullConfig, image_transfer, maintenance};

@@ -58,6 +58,7 @@ mod exec;
 mod features;
 mod id_range;
 mod image;
+pub mod image_transfer;
 mod kept_files;
 mod lifecycle;
 mod logs;

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeSet, future, path::Path};
 
-use quorate_native::maintenance::copy_images;
+use quorate_native::image_transfer::copy_images;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,

@@ -7,25 +7,17 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path, time::Duration};
 
-use futures_util::{
-    StreamExt as _,
-    future::{BoxFuture, join_all},
-};
+use futures_util::future::{BoxFuture, join_all};
 use nix::net::if_::if_nametoindex;
-use quorate_fs::{atomic_file, if_exists, list_names, list_paths, submounts};
+use quorate_fs::{if_exists, list_names, list_paths, submounts};
 use quorate_image::{archive, platform::Platform, store::Store};
 use quorate_proto::rpc::image::ImageName;
 use quorate_runtime::{
-    Archive, Container, LocalImage, OWNERSHIP_TAG_REPOSITORY, Runtime, RuntimeError, RuntimeFeatures,
+    Container, Runtime, RuntimeError, RuntimeFeatures,
     host::{blocking, log_links, netns},
 };
 use quorate_tar::layer;
-use tempfile::NamedTempFile;
-use tokio::{
-    fs::File,
-    io::AsyncWriteExt as _,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{Config, Native, cgroup::Cgroups, error::Context as _, machine};
 
@@ -171,109 +163,6 @@ pub fn remove_files(config: &Config) -> BoxFuture<'_, Result<(), RuntimeError>> 
     })
 }
 
-/// Copies the images that the cluster has pulled, loaded or fetched from a peer. They keep their IDs,
-/// by which pods refer to them. Returns their number. Idempotent.
-///
-/// An image that `source` cannot read or `target` refuses is skipped: no attempt would copy it, and
-/// the node must still start. If it can be read, it may be the last copy, and stays as an archive in
-/// the directory `refused`.
-///
-/// # Errors
-/// Fails if a runtime is unavailable, or an image cannot be stored. `source` is not changed.
-pub fn copy_images<'a>(
-    source: &'a dyn Runtime,
-    target: &'a dyn Runtime,
-    refused: &'a Path,
-) -> BoxFuture<'a, Result<usize, RuntimeError>> {
-    Box::pin(async move {
-        let mut images = source.images().await?;
-        images.retain(belongs_to_cluster);
-        let mut copied = 0;
-        for LocalImage { id, names, .. } in &images {
-            let Err(error) = copy_image(source, target, id).await.context(format_args!("copy the image {id}"))? else {
-                copied += 1;
-                continue;
-            };
-            let path = refused.join(format!("{}.tar", id.replace(':', "-")));
-            match save_image(source, id, &path).await? {
-                Ok(()) => tracing::warn!(id, ?names, %error, ?path, "keeping a refused image as an archive"),
-                Err(error) => tracing::warn!(id, ?names, %error, "skipping an unreadable image"),
-            }
-        }
-        Ok(copied)
-    })
-}
-
-/// Writes an image to a file. The errors are as for [`copy_image`].
-async fn save_image(source: &dyn Runtime, id: &str, path: &Path) -> Result<Result<(), RuntimeError>, RuntimeError> {
-    let mut archive = match export(source, id).await? {
-        Ok(archive) => archive,
-        Err(error) => return Ok(Err(error)),
-    };
-    let write = async {
-        let directory = atomic_file::directory_of(path);
-        atomic_file::create_directory(directory, 0o700)?;
-        let (file, temporary) = NamedTempFile::new_in(directory)?.into_parts();
-        let mut file = File::from_std(file);
-        while let Some(chunk) = archive.next().await {
-            match chunk {
-                Ok(chunk) => file.write_all(&chunk).await?,
-                Err(error) => return Ok(Err(error)),
-            }
-        }
-        file.flush().await?;
-        file.sync_all().await?;
-        temporary.persist(path)?;
-        atomic_file::sync_parent(path).map(Ok)
-    };
-    let written = write.await.context(format_args!("write {}", path.display()))?;
-    match written {
-        Ok(()) => Ok(Ok(())),
-        Err(error) if is_fault_of_node(&error) => Err(error),
-        Err(error) => source.info().await.map(|_| Err(error)),
-    }
-}
-
-/// Starts an export. The errors are as for [`copy_image`].
-async fn export(source: &dyn Runtime, id: &str) -> Result<Result<Archive, RuntimeError>, RuntimeError> {
-    match source.export(id).await {
-        Err(error) if is_fault_of_node(&error) => Err(error),
-        exported => Ok(exported),
-    }
-}
-
-const fn is_fault_of_node(error: &RuntimeError) -> bool {
-    matches!(error, RuntimeError::Unavailable { .. } | RuntimeError::Timeout { .. })
-}
-
-/// The inner error is a fault of the image, and the outer one a fault of the node.
-async fn copy_image(
-    source: &dyn Runtime,
-    target: &dyn Runtime,
-    id: &str,
-) -> Result<Result<(), RuntimeError>, RuntimeError> {
-    if target.image(id).await?.is_some() {
-        return Ok(Ok(()));
-    }
-    let archive = match export(source, id).await? {
-        Ok(archive) => archive,
-        Err(error) => return Ok(Err(error)),
-    };
-    match target.import(archive).await {
-        Ok(_) => Ok(Ok(())),
-        // An export that breaks off also gives an invalid archive, so its runtime must still be there.
-        Err(error @ RuntimeError::Rejected(_)) => source.info().await.map(|_| Err(error)),
-        Err(error) => Err(error),
-    }
-}
-
-/// An image that was built with a node's Docker Engine and then loaded has the user's tag too. It is
-/// then not owned, but may still be the cluster's only copy.
-fn belongs_to_cluster(image: &LocalImage) -> bool {
-    let is_ownership_tag = |name: &String| name.split_once(':').is_some_and(|(it, _)| it == OWNERSHIP_TAG_REPOSITORY);
-    image.owned || image.names.iter().any(is_ownership_tag)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -287,13 +176,5 @@ mod tests {
         for name in ["ssh.service", "podman.service", "cgroup.procs", "", &format!("docker-{id}.scope")] {
             assert!(!is_own_cgroup(name), "{name}");
         }
-    }
-
-    #[test]
-    fn loaded_image_is_copied_even_if_the_user_has_tagged_it() {
-        let image =
-            |names: &[&str]| LocalImage { names: names.iter().map(|&it| it.into()).collect(), ..Default::default() };
-        assert!(belongs_to_cluster(&image(&["web:1", "quorate/image:0a"])));
-        assert!(!belongs_to_cluster(&image(&["web:1", "quorate/holder:0a"])));
     }
 }

@@ -115,7 +115,7 @@ async fn root_unreadable_image_does_not_abort_a_copy_to_another_runtime() {
     target.runtime.delete_image(&only).await.unwrap();
     damage_blob(&source);
     let refused = tempfile::tempdir().unwrap();
-    assert_eq!(crate::maintenance::copy_images(&source.runtime, &target.runtime, refused.path()).await, Ok(0));
+    assert_eq!(crate::image_transfer::copy_images(&source.runtime, &target.runtime, refused.path()).await, Ok(0));
     assert_eq!(quorate_fs::list_names(refused.path()).unwrap(), [""; 0]);
 }
 
@@ -130,7 +130,7 @@ async fn root_refused_image_is_kept_as_an_archive() {
     let id = source.image("web:1").await.unwrap().unwrap().id;
     let refused = tempfile::tempdir().unwrap();
 
-    assert_eq!(crate::maintenance::copy_images(&source, &target.runtime, refused.path()).await, Ok(0));
+    assert_eq!(crate::image_transfer::copy_images(&source, &target.runtime, refused.path()).await, Ok(0));
     let original: Vec<bytes::Bytes> = source.export(&id).await.unwrap().try_collect().await.unwrap();
     let kept = quorate_fs::list_paths(refused.path()).unwrap();
     assert_eq!(kept.iter().map(|path| fs::read(path).unwrap()).collect::<Vec<_>>(), [original.concat()]);
