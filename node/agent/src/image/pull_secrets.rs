@@ -17,8 +17,11 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::rpc::image::ImageName;
-use quorate_runtime::Credentials;
-use quorate_runtime::registry_pattern::{DOCKER_HUB_HOSTS, match_len};
+use quorate_runtime::{
+    Credentials,
+    go_json::field,
+    registry_pattern::{DOCKER_HUB_HOSTS, match_len},
+};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
@@ -147,11 +150,6 @@ fn entries(snapshot: &Snapshot, namespace: &str, name: &str) -> Result<Map<Strin
     })?;
     let entries = if format == CONFIG_JSON { field(&content, "auths") } else { Some(&content) };
     entries.and_then(Value::as_object).cloned().ok_or(PullSecretError::NoRegistries { secret, key })
-}
-
-/// Looks up a field in any letter case, as the kubelet does.
-fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    object.as_object()?.iter().rev().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
 /// The content of a Secret's entry for one registry.

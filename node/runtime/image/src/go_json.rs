@@ -44,6 +44,13 @@ const FIELDS: [&str; 29] = [
 /// The fields whose keys are data.
 const MAPS: [&str; 3] = ["annotations", "Volumes", "ExposedPorts"];
 
+/// Looks up a field of an object in any letter case.
+#[must_use]
+pub fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut members = object.as_object()?.iter().rev();
+    members.find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+}
+
 /// Returns the [`FIELDS`] of a document in their usual spelling, and drops all others.
 pub(crate) fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let text = String::from_utf8_lossy(bytes);

@@ -5,7 +5,7 @@ pub mod archive;
 pub mod config;
 pub mod digest;
 pub mod document;
-mod go_json;
+pub mod go_json;
 pub mod manifest;
 pub mod platform;
 pub mod registry_pattern;

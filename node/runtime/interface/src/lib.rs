@@ -48,7 +48,7 @@ pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, R
 pub use plugin_devices::PluginDevices;
 pub use probe::{ProbeFailure, ProbeHandler, ProbeResult, Tls, UnsupportedProbe};
 pub use process::{Command, Output, Port, Process, ProcessId};
-pub use quorate_image::{archive::ArchivedImage, registry_pattern};
+pub use quorate_image::{archive::ArchivedImage, go_json, registry_pattern};
 pub use quorate_offload::KeyedLocks;
 pub use replicated_mount::{ReplicatedMount, ReplicatedMounts};
 pub use runtime::{PARALLEL_PULLS, RUNTIME_RETRY_DELAY, Runtime};

@@ -1,7 +1,8 @@
 //! The messages of a registry's token authentication: the challenge and the token (pure).
 
 use data_encoding::BASE64URL_NOPAD;
-use serde_json::{Map, Value};
+use quorate_image::go_json;
+use serde_json::Value;
 
 /// A registry's demand for a bearer token.
 #[derive(Debug, PartialEq, Eq)]
@@ -83,12 +84,8 @@ fn unquote(value: &str) -> String {
 
 /// Returns the token in the response of a token server.
 pub(crate) fn read_token(body: &[u8]) -> Option<String> {
-    let response: Map<String, Value> = serde_json::from_slice(body).ok()?;
-    // Go clients match keys in any letter case.
-    let text = |name: &str| {
-        let values = response.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
-        values.filter_map(|(_, value)| value.as_str()).find(|token| !token.is_empty())
-    };
+    let response: Value = serde_json::from_slice(body).ok()?;
+    let text = |name: &str| go_json::field(&response, name)?.as_str().filter(|token| !token.is_empty());
     text("token").or_else(|| text("access_token")).map(str::to_owned)
 }
 
