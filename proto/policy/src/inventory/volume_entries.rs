@@ -77,7 +77,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Cluster,
-        effect: "The node that is stopping a force-deleted pod, and since when. No other node mounts the claim meanwhile.",
+        effect: "The node that is stopping a force-deleted pod, or `*` for several, and since when. No other node mounts the claim meanwhile.",
     },
     Entry {
         key: "quorate.dev/last-backup",
