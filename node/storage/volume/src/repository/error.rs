@@ -28,6 +28,12 @@ const CORRUPT: [&str; 5] = [
     "not found in repository",
 ];
 
+/// The terminal code with which restic starts some lines, even in a pipe.
+const CLEAR_LINE: &str = "\x1b[2K";
+
+/// The end of the line with which restic acknowledges a signal.
+const SIGNAL_NOTICE: &str = "received, cleaning up";
+
 /// The remedy for a repository that is not the recorded one.
 const RESET_HINT: &str = "if that is intended, an administrator runs `quorate volume target reset`";
 
@@ -191,15 +197,22 @@ impl RepositoryError {
         let has = |phrases: &[&str]| phrases.iter().any(|phrase| lowercase.contains(phrase));
         let detail = text[..text.floor_char_boundary(MAX_DETAIL)].to_owned();
         let location = location.to_owned();
+        // restic reports an interrupted search for a key or a snapshot as one that has found none. A wrong
+        // password would in turn be taken for a repository that somebody has replaced.
+        let is_interrupted = code == TIMED_OUT || stderr.contains(SIGNAL_NOTICE);
+        let is_wrong_password = code == 12 || has(&["wrong password or no key found"]);
+        let is_missing_snapshot = has(&["no matching id found", "failed to load snapshot"]);
         match code {
+            _ if is_interrupted && (is_wrong_password || is_missing_snapshot) => {
+                Self::Unreachable { detail: "restic was interrupted before it had read the repository".to_owned() }
+            }
             3 => Self::Incomplete { detail },
             10 => Self::NoRepository { location },
             11 => Self::Locked { detail },
-            12 => Self::WrongPassword { location },
-            _ if has(&["wrong password or no key found"]) => Self::WrongPassword { location },
+            _ if is_wrong_password => Self::WrongPassword { location },
             _ if has(&["repository is already locked"]) => Self::Locked { detail },
             _ if has(&["unable to open config file"]) && has(&ABSENT) => Self::NoRepository { location },
-            _ if has(&["no matching id found", "failed to load snapshot"]) => Self::NoSnapshot { detail },
+            _ if is_missing_snapshot => Self::NoSnapshot { detail },
             _ if has(&CORRUPT) => Self::Damaged { detail },
             _ if has(&FULL) => Self::DiskFull { detail },
             _ if has(&DENIED) => Self::Denied { detail },
@@ -217,7 +230,9 @@ impl RepositoryError {
 fn plain_text(stderr: &str) -> String {
     let unframe =
         |line: &str| serde_json::from_str::<JsonMessage>(line).map_or_else(|_| line.to_owned(), |json| json.message);
+    let stderr = stderr.replace(CLEAR_LINE, "");
     let mut lines: Vec<String> = stderr.lines().map(unframe).collect();
+    lines.retain(|line| !line.ends_with(SIGNAL_NOTICE));
     // The notices of retries would fill the detail before the error that ended them.
     lines.sort_by_key(|line| line.contains("returned error, retrying"));
     one_line(&lines.join(" ").replace(char::is_control, " "))
@@ -226,6 +241,12 @@ fn plain_text(stderr: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn interrupted_restic_is_quoted_without_its_terminal_codes() {
+        let stderr = "\x1b[2Ksignal interrupt received, cleaning up\n\x1b[2KFatal: unable to open repository\n";
+        assert_eq!(plain_text(stderr), "Fatal: unable to open repository");
+    }
 
     #[test]
     fn messages_of_old_and_new_releases_are_classified() {
@@ -242,6 +263,9 @@ mod tests {
             (1, r#"{"message_type":"exit_error","code":1,"message":"failed to load snapshot 888d4f75"}"#, "NoSnapshot"),
             (3, "open a/f: permission denied", "Incomplete"),
             (12, "", "WrongPassword"),
+            (124, "Fatal: wrong password or no key found", "Unreachable"),
+            (12, "signal terminated received, cleaning up\nFatal: wrong password or no key found", "Unreachable"),
+            (124, "Fatal: failed to load snapshot 888d4f75: context canceled", "Unreachable"),
             (1, "Fatal: /timeout is damaged", "Failed"),
         ];
         for (code, stderr, expected) in cases {
