@@ -56,6 +56,8 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) termination: Option<&'a Termination>,
     /// The result of the last request for a signal.
     pub(crate) signal: Option<&'a SentSignal>,
+    /// The ID of the first sandbox that this agent has seen run.
+    pub(crate) first_sandbox: Option<&'a str>,
     /// The node's address.
     pub(crate) host: Ipv4Addr,
     pub(crate) ipv6: Ipv6Config,
@@ -68,10 +70,22 @@ impl StatusInputs<'_> {
     /// Hashes the inputs, to detect whether the status must be recomputed.
     fn fingerprint(self) -> u64 {
         // Destructured without `..` so that a new field cannot be forgotten.
-        let Self { bound, observed, readiness, waiting, termination, signal, host, ipv6, machine, scheme } = self;
+        let Self {
+            bound,
+            observed,
+            readiness,
+            waiting,
+            termination,
+            signal,
+            first_sandbox,
+            host,
+            ipv6,
+            machine,
+            scheme,
+        } = self;
         let mut hasher = DefaultHasher::new();
         (bound.version(), observed, readiness, waiting, termination, signal).hash(&mut hasher);
-        (host, ipv6, machine, scheme).hash(&mut hasher);
+        (first_sandbox, host, ipv6, machine, scheme).hash(&mut hasher);
         hasher.finish()
     }
 }

@@ -508,6 +508,7 @@ impl SyncLoop {
             waiting: &plan.waiting,
             termination: worker.completed_termination(observed),
             signal: worker.state.signal.as_ref(),
+            first_sandbox: worker.state.first_sandbox.as_deref(),
             host: self.config.host_address,
             ipv6: self.config.ipv6,
             machine: info.as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info),

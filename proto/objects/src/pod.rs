@@ -40,7 +40,7 @@ pub const START_ON_ATTACH: &str = "quorate.dev/start-on-attach";
 /// The annotation of a pod that rebalancing evicts. The value is the node for its replacement.
 pub const REBALANCE_TO: &str = "quorate.dev/rebalance-to";
 
-/// The reason of the event about a sandbox that has ended while its node's daemon kept running.
+/// The reason of [`READY_TO_START_CONTAINERS`] if the previous sandbox has ended while the daemon kept running.
 pub const SANDBOX_CHANGED: &str = "SandboxChanged";
 
 /// The condition of a pod whose sandbox is running.

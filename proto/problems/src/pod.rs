@@ -78,8 +78,7 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     }
     // An init container that fails keeps the others waiting.
     for container in status.init_container_statuses().chain(status.container_statuses()) {
-        let finding =
-            check_start(inspector, pod, container).or_else(|| check_restarts(warnings, pod, container, inspector.now));
+        let finding = check_start(inspector, pod, container).or_else(|| check_restarts(pod, container, inspector.now));
         if let Some(finding) = finding {
             return Some(finding.tolerated(pod.creation_time(), SHORT_GRACE));
         }
@@ -136,12 +135,7 @@ const fn recovery_time(previous_run: i64) -> i64 {
     2 * previous_run + START_GRACE
 }
 
-fn check_restarts(
-    warnings: &Warnings,
-    pod: &Object,
-    container: ContainerStatus<'_>,
-    now: Timestamp,
-) -> Option<Finding> {
+fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) -> Option<Finding> {
     let state = container.state();
     let previous = container.last_state().terminated()?;
     let restarts = container.restart_count().unwrap_or_default();
@@ -154,7 +148,7 @@ fn check_restarts(
     }
     let current_start = state.running().and_then(|running| parse_time(running["startedAt"].as_str()));
     // The node's clock may have been ahead when it started the pod.
-    if ended_with_node(warnings, pod, previous, current_start.map_or(now, |start| start.max(now))) {
+    if ended_with_node(pod, previous, current_start.map_or(now, |start| start.max(now))) {
         return None;
     }
     if let Some(running) = state.running()
@@ -181,13 +175,15 @@ fn check_restarts(
 
 /// Returns whether a run was ended by a reboot, and not by a crash: the pod got a new sandbox between the
 /// start of the run and `latest`, and the daemon did not see the old one end.
-fn ended_with_node(warnings: &Warnings, pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
+fn ended_with_node(pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
     let sandbox = pod.as_pod().status().condition(READY_TO_START_CONTAINERS).filter(|sandbox| sandbox.is_true());
+    if sandbox.is_some_and(|sandbox| sandbox.reason() == Some(SANDBOX_CHANGED)) {
+        return false;
+    }
     let (Some(sandbox_start), Some(run_start)) = (sandbox.and_then(changed), parse_time(run.started_at())) else {
         return false;
     };
-    let sandbox_crashed = warnings.latest(pod, &[SANDBOX_CHANGED]).is_some_and(|event| event.last_seen > run_start);
-    run_start < sandbox_start && sandbox_start <= latest && !sandbox_crashed
+    run_start < sandbox_start && sandbox_start <= latest
 }
 
 /// Describes the end of a container, as the words that follow its name.

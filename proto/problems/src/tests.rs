@@ -179,16 +179,11 @@ fn reboots_are_no_crash_loop() {
 
 #[test]
 fn sandbox_that_keeps_dying_is_a_crash_loop() {
-    let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(2)});
+    let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "reason": "SandboxChanged",
+        "lastTransitionTime": ago(2)});
     let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": ago(1)});
     let pod = with(pod("a", true, 1, &crashed(running(1))), &json!({"status": {"conditions": [sandbox, ready]}}));
-    // The older event is about an earlier sandbox.
-    for (age, expected) in [(2, "Error Deployment CrashLoop"), (1000, "")] {
-        let fields = json!({"type": "Warning", "reason": "SandboxChanged", "lastTimestamp": ago(age),
-            "involvedObject": {"kind": "Pod", "name": "a", "uid": "Pod-a"}});
-        let objects = [deployment(1, vec![pod.clone()]), vec![object("event", "a.1", &fields)]].concat();
-        assert_eq!(summary(&objects), expected, "{age}");
-    }
+    assert_eq!(summary(&deployment(1, vec![pod])), "Error Deployment CrashLoop");
 }
 
 #[test]

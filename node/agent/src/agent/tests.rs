@@ -400,11 +400,31 @@ async fn sandbox_crash_recreates_sandbox_and_containers() {
     let observed = sim.runtime.list().await.unwrap();
     let new = observed.iter().find(|observed| observed.role == Role::Sandbox).unwrap();
     assert_ne!(new.id, sandbox.id);
-    assert_eq!(sim.store.events().iter().filter(|event| event.starts_with("SandboxChanged")).count(), 1);
+}
+
+fn sandbox_reason(status: &serde_json::Value) -> Option<&str> {
+    let mut conditions = status["conditions"].as_array().unwrap().iter();
+    conditions.find(|condition| condition["type"] == "PodReadyToStartContainers").unwrap()["reason"].as_str()
 }
 
 #[tokio::test(start_paused = true)]
-async fn sandbox_that_ended_with_the_daemon_causes_no_warning() {
+async fn every_crash_of_a_sandbox_appears_in_the_status() {
+    let sim = sim();
+    sim.store.pod("web", web());
+    sim.store.until_ready("web").await;
+    assert_eq!(sandbox_reason(&sim.store.status("web").unwrap()), None);
+    for crashes in 1..=3 {
+        let listed = sim.runtime.list().await.unwrap();
+        let sandbox = listed.iter().find(|observed| observed.role == Role::Sandbox && observed.is_running()).unwrap();
+        sim.runtime.crash(&sandbox.id, 137);
+        sim.store.until("the container restarts", |store| restarts(store, "web") == crashes).await;
+        sim.store.until_ready("web").await;
+        assert_eq!(sandbox_reason(&sim.store.status("web").unwrap()), Some("SandboxChanged"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn sandbox_that_ended_with_the_daemon_is_no_crash() {
     let Sim { runtime, store, clock, running } = sim();
     store.pod("web", web());
     store.until_ready("web").await;
@@ -415,7 +435,7 @@ async fn sandbox_that_ended_with_the_daemon_causes_no_warning() {
     let _again = RunningAgent::start(Arc::new(Arc::clone(&runtime)), &store, clock);
     store.until("the container restarts", |store| restarts(store, "web") == 1).await;
     store.until_ready("web").await;
-    assert!(!store.events().iter().any(|event| event.starts_with("SandboxChanged")), "{:?}", store.events());
+    assert_eq!(sandbox_reason(&store.status("web").unwrap()), None);
 }
 
 #[tokio::test(start_paused = true)]

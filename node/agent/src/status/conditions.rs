@@ -5,7 +5,7 @@
 
 use quorate_objects::{
     accessors::PodStatus,
-    pod::{NODE_CONDITIONS, READY_TO_START_CONTAINERS, RESIZE_IN_PROGRESS, RESIZE_PENDING, run_state},
+    pod::{NODE_CONDITIONS, READY_TO_START_CONTAINERS, RESIZE_IN_PROGRESS, RESIZE_PENDING, SANDBOX_CHANGED, run_state},
 };
 use quorate_policy::workload::disruption_budget::DISRUPTION_TARGET;
 use quorate_proto::clock::{Timestamp, rfc3339};
@@ -104,7 +104,9 @@ fn ready_to_start_containers(inputs: StatusInputs<'_>, phase: Phase, before: Opt
         Some(RunState::Running { started }) => Some(*started),
         _ => None,
     };
-    Condition { holds, changed, ..Condition::met(READY_TO_START_CONTAINERS) }
+    let is_replacement = sandbox.zip(inputs.first_sandbox).is_some_and(|(sandbox, first)| sandbox.id != first);
+    let reason = if is_replacement { SANDBOX_CHANGED } else { "" };
+    Condition { holds, changed, reason, ..Condition::met(READY_TO_START_CONTAINERS) }
 }
 
 /// Returns whether the pod has running containers, and all are frozen on request.

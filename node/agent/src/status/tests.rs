@@ -74,6 +74,7 @@ fn compute_at(
         waiting: &waiting,
         termination: None,
         signal: None,
+        first_sandbox: None,
         host: [192, 0, 2, 1].into(),
         machine: MachineCapacity::default(),
         scheme: "docker",

@@ -12,7 +12,7 @@ use futures_util::{
     future::{self, BoxFuture, Shared},
 };
 use parking_lot::{Mutex, MutexGuard};
-use quorate_objects::{meta::quantity::Quantity, pod::SANDBOX_CHANGED};
+use quorate_objects::meta::quantity::Quantity;
 use quorate_offload::{FairSlots, Slot};
 use quorate_proto::kv::txn::Revision;
 use quorate_runtime::{
@@ -265,7 +265,7 @@ impl ActionExecutor {
                 };
                 Ok(Outcome::Mounted(MountedVolumes { version, rotate_at: repeat_at, paths, replicated }))
             }
-            Action::StartSandbox { sandbox, is_replacement } => {
+            Action::StartSandbox(sandbox) => {
                 // Checked first, because this failure says nothing about the node's health.
                 sandbox.hostname_override().map_err(ActionError::sandbox)?;
                 let started = self.start_sandbox(&sandbox).await;
@@ -273,10 +273,6 @@ impl ActionExecutor {
                     self.sandbox_check.request();
                 }
                 started.map_err(ActionError::sandbox)?;
-                if is_replacement {
-                    let event = Event::warning(SANDBOX_CHANGED, "The pod's sandbox has stopped, and was created again");
-                    self.record_event(pod, event).await;
-                }
                 Ok(Outcome::SandboxStarted)
             }
             Action::Start { container, images, field, address, replicated } => {

@@ -63,8 +63,8 @@ const UNHEALTHY_EXIT_CODE: i32 = 1;
 pub(crate) enum Action {
     /// Creates or updates the pod's volumes.
     Mount { volumes: Vec<Volume>, tokens: Vec<TokenFile>, version: u64, rotate_at: Option<Instant> },
-    /// Starts the pod sandbox. `is_replacement` means that the agent has seen the previous one end.
-    StartSandbox { sandbox: Box<SandboxSpec>, is_replacement: bool },
+    /// Starts the pod sandbox.
+    StartSandbox(Box<SandboxSpec>),
     /// Pulls the images if necessary, then creates and starts a container. `address` is that of
     /// the sandbox, unless the pod uses the host network. The start is given up if one of the mounts
     /// in `replicated` is withdrawn meanwhile.
@@ -98,7 +98,7 @@ impl Action {
     pub(crate) const fn name(&self) -> &'static str {
         match self {
             Self::Mount { .. } => "mount",
-            Self::StartSandbox { .. } => "start_sandbox",
+            Self::StartSandbox(_) => "start_sandbox",
             Self::Start { .. } => "start_container",
             Self::PostStart { .. } => "post_start",
             Self::UpdateLimits { .. } => "update_limits",
@@ -113,7 +113,7 @@ impl Action {
     /// Returns the slot that the action occupies. Actions in the same slot are mutually exclusive.
     pub(crate) fn slot(&self) -> &str {
         match self {
-            Self::StartSandbox { .. } => POD_SLOT,
+            Self::StartSandbox(_) => POD_SLOT,
             Self::Mount { .. } => MOUNT_SLOT,
             Self::Unmount => UNMOUNT_SLOT,
             Self::Start { container, .. } => &container.name,
@@ -285,7 +285,7 @@ fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, con
         // Any container that still runs belongs to a lost sandbox and was planned to stop above.
         let running = observed.iter().any(|container| container.is_running());
         if !running && context.busy.is_empty() && plan.actions.is_empty() {
-            plan_sandbox_start(bound, observed, memory, context, &mut plan);
+            plan_sandbox_start(bound, observed, context, &mut plan);
         }
         mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
         return plan;
@@ -496,17 +496,13 @@ fn is_finished(decisions: &[(&core::Container, Stage, ContainerAction)]) -> bool
     failed || (!decisions.is_empty() && mains.all(|(_, _, decision)| matches!(decision, ContainerAction::Done { .. })))
 }
 
-fn plan_sandbox_start(
-    bound: &BoundPod,
-    observed: &[&Container],
-    memory: &PodState,
-    context: Context<'_>,
-    plan: &mut PodPlan,
-) {
+fn plan_sandbox_start(bound: &BoundPod, observed: &[&Container], context: Context<'_>, plan: &mut PodPlan) {
     let sandboxes = observed.iter().filter(|container| container.role == Role::Sandbox);
     let attempt = sandboxes.map(|container| container.attempt.saturating_add(1)).max().unwrap_or(0);
-    let sandbox = Box::new(runtime_spec::sandbox_spec(bound, context.config, attempt));
-    plan.push_action(context, Action::StartSandbox { sandbox, is_replacement: memory.has_seen_sandbox });
+    plan.push_action(
+        context,
+        Action::StartSandbox(Box::new(runtime_spec::sandbox_spec(bound, context.config, attempt))),
+    );
 }
 
 /// Sets the waiting reason of the containers that will start once the pod is set up.

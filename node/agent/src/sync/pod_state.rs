@@ -113,9 +113,9 @@ pub(crate) struct PodState {
     /// The cause of the last failure to set up the sandbox, which will be retried.
     pub(crate) setup_error: Option<Waiting>,
     pub(crate) failures: FailureBackoff,
-    /// Whether this agent has seen a sandbox of the pod run since the last stop on request. A reboot has then
-    /// not caused the need for another.
-    pub(crate) has_seen_sandbox: bool,
+    /// The ID of the first sandbox that this agent has seen run since the last stop on request. Any other has
+    /// replaced one that crashed, and not one that a reboot has ended.
+    pub(crate) first_sandbox: Option<String>,
     /// When the deletion was first observed.
     pub(crate) deleting: Option<Instant>,
     /// Whether this agent has seen the pod's object disappear.
@@ -150,8 +150,11 @@ impl PodState {
         }
         self.enforce_active_deadline(bound, now, wall);
         self.observe_requests(bound, observed);
-        self.has_seen_sandbox |= current_sandbox(observed).is_some();
-        self.has_seen_sandbox &= !bound.is_stopped();
+        if bound.is_stopped() {
+            self.first_sandbox = None;
+        } else if self.first_sandbox.is_none() {
+            self.first_sandbox = current_sandbox(observed).map(|sandbox| sandbox.id.clone());
+        }
         for (container, _) in bound.containers() {
             let memory = self.containers.entry(container.name.clone()).or_default();
             let Some(current) = current(observed, &container.name) else { continue };

@@ -115,7 +115,7 @@ impl Case {
 fn summarize(plan: &PodPlan) -> Vec<String> {
     let one = |action: &Action| match action {
         Action::Mount { .. } => "mount".to_owned(),
-        Action::StartSandbox { sandbox, .. } => format!("start sandbox {}", sandbox.attempt),
+        Action::StartSandbox(sandbox) => format!("start sandbox {}", sandbox.attempt),
         Action::Start { container, .. } => format!("start {} {}", container.name, container.attempt),
         Action::PostStart { id, .. } => format!("begin {id}"),
         Action::UpdateLimits { id, .. } => format!("limit {id}"),
