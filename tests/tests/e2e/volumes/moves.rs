@@ -110,6 +110,26 @@ fn check_drain_of_retained_volume(cluster: &DevCluster, claim: &str) {
 }
 
 #[test]
+fn node_accepts_a_move_after_a_power_cut_that_follows_the_deletion_of_its_last_volume() {
+    let cluster = DevCluster::up();
+    cluster.load_images();
+    files::deploy_filled(&cluster, "deleted");
+    let target = node_of(&cluster, "deleted");
+    let volume = summary(&cluster, "deleted")["volume"].as_str().unwrap().to_owned();
+    let _ = cluster.run_ok(&format!("cordon {target}"));
+    let expected = files::deploy_filled(&cluster, "files");
+    let _ = cluster.run_ok(&format!("uncordon {target}"));
+
+    let _ = cluster.run_ok("delete deployment/deleted pvc/deleted");
+    let _ = cluster.run_ok(&format!("wait pv/{volume} --for delete --timeout 120s"));
+    power_cycle(&cluster, &target);
+    let _ = cluster.run_ok(&format!("wait node/{target} --for condition=Ready --timeout 120s"));
+
+    let _ = cluster.run_ok(&format!("volume move files {target}"));
+    assert_eq!(files::describe(&directory(&cluster, "files")), expected);
+}
+
+#[test]
 fn drain_moves_a_database_with_all_acknowledged_commits() {
     let cluster = DevCluster::up();
     cluster.load_guestbook_images();

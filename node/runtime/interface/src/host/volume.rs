@@ -83,16 +83,18 @@ pub fn unmount(dir: &Path, uid: &str) -> Result<(), RuntimeError> {
     clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove the volumes of pod {uid}"), error))
 }
 
-/// Removes a persistent volume and all that is in it.
+/// Removes a persistent volume and all that is in it. Every step is durable, because the volume's object is
+/// deleted next, and nothing would remove what a power cut restores.
 pub fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
     let clear = || {
-        submounts::unmount_and_remove(&volumes_dir(dir).join(component(name)?))?;
-        // The volume's object is deleted next, so nothing would remove data that a power cut restores.
+        let path = volumes_dir(dir).join(component(name)?);
+        // This marker without the data would look like a missing disk, and the node would accept no copies.
+        durable::remove(&created_marker(dir, name))?;
+        submounts::unmount_and_remove(&path)?;
         if_exists(durable::sync_with_parents(dir, &volumes_dir(dir)))?;
         // The marker of the last move or restore goes after the data, which it may keep from being adopted.
-        if_exists(fs::remove_file(volumes_dir(dir).join(COPY_MARKERS).join(name)))?;
-        if_exists(fs::remove_file(tombstone(dir, name)))?;
-        if_exists(fs::remove_file(created_marker(dir, name))).map(drop)
+        durable::remove(&volumes_dir(dir).join(COPY_MARKERS).join(name))?;
+        durable::remove(&tombstone(dir, name))
     };
     clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove persistent volume {name}"), error))
 }

@@ -201,6 +201,17 @@ fn missing_persistent_volume_is_not_recreated() {
 }
 
 #[test]
+fn interrupted_removal_does_not_look_like_a_missing_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = persistent(dir.path(), "kept", RemappedRoot::default()).unwrap();
+    // A directory in place of this marker fails the step after the data's removal.
+    fs::create_dir_all(volumes_dir(dir.path()).join(COPY_MARKERS).join("kept")).unwrap();
+    remove(dir.path(), "kept").unwrap_err();
+    assert!(!data.exists());
+    assert!(!created_marker(dir.path(), "kept").exists());
+}
+
+#[test]
 fn migrated_volume_is_not_recreated_until_it_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("migrated")).unwrap();
