@@ -160,12 +160,24 @@ impl ChaosCluster {
         Ok(())
     }
 
+    /// Returns whether a node serves a linearizable read now.
+    pub(super) async fn serves(&self, node: usize) -> bool {
+        let Some(link) = self.nodes.connection(node).await else { return false };
+        let read = timeout(REQUEST_TIMEOUT, link.session.get(&key("ready", 0), false)).await;
+        matches!(read, Ok(Ok(_)))
+    }
+
+    /// Returns what all processes of a node have logged. It is empty for etcd.
+    pub(super) fn log(&self, node: usize) -> Result<String, BoxError> {
+        let StoreCluster::Quorate(cluster) = &self.cluster else { return Ok(String::new()) };
+        Ok(std::fs::read_to_string(cluster.directory().join(format!("n{node}.log")))?)
+    }
+
     /// Returns the panic messages in the nodes' logs.
     pub(super) fn panics(&self) -> Result<Vec<String>, BoxError> {
-        let StoreCluster::Quorate(cluster) = &self.cluster else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         for node in 0..3 {
-            let log = std::fs::read_to_string(cluster.directory().join(format!("n{node}.log")))?;
+            let log = self.log(node)?;
             let mut lines = log.lines();
             while let Some(line) = lines.find(|line| line.contains(" panicked at ")) {
                 found.push(format!("n{node}: {line} {}", lines.next().unwrap_or_default()));

@@ -112,6 +112,8 @@ async fn force_leader(world: &mut ChaosCluster, node: usize) -> Result<(), BoxEr
             return Ok(());
         }
         world.kill(leader)?;
+        // A leader that returns before the others' election timeout would win again.
+        world.leader().await?;
         world.start(leader)?;
         world.wait_until_all_serving().await?;
     }

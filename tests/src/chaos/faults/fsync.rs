@@ -1,9 +1,9 @@
 //! `fsync` failures.
 //!
-//! A node must exit when a sync fails and must never retry it, because the kernel marks the lost
-//! pages as written.
+//! A node must stop its store when a sync fails and must never retry it, because the kernel marks the
+//! lost pages as written. It exits if it is still starting, and otherwise serves from memory.
 //!
-//! Invariant: the process exits by itself, and its data is intact when it restarts without the
+//! Invariant: the store stops by itself, and its data is intact when the node restarts without the
 //! fault.
 
 use std::{path::Path, time::Duration};
@@ -24,8 +24,11 @@ use crate::{
 /// Debian's libfiu libraries, preloaded into the daemon.
 const LIBRARIES: [&str; 2] = ["/usr/lib/fiu/fiu_run_preload.so", "/usr/lib/fiu/fiu_posix_preload.so"];
 
-/// Time allowed for a daemon under write load to exit when its syncs fail intermittently.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time allowed for a daemon under write load to stop its store when its syncs fail intermittently.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a daemon logs when it has fenced its store for a failed disk.
+const FENCED_MESSAGE: &str = "node serves from memory";
 
 pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<FaultOutcome, BoxError> {
     if matches!(world.cluster, StoreCluster::Etcd(_)) {
@@ -47,30 +50,41 @@ pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<Fa
     };
     sleep(round.delay).await;
     world.kill(node)?;
+    let log_start = world.log(node)?.len();
     world.start_with(node, &launch)?;
-    let until = Instant::now() + EXIT_TIMEOUT;
-    let status = loop {
-        let process = world.cluster.process(node).ok_or("the node was not started")?;
-        if let Some(status) = process.try_wait()? {
-            break status;
-        }
-        if Instant::now() > until {
-            return Err(format!("n{node} kept running for {} s although its syncs fail", EXIT_TIMEOUT.as_secs()).into());
-        }
-        sleep(Duration::from_millis(20)).await;
-    };
-    if status.success() {
-        return Err(format!("n{node} exited successfully although a sync failed").into());
-    }
-    world.nodes.mark_down(node);
+    let reaction = wait_until_store_stops(world, node, log_start).await?;
     world.mark_fault();
     let recovery_time = world.wait_for_recovery().await?;
     world.start(node)?;
     Ok(FaultOutcome {
         description: format!(
-            "{}, {call} fails with probability {probability}: it exited with {status}",
+            "{}, {call} fails with probability {probability}: {reaction}",
             describe_nodes(&[node], leader)
         ),
         recovery_time: Some(recovery_time),
     })
+}
+
+/// Waits until a node has exited or fenced its store, and leaves it down. Returns what it did.
+async fn wait_until_store_stops(world: &mut ChaosCluster, node: usize, log_start: usize) -> Result<String, BoxError> {
+    let until = Instant::now() + STOP_TIMEOUT;
+    while Instant::now() < until {
+        let process = world.cluster.process(node).ok_or("the node was not started")?;
+        if let Some(status) = process.try_wait()? {
+            if status.success() {
+                return Err(format!("n{node} exited successfully although a sync failed").into());
+            }
+            world.nodes.mark_down(node);
+            return Ok(format!("it exited with {status}"));
+        }
+        if world.log(node)?[log_start..].contains(FENCED_MESSAGE) {
+            if world.serves(node).await {
+                return Err(format!("n{node} served a linearizable read after a sync failed").into());
+            }
+            world.kill(node)?;
+            return Ok("it fenced its store".to_owned());
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Err(format!("n{node} kept its store for {} s although its syncs fail", STOP_TIMEOUT.as_secs()).into())
 }
