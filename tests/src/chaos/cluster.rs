@@ -160,7 +160,7 @@ impl ChaosCluster {
         Ok(())
     }
 
-    /// Returns whether a node serves a linearizable read now.
+    /// Returns whether a node serves a linearizable read now. A refusal and a timeout count alike.
     pub(super) async fn serves(&self, node: usize) -> bool {
         let Some(link) = self.nodes.connection(node).await else { return false };
         let read = timeout(REQUEST_TIMEOUT, link.session.get(&key("ready", 0), false)).await;

@@ -5,7 +5,7 @@
 //!
 //! Invariant: the node's monotonic clock does not change.
 
-use std::{fs, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use quorate_host::clock::SystemClock;
 use quorate_proto::clock::Clock as _;
@@ -62,14 +62,13 @@ pub(super) async fn inject(world: &mut ChaosCluster, round: &Round) -> Result<Fa
     clock.set(DAY)?;
     let node = targets(FaultTarget::Follower, world.leader().await?, round.choice).first().copied().unwrap_or(0);
     let launch = LaunchOptions { environment: clock.environment(), ..LaunchOptions::default() };
-    let log = directory.join(format!("n{node}.log"));
     world.kill(node)?;
-    let log_offset = fs::read_to_string(&log)?.len();
+    let log_offset = world.log(node)?.len();
     world.start_with(node, &launch)?;
     world.wait_until_all_serving().await?;
     // The node says so once it has compared its clock with the others.
     let deadline = world.now() + u64::try_from(NOTICE_TIMEOUT.as_micros())?;
-    while !fs::read_to_string(&log)?.get(log_offset..).is_some_and(|log| log.contains("ahead of the cluster's time")) {
+    while !world.log(node)?.get(log_offset..).is_some_and(|log| log.contains("ahead of the cluster's time")) {
         if world.now() > deadline {
             return Err(format!("n{node} was started with its clock a day ahead, but its log does not say so").into());
         }
