@@ -8,6 +8,7 @@ mod check;
 mod firewall;
 mod foreign_rules;
 mod health;
+mod inspection;
 mod originals;
 mod reconcile;
 mod repair;
@@ -24,9 +25,9 @@ pub use self::{
     check::{HostConfig, Violation},
     foreign_rules::{Blocker, ForeignRules, Traffic},
     health::HostFaults,
+    inspection::inspect,
     originals::start_recording,
     reconcile::HostReconciler,
-    repair::inspect,
     requirement::Requirement,
     undo::{Extent, release},
 };

@@ -33,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// A slow check is followed by a pause that is this many times as long, up to a limit. That bounds the
 /// cost on a machine whose routes change all the time.
 const PAUSE_FACTOR: u32 = 4;
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 /// The work that is due.
 #[derive(Default)]

@@ -7,9 +7,8 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::future::BoxFuture;
 use ipnet::IpNet;
-use quorate_objects::dual_stack::{DualStack, Family};
+use quorate_objects::dual_stack::Family;
 use quorate_proto::error::chain;
 use tokio::task::spawn_blocking;
 
@@ -25,7 +24,7 @@ use crate::{
     error::CommandError,
     kernel::{command, local_route, netlink::Netlink, nft, sysctl, tun::TunDevice},
     pod_network::PodNetwork,
-    topology::{Mode, TUN_DEVICE, gateway},
+    topology::{Mode, gateway},
     tunnel::Tunnel,
 };
 
@@ -189,47 +188,14 @@ pub(crate) async fn load_bridge_netfilter() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Checks the machine of a running node, and changes nothing. The firewall, the rules for forwarded
-/// traffic and the routes to `direct` nodes are left out, because only the daemon knows what they should be.
-///
-/// # Errors
-/// Fails if the links or routes cannot be listed.
-pub fn inspect(mut config: HostConfig) -> BoxFuture<'static, io::Result<Vec<Violation>>> {
-    Box::pin(async move {
-        let state = observe(&Netlink::connect()?, &config.network).await?;
-        let tunnel = state.links.iter().find(|link| link.name == TUN_DEVICE);
-        // A node relays, whatever its flags say, if the kernel lacks a feature.
-        if tunnel.is_none() && !nft::is_installed(Family::Ipv4) {
-            config.mode = Mode::Relay;
-            config.network.dual_stack = DualStack::default();
-        }
-        // The daemon chose the MTU when it started, and the uplink may have changed since.
-        config.mtu = tunnel.and_then(|link| u16::try_from(link.mtu).ok()).unwrap_or(config.mtu);
-        let bridge = KnownBridge::update(None, &config.network, &state);
-        let mut violations = Check {
-            config: &config,
-            topology: None,
-            forwarding: None,
-            bridge: bridge.as_ref(),
-            state: &state,
-            read_setting: &sysctl::read,
-        }
-        .violations();
-        if is_ruleset_missing(&config) {
-            violations
-                .push(Violation::without_repair(Requirement::Ruleset, "the nftables rules are missing".to_owned()));
-        }
-        Ok(violations)
-    })
-}
-
 /// Returns whether a table that the node needs is missing or empty.
 pub(super) fn is_ruleset_missing(config: &HostConfig) -> bool {
     let is_needed = |family: Family| family == Family::Ipv4 || config.network.dual_stack.is_enabled();
     config.mode != Mode::Relay && Family::ALL.into_iter().any(|family| is_needed(family) && !nft::is_installed(family))
 }
 
-async fn observe(netlink: &Netlink, network: &PodNetwork) -> io::Result<HostState> {
+/// Reads the links and routes that concern the pod network.
+pub(super) async fn observe(netlink: &Netlink, network: &PodNetwork) -> io::Result<HostState> {
     let ranges = cluster_ranges(network);
     let is_relevant =
         move |route: IpNet| route.prefix_len() == 0 || ranges.iter().any(|range: &IpNet| range.contains(&route));
