@@ -141,8 +141,7 @@ impl LockedTokenFile<'_> {
 
     /// Deletes the tokens, if there are any.
     pub(crate) fn remove(&self) -> Result<(), ApiError> {
-        let removed = fs::remove_file(&self.file.path).and_then(|()| atomic_file::sync_parent(&self.file.path));
-        if_exists(removed).map(drop).map_err(|error| self.file.error(&error))
+        atomic_file::remove_durable(&self.file.path).map_err(|error| self.file.error(&error))
     }
 }
 

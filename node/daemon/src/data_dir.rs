@@ -357,9 +357,7 @@ impl DataDir {
     }
 
     fn remove_record(&self) -> Result<(), DataDirError> {
-        let path = self.path.join("node.json");
-        let removed = fs::remove_file(&path).and_then(|()| atomic_file::sync_parent(&path));
-        ignore_not_found(path, removed)
+        remove(self.path.join("node.json"))
     }
 
     /// Removes the keys, the store and a worker's local copy after the node has left. The record
@@ -499,9 +497,7 @@ impl DataDir {
     /// # Errors
     /// Fails if the file cannot be removed.
     pub(crate) fn unfence(&self) -> Result<(), DataDirError> {
-        let path = self.path.join("fenced.json");
-        let removed = fs::remove_file(&path).and_then(|()| File::open(&self.path)?.sync_all());
-        removed.map_err(|source| DataDirError::File { path, doing: "remove", source })
+        remove(self.path.join("fenced.json"))
     }
 
     /// Saves a value as a JSON object with a checksum over all other fields, so that any version
@@ -565,6 +561,11 @@ fn strip_checksum(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Treats `NotFound` from a removal as success.
+/// Durably removes a file, if it exists.
+fn remove(path: PathBuf) -> Result<(), DataDirError> {
+    atomic_file::remove_durable(&path).map_err(|source| DataDirError::File { path, doing: "remove", source })
+}
+
 fn ignore_not_found(path: PathBuf, removed: io::Result<()>) -> Result<(), DataDirError> {
     if_exists(removed).map(drop).map_err(|source| DataDirError::File { path, doing: "remove", source })
 }

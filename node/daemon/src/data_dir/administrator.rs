@@ -3,13 +3,10 @@
 //! They are saved before the node's own files. Otherwise a power cut could leave a complete cluster
 //! for which nobody has credentials.
 
-use std::fs;
-
-use quorate_fs::atomic_file;
 use quorate_mesh::UserIdentity;
 use quorate_proto::error::chain;
 
-use super::{DataDir, DataDirError, MAX_RECORD, ignore_not_found, read, write};
+use super::{DataDir, DataDirError, MAX_RECORD, read, remove, write};
 
 const FILE: &str = "administrator.pem";
 
@@ -38,8 +35,6 @@ impl DataDir {
     /// # Errors
     /// Fails if the file cannot be removed.
     pub(crate) fn remove_administrator(&self) -> Result<(), DataDirError> {
-        let path = self.path.join(FILE);
-        let removed = fs::remove_file(&path).and_then(|()| atomic_file::sync_parent(&path));
-        ignore_not_found(path, removed)
+        remove(self.path.join(FILE))
     }
 }

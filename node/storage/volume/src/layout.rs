@@ -426,11 +426,7 @@ async fn write(path: &Path, text: &str) -> Result<(), VolumeError> {
 }
 
 async fn remove_file(path: &Path) -> Result<(), VolumeError> {
-    files::blocking("remove", path, |path| {
-        if_exists(fs::remove_file(path))?;
-        if_exists(atomic_file::sync_parent(path)).map(drop)
-    })
-    .await
+    files::blocking("remove", path, atomic_file::remove_durable).await
 }
 
 async fn rename(from: &Path, to: &Path) -> Result<(), VolumeError> {

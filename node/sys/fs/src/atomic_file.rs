@@ -10,6 +10,8 @@ use std::{
     path::Path,
 };
 
+use crate::if_exists;
+
 /// The name prefix of a file that is being written.
 const TEMPORARY_PREFIX: &str = ".quorate-new-";
 
@@ -46,6 +48,17 @@ fn replace(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
     file.write_all(contents)?;
     file.as_file().sync_all()?;
     file.persist(path).map(drop).map_err(|error| error.error)
+}
+
+/// Removes a file, if it exists, so that a power failure does not bring it back. It syncs in either
+/// case, because an earlier call may have been interrupted before that.
+///
+/// # Errors
+/// Fails on an I/O error. A missing directory is not one.
+pub fn remove_durable(path: &Path) -> io::Result<()> {
+    if_exists(fs::remove_file(path))?;
+    if_exists(sync_parent(path))?;
+    Ok(())
 }
 
 /// Makes the creation, renaming or removal of `path` durable.
@@ -114,6 +127,18 @@ mod tests {
         fs::create_dir(&path).unwrap();
         write(&path, b"new").unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn removal_tolerates_only_what_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        write(&path, b"old").unwrap();
+        remove_durable(&path).unwrap();
+        assert!(!path.exists());
+        remove_durable(&path).unwrap();
+        remove_durable(&directory.path().join("missing/file")).unwrap();
+        remove_durable(directory.path()).unwrap_err();
     }
 
     #[test]

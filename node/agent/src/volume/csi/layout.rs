@@ -151,8 +151,7 @@ impl Layout {
     /// `volumesInUse` that has been withdrawn.
     pub(super) fn remove_record(&self, key: &str) -> Result<(), CsiError> {
         let path = self.records_dir().join(record_name(key));
-        remove_file(&path)?;
-        atomic_file::sync_parent(&path).map_err(|error| CsiError::io("remove", &path, &error))
+        atomic_file::remove_durable(&path).map_err(|error| CsiError::io("remove", &path, &error))
     }
 
     pub(super) fn create_staging(&self, record: &Record) -> Result<(), CsiError> {

@@ -26,7 +26,7 @@ use std::{
 };
 
 use nix::mount::MsFlags;
-use quorate_fs::{if_exists, list_names, submounts, tree};
+use quorate_fs::{atomic_file, if_exists, list_names, submounts, tree};
 
 use quorate_objects::pod::container_options::FileOwner;
 
@@ -89,12 +89,12 @@ pub fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
     let clear = || {
         let path = volumes_dir(dir).join(component(name)?);
         // This marker without the data would look like a missing disk, and the node would accept no copies.
-        durable::remove(&created_marker(dir, name))?;
+        atomic_file::remove_durable(&created_marker(dir, name))?;
         submounts::unmount_and_remove(&path)?;
         if_exists(durable::sync_with_parents(dir, &volumes_dir(dir)))?;
         // The marker of the last move or restore goes after the data, which it may keep from being adopted.
-        durable::remove(&volumes_dir(dir).join(COPY_MARKERS).join(name))?;
-        durable::remove(&tombstone(dir, name))
+        atomic_file::remove_durable(&volumes_dir(dir).join(COPY_MARKERS).join(name))?;
+        atomic_file::remove_durable(&tombstone(dir, name))
     };
     clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove persistent volume {name}"), error))
 }

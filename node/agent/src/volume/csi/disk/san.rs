@@ -172,8 +172,7 @@ impl San {
     async fn remove(&self, handle: &str) -> Result<(), DiskError> {
         let path = self.path(handle);
         let removed = layout::blocking(move || {
-            let removed = fs::remove_file(&path).and_then(|()| atomic_file::sync_parent(&path));
-            removed.map_err(|error| CsiError::io("remove", &path, &error))
+            atomic_file::remove_durable(&path).map_err(|error| CsiError::io("remove", &path, &error))
         });
         Ok(removed.await?)
     }

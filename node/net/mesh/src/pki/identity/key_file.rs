@@ -3,12 +3,7 @@
 //! Invariant: writes are atomic and durable on return. A file that is accessible to other users is
 //! never read.
 
-use std::{
-    fs::{self, File},
-    io::{self, Read},
-    os::unix::fs::PermissionsExt,
-    path::Path,
-};
+use std::{fs::File, io::Read, os::unix::fs::PermissionsExt, path::Path};
 
 use quorate_fs::{atomic_file, if_exists};
 use zeroize::Zeroizing;
@@ -42,9 +37,5 @@ pub(crate) fn read(directory: &Path, name: &str) -> Result<Option<Zeroizing<Vec<
 /// Durably removes a file, if it exists.
 pub(crate) fn remove(directory: &Path, name: &str) -> Result<(), IdentityError> {
     let path = directory.join(name);
-    let removed = match fs::remove_file(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        removed => removed.and_then(|()| File::open(directory)?.sync_all()),
-    };
-    removed.map_err(|source| IdentityError::File { path, doing: "removed", source })
+    atomic_file::remove_durable(&path).map_err(|source| IdentityError::File { path, doing: "removed", source })
 }

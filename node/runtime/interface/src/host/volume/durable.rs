@@ -6,8 +6,6 @@ use std::{
     path::Path,
 };
 
-use quorate_fs::{atomic_file, if_exists};
-
 /// Writes a small file below `dir` and syncs it. A power cut during the call can leave it empty.
 pub(crate) fn write(dir: &Path, path: &Path, contents: &[u8]) -> io::Result<()> {
     if let Some(parent) = path.parent() {
@@ -16,12 +14,6 @@ pub(crate) fn write(dir: &Path, path: &Path, contents: &[u8]) -> io::Result<()> 
     let mut file = File::create(path)?;
     file.write_all(contents)?;
     sync_with_parents(dir, path)
-}
-
-/// Removes a file, if it exists. It syncs in either case, because an earlier call may have ended before that.
-pub(crate) fn remove(path: &Path) -> io::Result<()> {
-    if_exists(fs::remove_file(path))?;
-    if_exists(atomic_file::sync_parent(path)).map(drop)
 }
 
 /// Syncs `path`, and the directories up to the one that contains `dir`, because any of them may be
