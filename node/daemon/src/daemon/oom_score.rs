@@ -2,7 +2,7 @@
 //!
 //! A node whose daemon is killed loses its Services, its DNS and its vote, so the kernel must kill
 //! any pod first. The score is the kubelet's, just below that of pod sandboxes. Containers do not
-//! inherit it, because the engine starts them.
+//! inherit it, because their runtime gives them their own.
 
 use std::{fs, io, path::Path};
 

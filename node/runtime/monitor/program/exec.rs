@@ -1,18 +1,19 @@
 //! The `exec` mode, which waits for a command that an OCI runtime starts in the background.
 //!
 //! Its arguments are the PID file that the runtime writes, the name that this file gets once the
-//! runtime has succeeded, and the runtime's command line. The runtime inherits its stdio.
+//! runtime has succeeded, the command's `oom_score_adj`, and the runtime's command line. The runtime
+//! inherits its stdio.
 //!
 //! If [`READER_LOCK`] exists beside the PID file, the daemon keeps it locked while it reads the command's output.
 //! Afterwards the output is discarded here, so that a restart of the daemon sends the command no `SIGPIPE`.
 //! If [`DETACHED`] exists there too, that goes on after the command's exit, for its background processes.
 
 use std::{
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
-    process::{Command, ExitCode},
+    process::{Command, ExitCode, ExitStatus},
     thread::{self, JoinHandle},
 };
 
@@ -23,6 +24,7 @@ const NOT_STARTED: u8 = 126;
 
 const READER_LOCK: &str = "reader.lock";
 const DETACHED: &str = "detached";
+const OOM_SCORE: &str = "/proc/self/oom_score_adj";
 const OUTPUTS: [&str; 2] = ["/proc/self/fd/1", "/proc/self/fd/2"];
 
 /// Returns the command's exit code, or 128 plus the number of the signal that killed it.
@@ -36,8 +38,8 @@ pub fn main(arguments: &[OsString]) -> ExitCode {
 }
 
 fn run(arguments: &[OsString]) -> io::Result<u8> {
-    let [pid_file, started_file, runtime, runtime_arguments @ ..] = arguments else {
-        return Err(io::Error::other("expected two files and a command line"));
+    let [pid_file, started_file, oom_score, runtime, runtime_arguments @ ..] = arguments else {
+        return Err(io::Error::other("expected two files, an OOM score and a command line"));
     };
     sys::become_subreaper()?;
     let reader_lock = Path::new(pid_file).with_file_name(READER_LOCK);
@@ -48,7 +50,7 @@ fn run(arguments: &[OsString]) -> io::Result<u8> {
             discarders.push(discard_after_reader(&reader_lock, pipe)?);
         }
     }
-    if !Command::new(runtime).args(runtime_arguments).status()?.success() {
+    if !run_with_oom_score(Command::new(runtime).args(runtime_arguments), oom_score)?.success() {
         // The runtime has written the cause to stderr.
         return Ok(NOT_STARTED);
     }
@@ -62,6 +64,16 @@ fn run(arguments: &[OsString]) -> io::Result<u8> {
         discarders.into_iter().for_each(|thread| drop(thread.join()));
     }
     Ok(code)
+}
+
+/// Runs the OCI runtime with the command's OOM score. crun sets none for a command, which would
+/// otherwise inherit the daemon's and outlast all pods when memory runs out.
+fn run_with_oom_score(runtime: &mut Command, score: &OsStr) -> io::Result<ExitStatus> {
+    let own_score = fs::read(OOM_SCORE)?;
+    fs::write(OOM_SCORE, score.as_encoded_bytes())?;
+    let status = runtime.status()?;
+    fs::write(OOM_SCORE, own_score)?;
+    Ok(status)
 }
 
 /// Opens the reading end of a pipe, and empties it once `reader_lock` is free.

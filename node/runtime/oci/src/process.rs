@@ -60,6 +60,15 @@ pub struct Exec {
 #[serde(transparent)]
 pub struct ExecProcess(Document);
 
+impl ExecProcess {
+    /// Returns the container's `oom_score_adj`. crun ignores it in a process file, so the caller must run
+    /// the OCI runtime with this score.
+    #[must_use]
+    pub const fn oom_score(&self) -> i32 {
+        self.0.oom_score_adj
+    }
+}
+
 /// The restrictions that all processes of a container share.
 pub(crate) struct Confinement {
     pub(crate) capabilities: CapabilitySet,

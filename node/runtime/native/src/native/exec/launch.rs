@@ -181,7 +181,8 @@ pub(super) async fn run(request: Request) -> Result<Launched, RuntimeError> {
 }
 
 fn spawn(request: &Request) -> Result<Spawned, RuntimeError> {
-    let files = StartFiles::create(request, &process(request)?).context("write a command's files")?;
+    let process = process(request)?;
+    let files = StartFiles::create(request, &process).context("write a command's files")?;
     let Command { stdin, tty, options, .. } = &request.command;
     let console = tty.then(|| UnixListener::bind(files.console_socket()));
     let console = console.transpose().context("create a console socket")?;
@@ -194,7 +195,7 @@ fn spawn(request: &Request) -> Result<Spawned, RuntimeError> {
     }
 
     // The waiter may outlive its handle and the daemon.
-    let mut command = tokio::process::Command::from(waiter_program(request, &files).into_command());
+    let mut command = tokio::process::Command::from(waiter_program(request, &process, &files).into_command());
     let has_input = *stdin && !tty && !options.is_detached;
     let pipes = Pipes::connect(&mut command, has_input).context("create a command's pipes")?;
     let mut waiter = command.spawn().context("start the monitor program")?;
@@ -240,9 +241,10 @@ fn process(request: &Request) -> Result<ExecProcess, RuntimeError> {
     config.exec(&exec).map_err(|error| rejected(&error))
 }
 
-fn waiter_program(request: &Request, files: &StartFiles) -> Program {
+fn waiter_program(request: &Request, process: &ExecProcess, files: &StartFiles) -> Program {
     let mut waiter = Program::new(&request.pod.monitor_program).arg0("quorate-monitor");
     waiter = waiter.arg("exec").arg(files.path(PID_FILE)).arg(files.path(STARTED_FILE));
+    waiter = waiter.arg(process.oom_score().to_string());
     waiter = waiter.arg(&request.container.runtime).arg("--root").arg(&request.container.state_root);
     waiter = waiter.args(["exec", "--detach", "--pid-file"]).arg(files.path(PID_FILE));
     waiter = waiter.arg("--process").arg(files.path(PROCESS_FILE));

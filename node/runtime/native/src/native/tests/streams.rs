@@ -155,6 +155,20 @@ async fn commands_work(node: &TestNode, sandbox: SandboxSpec) {
 }
 
 #[tokio::test]
+async fn root_command_has_the_oom_score_of_its_container() {
+    for oci_runtime in oci_runtimes() {
+        let node = TestNode::start(oci_runtime, 47).await;
+        let mut spec = spec(&node, IDLE).await;
+        spec.limits.oom_score = 700;
+        let id = start(&node, &spec).await;
+        let outcome = finish(exec(&node, &id, "busybox cat /proc/self/oom_score_adj", false).await).await;
+        assert_eq!(outcome.stdout, "700\n");
+        let checked = probe(&node, &id, "busybox grep -qx 700 /proc/self/oom_score_adj", TIMEOUT).await.unwrap();
+        assert!(checked.is_ok(), "{checked:?}");
+    }
+}
+
+#[tokio::test]
 async fn root_native_commands_work() {
     for oci_runtime in oci_runtimes() {
         commands_work(&TestNode::start(oci_runtime, 20).await, sandbox_spec("web")).await;
