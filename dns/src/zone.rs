@@ -137,7 +137,8 @@ impl Zone {
         if let Ok(version) = TXT::try_from(SPECIFICATION.to_owned()) {
             zone.add(zone.cluster_name(&["dns-version"]), RData::TXT(version), SERVICE_TTL, false);
         }
-        for service in sources.services {
+        // This runs after every change of an endpoint, and looking up each Service's object would dominate it.
+        for service in sources.services.iter().filter(|service| needs_records(service)) {
             match sources.objects.and_then(|objects| objects.find(&SERVICES, Some(&service.namespace), &service.name)) {
                 Some(stored) => _ = backstop::run_on(Component::DnsZone, stored, || zone.add_service(service)),
                 None => zone.add_service(service),
@@ -322,6 +323,15 @@ impl Zone {
             above = next;
         }
         Some(self.names.entry(name).or_default())
+    }
+}
+
+/// Returns whether a Service may have records other than those of its cluster IP. Most have none.
+fn needs_records(service: &ServiceEndpoints) -> bool {
+    match &service.address {
+        ServiceAddress::Cluster(_) => service.pods.iter().any(|pod| pod.hostname.is_some()),
+        ServiceAddress::Headless | ServiceAddress::Name(_) => true,
+        ServiceAddress::Pending => false,
     }
 }
 

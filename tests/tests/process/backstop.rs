@@ -33,7 +33,8 @@ fn object(kind: &str, name: &str, labels: &Value) -> String {
     let template = json!({"metadata": {"labels": {"app": name}}, "spec": pod});
     let (version, spec) = match kind {
         "Pod" => ("v1", pod),
-        "Service" => ("v1", json!({"selector": {"app": name}, "ports": [{"port": 80}]})),
+        // The DNS zone does no work on a Service that has only a cluster IP.
+        "Service" => ("v1", json!({"clusterIP": "None", "selector": {"app": name}, "ports": [{"port": 80}]})),
         _ => ("apps/v1", json!({"selector": {"matchLabels": {"app": name}}, "template": template})),
     };
     json!({"apiVersion": version, "kind": kind, "metadata": {"name": name, "labels": labels}, "spec": spec}).to_string()
