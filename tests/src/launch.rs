@@ -3,7 +3,12 @@
 use std::{
     fs::File,
     hash::{BuildHasher as _, RandomState},
+    mem,
     net::{Ipv4Addr, TcpListener, UdpSocket},
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -107,21 +112,42 @@ pub(crate) fn daemon_without_runtime(
     Ok(command)
 }
 
-/// Returns ports that are currently free for both UDP and TCP. They are below the ephemeral range, so
-/// no client's socket takes one before its daemon starts, or while that restarts.
+/// Returns ports that are currently free for both UDP and TCP, and reserves them until this process
+/// ends. They are below the ephemeral range, so neither another test nor a client's socket takes one
+/// before its daemon starts, or while that restarts.
 ///
 /// # Errors
 /// If too few ports can be bound.
 pub fn free_ports<const COUNT: usize>() -> Result<[u16; COUNT], BoxError> {
     const FIRST: u16 = 10_000;
     const CANDIDATES: u16 = 20_000;
-    let is_free = |port: &u16| {
-        let address = (Ipv4Addr::UNSPECIFIED, *port);
-        UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
-    };
-    // A random start keeps concurrent tests apart.
+    // A random start keeps a test away from the clients of one that has just ended.
     let start = (RandomState::new().hash_one(()) % u64::from(CANDIDATES)) as u16;
     let candidates = (0..CANDIDATES).map(|offset| FIRST + (start + offset) % CANDIDATES);
-    let ports: Vec<u16> = candidates.filter(is_free).take(COUNT).collect();
+    let ports: Vec<u16> = candidates.filter(|port| reserve_port(*port)).take(COUNT).collect();
     ports.try_into().map_err(|_| format!("fewer than {COUNT} ports are free").into())
+}
+
+/// Reserves a port for this process, and returns whether it was free.
+fn reserve_port(port: u16) -> bool {
+    // Like a port, an abstract socket belongs to the network namespace, and is released at exit.
+    let name = SocketAddr::from_abstract_name(format!("quorate-test-port-{port}"));
+    let Ok(reservation) = name.and_then(|name| UnixDatagram::bind_addr(&name)) else { return false };
+    let address = (Ipv4Addr::UNSPECIFIED, port);
+    if UdpSocket::bind(address).is_err() || TcpListener::bind(address).is_err() {
+        return false;
+    }
+    mem::forget(reservation);
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_is_not_handed_out_again_before_its_daemon_binds_it() {
+        let [port] = free_ports().unwrap();
+        assert!(!reserve_port(port));
+    }
 }
