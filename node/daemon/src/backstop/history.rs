@@ -4,7 +4,10 @@
 //!
 //! Invariant: every streak ends in a skipped object or in safe mode, whose duration doubles each time.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_objects::backstop::Component;
 use quorate_proto::limits::backoff::Backoff;
@@ -18,6 +21,10 @@ const MAX_UNEXPLAINED: u32 = 3;
 /// Number of crashes in a streak that start safe mode anyway. A tenant can create objects faster than
 /// they are skipped.
 const MAX_CRASHES: u32 = 12;
+
+/// Number of crashes in which a component must have been at work for safe mode to pause it. A death
+/// without warning also names whatever ran on the other threads.
+const CRASHES_BEFORE_PAUSE: u32 = 2;
 
 /// Maximum number of suspected objects, and of skipped ones. The oldest is forgotten first.
 const MAX_FAULTS: usize = 64;
@@ -76,8 +83,8 @@ struct Streak {
     crashes: u32,
     /// The crashes since an object was last skipped.
     unexplained: u32,
-    /// The components that were at work in those crashes.
-    involved: BTreeSet<Component>,
+    /// The number of those crashes in which each component was at work.
+    involved: BTreeMap<Component, u32>,
     safe_modes: u32,
 }
 
@@ -104,7 +111,10 @@ impl History {
         let streak = &mut self.streak;
         streak.crashes += 1;
         streak.unexplained += 1;
-        streak.involved.extend(crash.sites.iter().map(|site| site.component));
+        let at_work: BTreeSet<Component> = crash.sites.iter().map(|site| site.component).collect();
+        for component in at_work {
+            *streak.involved.entry(component).or_default() += 1;
+        }
         if has_skipped && streak.crashes < MAX_CRASHES {
             streak.unexplained = 0;
             streak.involved.clear();
@@ -113,7 +123,12 @@ impl History {
             return None;
         }
 
-        let paused: BTreeSet<Component> = streak.involved.iter().chain(policy.always_paused).copied().collect();
+        let mut paused: BTreeSet<Component> = policy.always_paused.iter().copied().collect();
+        for (component, crashes) in &streak.involved {
+            if *crashes >= CRASHES_BEFORE_PAUSE {
+                paused.insert(*component);
+            }
+        }
         if paused.is_empty() {
             return None;
         }
@@ -178,6 +193,17 @@ mod tests {
         let mut history = History::default();
         let zone = Site { component: Component::DnsZone, object: None };
         let last = [(); 3].map(|()| crash(&mut history, std::slice::from_ref(&zone)))[2].take();
+        assert_eq!(last.unwrap().paused, [Component::Agent, Component::DnsZone].into());
+    }
+
+    #[test]
+    fn safe_mode_spares_a_component_that_was_at_work_in_only_one_crash() {
+        let mut history = History::default();
+        let pass = |component| Site { component, object: None };
+        crash(&mut history, &[]);
+        crash(&mut history, &[pass(Component::DnsZone), pass(Component::Problems)]);
+        let routing_of_one_service = Site { component: Component::Services, ..agent_on("web") };
+        let last = crash(&mut history, &[pass(Component::DnsZone), pass(Component::Services), routing_of_one_service]);
         assert_eq!(last.unwrap().paused, [Component::Agent, Component::DnsZone].into());
     }
 
