@@ -16,7 +16,7 @@ use quorate_objects::{
     upgrade::Upgrade,
 };
 use quorate_problems::{
-    CLUSTER_KIND, NO_QUORUM,
+    CLUSTER_KIND, NO_QUORUM, OBJECTS_UNCHECKED,
     certificate::{self, Certificate, CertificateError},
 };
 use quorate_proto::{
@@ -35,11 +35,8 @@ pub(crate) const HEARTBEAT_TASK: &str = "heartbeat";
 /// Returns everything that is wrong now, for all namespaces and without a limit.
 pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestamp) -> Vec<Problem> {
     let cluster = Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: health.cluster.to_string() };
-    let mut found = backstop::run_pass(Component::Problems, || check_objects(snapshot, now)).unwrap_or_else(|| {
-        let cause = format!("{} checks no object, because that has crashed its daemon repeatedly", health.answered);
-        let fault = NodeFault::SafeMode;
-        vec![Finding::error(fault.condition_type(), cause).hint(fault.hint()).into_problem(cluster.clone())]
-    });
+    let checked = backstop::run_pass(Component::Problems, || check_objects(snapshot, now));
+    let mut found = checked.unwrap_or_else(|| explain_unchecked(snapshot, &cluster, &health.answered));
     for finding in check_cluster(snapshot, health) {
         found.push(finding.into_problem(cluster.clone()));
     }
@@ -79,6 +76,20 @@ fn check_objects(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let mut found = quorate_problems::find(snapshot, now);
     found.extend(certificate::find(snapshot, now, read_certificate));
     found.extend(tls_settings::find(snapshot, now));
+    found
+}
+
+/// Returns the problems that stand for those of the objects while safe mode pauses their check.
+fn explain_unchecked(snapshot: &Snapshot, cluster: &Subject, own_node: &str) -> Vec<Problem> {
+    let cause = format!("{own_node} is in safe mode, and looks for no problems of workloads, volumes or other nodes");
+    let unchecked = Finding::error(OBJECTS_UNCHECKED, cause).hint("ask another node, or wait until safe mode ends");
+    let mut found = vec![unchecked.into_problem(cluster.clone())];
+    // The Node's condition has the same text, but the Node is among the unchecked objects.
+    if let Some(notice) = backstop::notices(snapshot).safe_mode {
+        let fault = NodeFault::SafeMode;
+        let finding = Finding::error(fault.condition_type(), notice).hint(fault.hint());
+        found.push(finding.into_problem(node_subject(own_node)));
+    }
     found
 }
 

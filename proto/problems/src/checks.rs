@@ -17,6 +17,9 @@ use crate::{
 /// The reason of the problem that the responding node has no quorum.
 pub const NO_QUORUM: &str = "NoQuorum";
 
+/// The reason of the problem that the responding node has left out the problems that objects show.
+pub const OBJECTS_UNCHECKED: &str = "ObjectsUnchecked";
+
 /// Returns the problems that the objects of a snapshot show, in the order of [`sort`]. It does not
 /// look inside certificates, which [`crate::certificate::find`] does.
 #[must_use]

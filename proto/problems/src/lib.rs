@@ -30,7 +30,7 @@ mod warnings;
 pub mod workload;
 
 pub use self::{
-    checks::{NO_QUORUM, find, sort},
+    checks::{NO_QUORUM, OBJECTS_UNCHECKED, find, sort},
     report::CLUSTER_KIND,
     warnings::Warnings,
 };

@@ -145,6 +145,18 @@ fn crashes_that_name_no_object_lead_to_safe_mode() {
 }
 
 #[test]
+fn safe_mode_is_explained_while_it_pauses_the_search_for_problems() {
+    let mut node = Supervised::single_node();
+    node.cluster.kill("n1");
+    node.cluster.set_environment(vec![("INJECT_QUORATE_FAULTS".to_owned(), "Problems".to_owned())]);
+    node.cluster.start("n1", None);
+    let problems = node.wait_for("problems -o json", "", |problems| problems.contains("SafeMode"));
+    for fact in ["ObjectsUnchecked", "a panic at node/daemon/src/backstop/injection.rs", AGENT.name] {
+        assert!(problems.contains(fact), "{problems}");
+    }
+}
+
+#[test]
 fn three_members_outlive_an_object_that_crashes_each_of_them() {
     let mut members = Supervised::new();
     members.cluster.bootstrap();

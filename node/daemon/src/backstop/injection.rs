@@ -2,6 +2,7 @@
 //!
 //! If [`VARIABLE`] is set, an object with the label `fault.test/COMPONENT` crashes that component,
 //! in the way that the label's value names. `COMPONENT` is the name of a variant, such as `DnsZone`.
+//! If the variable's value is such a name, every pass of that component panics.
 
 use std::{env, hint::black_box, panic::panic_any, sync::LazyLock};
 
@@ -15,14 +16,18 @@ const VARIABLE: &str = "INJECT_QUORATE_FAULTS";
 /// The prefix of a fault that strikes between two objects.
 const UNNAMED: &str = "unnamed-";
 
-static IS_ENABLED: LazyLock<bool> = LazyLock::new(|| env::var_os(VARIABLE).is_some());
+static SETTING: LazyLock<Option<String>> = LazyLock::new(|| env::var(VARIABLE).ok());
 
-/// Crashes if the object of this thread's work asks for it.
+/// Crashes if the variable or the object of this thread's work asks for it.
 pub(super) fn fail_if_requested(activity: &Activity) {
-    if !*IS_ENABLED {
+    let Some(setting) = SETTING.as_ref() else { return };
+    let Some(Work { component, object }) = activity.current() else { return };
+    let Some(stored) = object else {
+        if *setting == format!("{component:?}") {
+            panic_any("injected fault");
+        }
         return;
-    }
-    let Some(Work { component, object: Some(stored) }) = activity.current() else { return };
+    };
     let object = stored.object.unparsed();
     let Some(mut fault) = object.label(&format!("fault.test/{component:?}")) else { return };
     if let Some(unnamed) = fault.strip_prefix(UNNAMED) {

@@ -10,7 +10,7 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_offload::offload_if;
-use quorate_problems::{CLUSTER_KIND, NO_QUORUM, deletion::DELETION_STUCK, workload::CONTROLLERS};
+use quorate_problems::{CLUSTER_KIND, NO_QUORUM, OBJECTS_UNCHECKED, deletion::DELETION_STUCK, workload::CONTROLLERS};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -85,6 +85,9 @@ impl<'a> Reader<'a> {
         if problems.iter().any(|problem| problem.reason == NO_QUORUM) {
             list.unchecked.push("changes since the responding node lost its quorum".to_owned());
         }
+        if problems.iter().any(|problem| problem.reason == OBJECTS_UNCHECKED) {
+            list.unchecked.push("the objects, because the responding node is in safe mode".to_owned());
+        }
         if !self.may_see_status {
             list.unchecked
                 .push("the nodes and the cluster's health, because you may not get clusters/status".to_owned());
@@ -97,8 +100,8 @@ impl<'a> Reader<'a> {
     }
 
     fn may_see(&mut self, problem: &Problem) -> bool {
-        // It tells every reader that the rest of the list may be out of date.
-        if problem.reason == NO_QUORUM {
+        // These tell every reader that the rest of the list is out of date or incomplete.
+        if problem.reason == NO_QUORUM || problem.reason == OBJECTS_UNCHECKED {
             return true;
         }
         let Subject { kind, namespace, name } = &problem.object;
@@ -198,6 +201,15 @@ mod tests {
         assert_eq!((list.omitted, list.unchecked.len()), (0, 3));
         let redacted = select(&["deployments"]);
         assert_eq!(redacted.problems[1].cause, "CrashLoop; the details need the permission to list pods");
+    }
+
+    #[test]
+    fn every_user_learns_that_the_objects_are_unchecked() {
+        let problems = [problem("Cluster", None, OBJECTS_UNCHECKED), problem("Node", None, "SafeMode")];
+        let ada = UserInfo::new("ada", ["staff"]);
+        let list = Reader::new(&ada, &granting(&["pods"]), "x").select(&problems, Some("shop"));
+        assert_eq!(list.problems, problems[..1]);
+        assert_eq!(list.unchecked[0], "the objects, because the responding node is in safe mode");
     }
 
     #[test]

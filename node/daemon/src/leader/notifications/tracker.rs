@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_apiserver::notification_settings::Receiver;
-use quorate_problems::CLUSTER_KIND;
+use quorate_problems::{CLUSTER_KIND, OBJECTS_UNCHECKED};
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     ids::ClusterId,
@@ -140,7 +140,7 @@ impl Tracker {
         &self.state
     }
 
-    /// Updates the state with the current receivers and the complete list of current problems.
+    /// Updates the state with the current receivers and the list of current problems, for all namespaces.
     pub(super) fn observe(&mut self, receivers: &BTreeMap<String, Receiver>, problems: &[Problem], now: Now) {
         let audience: BTreeSet<String> =
             receivers.iter().filter(|(_, receiver)| receiver.wants_problems()).map(|(name, _)| name.clone()).collect();
@@ -153,7 +153,10 @@ impl Tracker {
                 self.open(problem, &audience, now.wall.as_second());
             }
         }
-        self.resolve_absent(&audience, now);
+        // A problem that nobody has looked for is not gone.
+        if !problems.iter().any(|problem| problem.reason == OBJECTS_UNCHECKED) {
+            self.resolve_absent(&audience, now);
+        }
         self.forget_oldest_resolved();
     }
 

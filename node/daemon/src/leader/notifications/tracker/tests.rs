@@ -96,6 +96,16 @@ fn problems_are_reported_after_their_delays() {
 }
 
 #[test]
+fn nothing_resolves_while_the_objects_are_unchecked() {
+    let unchecked = Problem { reason: OBJECTS_UNCHECKED.to_owned(), ..problem(None, "site") };
+    let mut site = Site::new();
+    site.run(0..100, during(&[("a", 0, 100), ("b", 0, 100)]));
+    site.run(100..200, |_| vec![unchecked.clone()]);
+    site.run(200..300, during(&[("a", 200, 300)]));
+    assert_eq!(site.messages, ["10: +a +b", "110: +site", "200: -b", "230: -site"]);
+}
+
+#[test]
 fn flapping_problem_soon_stays_open() {
     for (half_period, expected) in [(5, 1), (60, 3), (300, 5), (1500, 7)] {
         let mut site = Site::new();
