@@ -1,6 +1,6 @@
 //! Images after a power failure or other damage, and a node that cannot start pod sandboxes.
 
-use std::{fs, path::Path, process::Stdio, thread};
+use std::{collections::BTreeSet, fs, path::Path, process::Stdio, thread};
 
 use nix::{
     sys::signal::{Signal, kill},
@@ -122,16 +122,17 @@ fn loaded_image_survives_a_power_failure_and_damage_is_repaired() {
 /// Loads an archive on n1, and cuts the power once a directory of the engine has a new entry.
 fn interrupt_load(cluster: &DevCluster, archive: &Path, step: &str) {
     let directory = Path::new(DEV_STATE_DIR).join("n1/docker").join(step);
-    let count_entries = || fs::read_dir(&directory).unwrap().count();
-    let (before, daemon) = (count_entries(), Pid::from_raw(cluster.daemon_pid("n1")));
+    // Names are compared instead of counts, because the self-test's container removes its entries.
+    let entries = || fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().file_name()).collect::<BTreeSet<_>>();
+    let (before, daemon) = (entries(), Pid::from_raw(cluster.daemon_pid("n1")));
     let mut command = cluster.command(&format!("image load {}", archive.display()));
-    let mut load = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    while count_entries() <= before && load.try_wait().unwrap().is_none() {
+    let mut load = command.stdout(Stdio::null()).spawn().unwrap();
+    while entries().is_subset(&before) && load.try_wait().unwrap().is_none() {
         thread::yield_now();
     }
     // A cut takes longer than the rest of the load, so the daemon is frozen before it syncs the image.
     kill(daemon, Signal::SIGSTOP).unwrap();
-    assert!(count_entries() > before, "the load ended before it wrote to {step}");
+    assert!(!entries().is_subset(&before), "the load ended before it wrote to {step}");
     let _ = cluster.run_ok("dev kill --power n1");
     load.kill().unwrap();
     load.wait().unwrap();
