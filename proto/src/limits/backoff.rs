@@ -17,6 +17,12 @@ impl Backoff {
         Self { initial, max, delay: initial }
     }
 
+    /// Creates a backoff whose delay does not grow.
+    #[must_use]
+    pub const fn fixed(delay: Duration) -> Self {
+        Self::new(delay, delay)
+    }
+
     /// Returns the current delay without advancing.
     #[must_use]
     pub const fn delay(&self) -> Duration {
