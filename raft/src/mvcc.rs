@@ -7,17 +7,17 @@
 
 use std::{collections::BTreeMap, io};
 
-use bytes::Bytes;
 use quorate_proto::{
     ids::RequestId,
     kv::{
         key::Key,
         lease::LeaseId,
         query::Row,
-        txn::{Command, CommandOutcome, CommandRejection, Document, Outcome, Revision, Txn, Versioned, Write},
+        txn::{Command, CommandOutcome, CommandRejection, Outcome, Revision, Txn, Write},
         watch::{Event, Update},
     },
 };
+pub(crate) use quorate_store_format::{KeyVersion, record::stored_key};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -57,39 +57,6 @@ pub(crate) use read::{
 
 /// Size limit for the recent changes held in memory for watches, in bytes.
 pub(crate) const MAX_RECENT_BYTES: usize = 4 << 20;
-
-/// One version of a key, as stored in `kv_hist`. A deletion is stored as `None`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct KeyVersion {
-    pub(crate) created: Revision,
-    pub(crate) modified: Revision,
-    /// Number of writes since the key was created, starting at 1.
-    pub(crate) version: u64,
-    /// The attached lease, or 0 for none.
-    pub(crate) lease: u64,
-    pub(crate) value: Bytes,
-}
-
-impl KeyVersion {
-    pub(crate) fn versioned(&self) -> Versioned {
-        Versioned { document: Document(self.value.clone()), created: self.created, modified: self.modified }
-    }
-
-    pub(crate) fn row(&self, key: &Key) -> Row {
-        KeyMeta::from(self.clone()).into_row(key)
-    }
-
-    /// Converts a row that includes its document.
-    fn from_row(row: &Row) -> Self {
-        Self {
-            created: row.created,
-            modified: row.modified,
-            version: row.version,
-            lease: row.lease.map_or(0, |lease| lease.0.get()),
-            value: row.document.as_ref().map_or_else(Bytes::new, |document| document.0.clone()),
-        }
-    }
-}
 
 /// One operation of a revision, as stored in `kv_rev`. The document is in `kv_hist`.
 ///
@@ -271,7 +238,9 @@ impl<'a> ApplyBatch<'a> {
             let key = write.key().clone();
             let before = self.key_meta(&key)?;
             let next = match write {
-                Write::Put(_, document) => Some(KeyVersion::after_put(before.as_ref(), revision, document, None)),
+                Write::Put(_, document) => {
+                    Some(write_set::version_after_put(before.as_ref(), revision, document, None))
+                }
                 Write::Delete(_) => None,
             };
             let change = KeyChange { key, before: PreviousState::Known(before), next };
@@ -435,12 +404,6 @@ fn hash(before: u32, revision: Revision, operation: &[u8], history: &[u8]) -> u3
 pub(crate) fn decode_operation(row: &[u8]) -> io::Result<(Key, bool, Option<Revision>)> {
     let (RevisionOp { key, deleted }, before) = RevisionOp::read(row)?;
     Ok((key, deleted, before))
-}
-
-/// Parses a stored key.
-pub(crate) fn stored_key(key: &[u8]) -> io::Result<Key> {
-    let text = std::str::from_utf8(key).map_err(|error| record::corruption_error(error.to_string()))?;
-    Key::parse(text).map_err(|error| record::corruption_error(error.to_string()))
 }
 
 #[cfg(any(test, feature = "fuzz"))]

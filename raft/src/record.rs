@@ -10,10 +10,11 @@ use std::{collections::BTreeSet, io};
 
 use bytes::Bytes;
 use quorate_proto::{
-    codec::{self, WireError, cap},
+    codec::{self, cap},
     ids::NodeId,
     kv::txn::Command,
 };
+pub(crate) use quorate_store_format::record::{corruption_error, decode, encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// Tag in place of an envelope's version byte. It is not a valid version, and is followed by a
@@ -71,20 +72,6 @@ pub(crate) enum Body {
     Membership(Membership),
 }
 
-/// Encodes a row as an envelope.
-pub(crate) fn encode<T: Serialize>(value: &T) -> io::Result<Bytes> {
-    codec::encode(value, cap::APPEND).map_err(io::Error::other)
-}
-
-/// Decodes a row. An unknown version yields `Unsupported`. Any other failure is reported as
-/// corruption.
-pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    codec::decode(bytes, cap::APPEND).map_err(|error| match error {
-        WireError::Version(_) => io::Error::new(io::ErrorKind::Unsupported, error),
-        _ => corruption_error(error.to_string()),
-    })
-}
-
 /// Prefixes an envelope with a number: `ff | number (big endian) | envelope`.
 pub(crate) fn with_number(number: u64, envelope: &[u8]) -> Bytes {
     [&number_prefix(number)[..], envelope].concat().into()
@@ -138,11 +125,6 @@ pub(crate) fn decode_checksummed<T: DeserializeOwned>(row: &[u8]) -> io::Result<
         Some(_) => Err(corruption_error("checksum mismatch".to_owned())),
         None => Err(corruption_error("record is too short to contain a checksum".to_owned())),
     }
-}
-
-/// Returns the error for corrupt stored data.
-pub(crate) fn corruption_error(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 #[cfg(test)]

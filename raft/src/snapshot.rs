@@ -21,8 +21,9 @@ use std::{
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
-use quorate_proto::kv::{key::MAX_KEY, txn::MAX_TXN};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+pub(crate) use quorate_store_format::rows::{BLOCK, BLOCK_HEADER, read};
+use quorate_store_format::rows::{END, Rows};
+use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::{
@@ -30,12 +31,6 @@ use crate::{
     storage::{MemoryEngine, Row, View, columns::Column, format},
     testing::mutants::{self, Mutant},
 };
-
-/// Size of a full block in bytes.
-pub(crate) const BLOCK: usize = 256 << 10;
-
-/// Size of a block header, which holds the length and the checksum.
-pub(crate) const BLOCK_HEADER: usize = 8;
 
 /// Maximum snapshot size in blocks (16 GiB).
 pub(crate) const MAX_BLOCKS: u64 = 65_536;
@@ -45,15 +40,6 @@ pub(crate) const MAX_BYTES: u64 = MAX_BLOCKS * BLOCK as u64;
 
 /// Size of a row header, which precedes the key and the value.
 pub(crate) const ROW_HEADER: usize = 9;
-
-/// Maximum size of a row key: an escaped user key plus overhead.
-const MAX_ROW_KEY: usize = 2 * MAX_KEY + 64;
-
-/// Maximum size of a row value: a document plus overhead.
-const MAX_ROW_VALUE: usize = MAX_TXN + (64 << 10);
-
-/// Marks the end of the rows.
-const END: u8 = 0xff;
 
 /// Snapshot metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -341,7 +327,7 @@ impl SnapshotFile {
 
     /// Returns the header and an iterator over the rows. Fails if a newer version wrote the
     /// snapshot.
-    pub(crate) fn read(&self) -> io::Result<(Header, Rows)> {
+    pub(crate) fn read(&self) -> io::Result<(Header, Rows<BlockReader>)> {
         let blocks = BlockReader { snapshot: self.clone(), next: 0, block: Bytes::new() };
         let (header, rows) = self.remove_on_error(read::<Header, _>(blocks))?;
         format::check_snapshot(&header.meta)?;
@@ -425,32 +411,11 @@ impl<S: BlockSink> SnapshotWriter<S> {
     }
 }
 
-/// Reads the header from the concatenated blocks and returns it with an iterator over the rows.
-pub(crate) fn read<H: DeserializeOwned, R: Read>(mut blocks: R) -> io::Result<(H, Rows<R>)> {
-    let length = read_length(&mut blocks)?;
-    let mut header = vec![0; bounded("header", length, MAX_ROW_VALUE)?];
-    blocks.read_exact(&mut header)?;
-    Ok((record::decode(&header)?, Rows { blocks, count: 0, done: false }))
-}
-
-/// Iterator over the rows of a snapshot. It ends with an error if rows are missing.
-pub(crate) struct Rows<R = BlockReader> {
-    blocks: R,
-    count: u64,
-    done: bool,
-}
-
 /// Reader over the concatenated blocks of a snapshot.
 pub(crate) struct BlockReader {
     snapshot: SnapshotFile,
     next: u64,
     block: Bytes,
-}
-
-fn read_length(source: &mut impl Read) -> io::Result<u32> {
-    let mut bytes = [0; 4];
-    source.read_exact(&mut bytes)?;
-    Ok(u32::from_be_bytes(bytes))
 }
 
 impl Read for BlockReader {
@@ -465,63 +430,10 @@ impl Read for BlockReader {
     }
 }
 
-impl<R: Read> Rows<R> {
-    /// Returns the underlying reader.
-    pub(crate) fn into_blocks(self) -> R {
-        self.blocks
-    }
-
-    fn read_row(&mut self) -> io::Result<Option<Row>> {
-        let mut number = [0];
-        self.blocks.read_exact(&mut number)?;
-        if number == [END] {
-            let mut count = [0; 8];
-            self.blocks.read_exact(&mut count)?;
-            let missing = u64::from_be_bytes(count) != self.count || self.blocks.read(&mut [0])? != 0;
-            return if missing {
-                Err(record::corruption_error("snapshot is missing rows".to_owned()))
-            } else {
-                Ok(None)
-            };
-        }
-        let column = Column::from_number(number[0])
-            .filter(|column| Column::STATE.contains(column) || *column == Column::Current)
-            .ok_or_else(|| record::corruption_error(format!("snapshot contains unknown column {}", number[0])))?;
-        let (key, value) = (read_length(&mut self.blocks)?, read_length(&mut self.blocks)?);
-        let mut key = vec![0; bounded("key", key, MAX_ROW_KEY)?];
-        let mut value = vec![0; bounded("value", value, MAX_ROW_VALUE)?];
-        self.blocks.read_exact(&mut key)?;
-        self.blocks.read_exact(&mut value)?;
-        self.count += 1;
-        Ok(Some(Row { column, key, value: value.into() }))
-    }
-}
-
 /// Returns whether a row must be installed. Rows of `Column::Current` are skipped, because the
 /// history also contains them.
 pub(crate) const fn should_install(row: &io::Result<Row>) -> bool {
     !matches!(row, Ok(Row { column: Column::Current, .. }))
-}
-
-impl<R: Read> Iterator for Rows<R> {
-    type Item = io::Result<Row>;
-
-    fn next(&mut self) -> Option<io::Result<Row>> {
-        if self.done {
-            return None;
-        }
-        let row = self.read_row();
-        self.done = !matches!(row, Ok(Some(_)));
-        row.transpose()
-    }
-}
-
-fn bounded(what: &str, length: u32, limit: usize) -> io::Result<usize> {
-    let length = length as usize;
-    if length <= limit {
-        return Ok(length);
-    }
-    Err(record::corruption_error(format!("snapshot {what} of {length} bytes exceeds the limit of {limit}")))
 }
 
 #[cfg(test)]
@@ -620,7 +532,9 @@ mod tests {
         let error = read::<Header, _>(&longest[..]).err().unwrap();
         assert_eq!(error.to_string(), "snapshot header of 4294967295 bytes exceeds the limit of 1638400");
         let row = [&[Column::Current.number()][..], &longest, &longest].concat();
-        let error = Rows { blocks: row.as_slice(), count: 0, done: false }.next().unwrap().unwrap_err();
+        let header = record::encode(&()).unwrap();
+        let blocks = [&u32::try_from(header.len()).unwrap().to_be_bytes()[..], &header, &row].concat();
+        let error = read::<(), _>(blocks.as_slice()).unwrap().1.next().unwrap().unwrap_err();
         assert_eq!(error.to_string(), "snapshot key of 4294967295 bytes exceeds the limit of 2096");
         let error =
             SnapshotStore::memory(MemoryEngine::new()).begin().unwrap().push(vec![0; BLOCK + 1].into()).unwrap_err();

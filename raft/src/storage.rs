@@ -12,6 +12,7 @@
 use std::{io, ops::ControlFlow, time::Duration};
 
 use bytes::Bytes;
+pub(crate) use quorate_store_format::rows::Row;
 
 use self::columns::Column;
 
@@ -76,14 +77,6 @@ impl Batch {
         self.size += later.size;
         self.ops.extend(later.ops);
     }
-}
-
-/// A row of the state, as it appears in a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Row {
-    pub(crate) column: Column,
-    pub(crate) key: Vec<u8>,
-    pub(crate) value: Bytes,
 }
 
 /// Callback for each row of a scan. `Break` ends the scan.

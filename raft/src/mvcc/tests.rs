@@ -8,9 +8,10 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use quorate_proto::{
     ids::{NodeId, RequestId},
-    kv::txn::Outcome,
+    kv::txn::{Document, Outcome, Versioned},
 };
 
 use super::*;

@@ -40,21 +40,19 @@ pub(super) struct KeyChange {
     pub(super) next: Option<KeyVersion>,
 }
 
-impl KeyVersion {
-    /// Returns the version that results from writing `document` at `revision`.
-    pub(super) fn after_put(
-        before: Option<&KeyMeta>,
-        revision: Revision,
-        document: &Document,
-        lease: Option<LeaseId>,
-    ) -> Self {
-        Self {
-            created: before.map_or(revision, |row| row.created),
-            modified: revision,
-            version: before.map_or(1, |row| row.version + u64::from(!mutants::is(Mutant::WriteUncounted))),
-            lease: lease.map_or(0, |lease| lease.0.get()),
-            value: document.0.clone(),
-        }
+/// Returns the version that results from writing `document` at `revision`.
+pub(super) fn version_after_put(
+    before: Option<&KeyMeta>,
+    revision: Revision,
+    document: &Document,
+    lease: Option<LeaseId>,
+) -> KeyVersion {
+    KeyVersion {
+        created: before.map_or(revision, |row| row.created),
+        modified: revision,
+        version: before.map_or(1, |row| row.version + u64::from(!mutants::is(Mutant::WriteUncounted))),
+        lease: lease.map_or(0, |lease| lease.0.get()),
+        value: document.0.clone(),
     }
 }
 
@@ -72,7 +70,7 @@ impl WriteSet {
         lease: Option<LeaseId>,
     ) -> io::Result<()> {
         let before = self.key_meta(state, key)?;
-        let next = KeyVersion::after_put(before.as_ref(), self.revision, document, lease);
+        let next = version_after_put(before.as_ref(), self.revision, document, lease);
         self.set(key, before, Some(next));
         Ok(())
     }

@@ -18,74 +18,7 @@
 //! all of those columns.
 
 use quorate_proto::{ids::RequestId, kv::txn::Revision};
-
-/// A storage column. All except [`Column::LOG`] are column families of the database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Column {
-    RaftLog = 0,
-    RaftMeta = 1,
-    StateMeta = 2,
-    /// The current version of each key. Exists only in snapshots and backups.
-    Current = 3,
-    History = 4,
-    Revisions = 5,
-    Lease = 6,
-    Dedup = 7,
-    LogMeta = 8,
-}
-
-impl Column {
-    /// All stored columns.
-    pub(crate) const ALL: [Self; 8] = [
-        Self::RaftLog,
-        Self::RaftMeta,
-        Self::StateMeta,
-        Self::History,
-        Self::Revisions,
-        Self::Lease,
-        Self::Dedup,
-        Self::LogMeta,
-    ];
-
-    /// Exclusive upper bound of the column numbers.
-    pub(crate) const NUMBERS: usize = 9;
-
-    /// The Raft log and its metadata.
-    pub(crate) const LOG: [Self; 2] = [Self::RaftLog, Self::LogMeta];
-
-    /// The columns that a Raft snapshot replaces atomically.
-    pub(crate) const STATE: [Self; 4] = [Self::History, Self::Revisions, Self::Lease, Self::Dedup];
-
-    /// Returns `true` if the state machine writes this column, as opposed to the log store.
-    pub(crate) const fn is_state(self) -> bool {
-        !matches!(self, Self::RaftLog | Self::RaftMeta | Self::LogMeta)
-    }
-
-    /// The name on disk.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::RaftLog => "raft_log",
-            Self::RaftMeta => "raft_meta",
-            Self::StateMeta => "sm_meta",
-            Self::Current => "kv_cur",
-            Self::History => "kv_hist",
-            Self::Revisions => "kv_rev",
-            Self::Lease => "lease",
-            Self::Dedup => "dedup",
-            Self::LogMeta => "log_meta",
-        }
-    }
-
-    /// The number that identifies the column in a snapshot. Numbers are never reused.
-    pub(crate) const fn number(self) -> u8 {
-        self as u8
-    }
-
-    /// Returns the column for a number read from a snapshot.
-    pub(crate) fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Current]).find(|column| column.number() == number)
-    }
-}
+pub(crate) use quorate_store_format::Column;
 
 /// Encodes a `raft_log` key.
 pub(crate) fn log_key(index: u64) -> Vec<u8> {

@@ -11,6 +11,8 @@
 use std::io;
 
 use bytes::Bytes;
+use quorate_store_format::version::read;
+pub(crate) use quorate_store_format::version::{ROW, STATE, check_snapshot};
 
 use crate::{
     record,
@@ -19,12 +21,6 @@ use crate::{
 
 /// The database format that this binary writes.
 pub const FORMAT: u32 = 5;
-
-/// The format of the state rows. Up to 3, it was the same number as the database format.
-pub(crate) const STATE: u32 = 3;
-
-/// The key of the row that holds the format.
-pub(crate) const ROW: &[u8] = b"format";
 
 /// Adds the format row to the first batch written to a new or older database.
 pub(crate) fn write_version(batch: &mut Batch) -> io::Result<()> {
@@ -45,23 +41,4 @@ pub(crate) fn check(view: &dyn View) -> io::Result<bool> {
 /// Returns the format row that a Raft snapshot or backup includes with its `sm_meta` rows.
 pub(crate) fn row() -> io::Result<(Vec<u8>, Bytes)> {
     Ok((ROW.to_vec(), record::encode(&STATE)?))
-}
-
-/// Checks, from its `sm_meta` rows, that a Raft snapshot or backup is readable. One without a
-/// format row has one of the first formats.
-///
-/// # Errors
-/// `Unsupported` if a newer version wrote it.
-pub(crate) fn check_snapshot(meta: &[(Vec<u8>, Bytes)]) -> io::Result<()> {
-    read(meta.iter().find(|(name, _)| name == ROW).map(|(_, row)| row), STATE).map(drop)
-}
-
-/// Decodes a format row and rejects formats above `newest`.
-fn read(row: Option<&Bytes>, newest: u32) -> io::Result<u32> {
-    let found: u32 = row.map(|row| record::decode(row)).transpose()?.unwrap_or(1);
-    if found <= newest {
-        return Ok(found);
-    }
-    let what = format!("data format {found} is not supported: this version of quorate reads formats up to {newest}");
-    Err(io::Error::new(io::ErrorKind::Unsupported, what))
 }

@@ -1,13 +1,14 @@
-use std::{fs, path::Path};
+use std::{fs, io::Read, path::Path};
 
 use proptest::prelude::*;
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
         key::Key,
-        txn::{Command, Document, Txn},
+        txn::{Command, Document, Revision, Txn},
     },
 };
+use quorate_store_format::backup::DIGEST_LEN;
 
 use super::*;
 use crate::{

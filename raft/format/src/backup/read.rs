@@ -16,16 +16,16 @@ use ring::digest::{Context, SHA256};
 
 use super::{BackupError, BackupOrigin, DIGEST_LEN, Header, MAGIC, VERSION, classify_error, fill};
 use crate::{
-    mvcc::{self, KeyVersion},
-    record,
-    snapshot::{self, BLOCK, BLOCK_HEADER, Rows},
-    storage::{Row, columns::Column, format},
+    Column, KeyVersion, record,
+    rows::{self, BLOCK, BLOCK_HEADER, Row, Rows},
+    version,
 };
 
 /// A backup whose header has been read, but whose rows have not.
 pub struct Backup<R> {
     origin: BackupOrigin,
-    pub(super) meta: Vec<(Vec<u8>, Bytes)>,
+    /// The rows of `sm_meta`, and one with the format version.
+    pub meta: Vec<(Vec<u8>, Bytes)>,
     rows: Rows<BackupBlockReader<R>>,
 }
 
@@ -51,8 +51,8 @@ impl<R: Read> Backup<R> {
     /// Fails if the file is not a backup or its header is corrupt.
     pub fn open(source: R) -> Result<Self, BackupError> {
         let blocks = BackupBlockReader::begin(source)?;
-        let (Header::V1(origin, meta), rows) = snapshot::read(blocks).map_err(classify_error)?;
-        format::check_snapshot(&meta).map_err(|error| match error.kind() {
+        let (Header::V1(origin, meta), rows) = rows::read(blocks).map_err(classify_error)?;
+        version::check_snapshot(&meta).map_err(|error| match error.kind() {
             io::ErrorKind::Unsupported => BackupError::NewerFormat(error.to_string()),
             _ => classify_error(error),
         })?;
@@ -85,7 +85,7 @@ impl<R: Read> Backup<R> {
     }
 
     /// Passes the rows to `take`, then returns the summary.
-    pub(super) fn rows(
+    pub fn rows(
         mut self,
         take: impl FnOnce(&mut dyn Iterator<Item = io::Result<Row>>, &mut ObjectCounter) -> io::Result<()>,
     ) -> Result<BackupSummary, BackupError> {
@@ -100,18 +100,18 @@ impl<R: Read> Backup<R> {
 
 /// Counts objects.
 #[derive(Default)]
-pub(super) struct ObjectCounter {
+pub struct ObjectCounter {
     objects: u64,
     resources: BTreeMap<String, u64>,
 }
 
 impl ObjectCounter {
     /// Counts and decodes a row if it holds the current version of an object.
-    pub(super) fn object(&mut self, row: &Row) -> io::Result<Option<(Key, Versioned)>> {
+    pub fn object(&mut self, row: &Row) -> io::Result<Option<(Key, Versioned)>> {
         if row.column != Column::Current {
             return Ok(None);
         }
-        let key = mvcc::stored_key(&row.key)?;
+        let key = record::stored_key(&row.key)?;
         let current: KeyVersion = record::decode(&row.value)?;
         let resource = match key.group() {
             "" => key.resource().to_owned(),
@@ -125,7 +125,7 @@ impl ObjectCounter {
 
 /// Reads the concatenated contents of a backup's blocks. Each block is verified before any of it is
 /// returned.
-pub(super) struct BackupBlockReader<R> {
+struct BackupBlockReader<R> {
     source: R,
     digest: Context,
     /// Bytes read so far.
