@@ -6,10 +6,8 @@
 use std::time::Duration;
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
-use quorate_proto::{
-    ids::{ClusterId, NodeId},
-    task_health::TaskRegistry,
-};
+use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_task::TaskRegistry;
 use serde::{Deserialize, Serialize};
 
 /// Configuration of a store.

@@ -42,6 +42,9 @@ pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 /// A healthy follower lags by at most this many entries, or by the entries written within
 /// [`LAG_WINDOW`] if that is more. Under load, that many are always in flight.
 const MAX_LAG: u64 = 250;
+
+/// The time without progress after which a follower that lags is not healthy. An SD card can take seconds.
+const MAX_STALL: Duration = Duration::from_secs(10);
 const LAG_WINDOW: Duration = Duration::from_secs(1);
 
 /// Bytes of applied log to retain, as a multiple of the snapshot threshold. This is 64 MiB with the
@@ -354,7 +357,9 @@ impl PeerHealthTracker {
             let stuck_since =
                 before.filter(|seen| seen.lag > 0 && seen.matched == matched).map_or(now, |seen| seen.stuck_since);
             let reachable = now.duration_since(last_contact) <= heartbeat * 10;
-            let healthy_since = reachable && acked.is_some() && lag <= max_lag;
+            // A follower whose disk hangs still answers heartbeats, and lags little in a quiet cluster.
+            let is_stalled = lag > 0 && now.duration_since(stuck_since) >= MAX_STALL;
+            let healthy_since = reachable && acked.is_some() && lag <= max_lag && !is_stalled;
             let healthy_since = healthy_since.then(|| before.and_then(|seen| seen.healthy_since).unwrap_or(now));
             let last_healthy = before.filter(|_| healthy_since.is_none()).map_or(now, |seen| seen.last_healthy);
             next.insert(
@@ -460,6 +465,18 @@ mod tests {
             healthy(21_000, 20_000).await;
         }
         assert_eq!([healthy(21_000, 20_749).await, healthy(21_000, 20_750).await], [false, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn follower_that_answers_but_stores_nothing_is_not_healthy() {
+        let mut log = PeerHealthTracker::default();
+        let mut healthy = async |seconds, matched| {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            log.update(&metrics(8, matched), LEADER, Duration::from_millis(250));
+            log.report(&PeerLatencies::default(), &PeerDiskSpace::default())[&PEER].healthy_for.is_some()
+        };
+        assert_eq!([healthy(0, 7).await, healthy(9, 7).await, healthy(1, 7).await], [true, true, false]);
+        assert_eq!([healthy(1, 8).await, healthy(600, 8).await], [true, true]);
     }
 
     #[tokio::test(start_paused = true)]

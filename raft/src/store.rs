@@ -22,6 +22,7 @@ use quorate_proto::{
     kv::txn::Revision,
     random::Random,
 };
+use quorate_task::Runner;
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, sleep, timeout},
@@ -41,14 +42,14 @@ use crate::{
         type_config::{Raft, Runtime, TypeConfig},
     },
     fault::{Fault, Fence},
-    integrity::{ack_history::AckHistory, scrub},
+    integrity::{ack_history::AckHistory, scrub::Scrub},
     membership::RegisteredNode,
     mvcc::{self, KeyCache},
     open::{self, OpenError, OpenedStorage, Storage},
     status::{MetricsReceiver, PeerHealthTracker, Status, StatusTracker},
     storage::{
         Engine,
-        disk_space::{self, DiskSpace, LimitingDisk, PeerDiskSpace, ballast::Ballast},
+        disk_space::{DiskSpace, LimitingDisk, PeerDiskSpace, SpaceMonitor, ballast::Ballast},
         with_view,
     },
     transport::{
@@ -232,26 +233,19 @@ impl Store {
         let scaler = Arc::new(TimeScaler::new(config.timing));
         let raft = Runtime::scope(random.number(), Arc::clone(&scaler), starting).await;
         let raft = raft.map_err(|error| OpenError::from_startup(&error, &fence))?;
-        let register = |name| config.task_registry.register(name);
+        let runner = Runner::new(&tasks, &config.task_registry, &shutdown);
         if blocking {
-            let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
-            tasks.spawn(scrub::run(
-                engine,
-                snapshots,
-                unclean_shutdown,
-                tasks.clone(),
-                register("store_scrub"),
-                shutdown,
-            ));
+            let scrub = Scrub {
+                engine: Arc::clone(&engine),
+                snapshots: snapshots.clone(),
+                follows_unclean_shutdown: unclean_shutdown,
+                runner: runner.clone(),
+            };
+            runner.spawn("store_scrub", scrub);
         }
         let ballast = Ballast::new(running.as_deref().and_then(Path::parent), config.ballast);
-        tasks.spawn(disk_space::run(
-            Arc::clone(&engine),
-            ballast,
-            space_sender,
-            register("store_disk_space"),
-            shutdown.clone(),
-        ));
+        runner
+            .spawn("store_disk_space", SpaceMonitor { engine: Arc::clone(&engine), ballast, disk_space: space_sender });
         let (limiting_sender, limiting_disk) =
             watch::channel(LimitingDisk { node: config.node, disk_space: DiskSpace::Enough });
         let health = Arc::new(Mutex::new(PeerHealthTracker::default()));
@@ -327,17 +321,16 @@ impl Store {
         };
         let inner = Arc::new(inner);
         tasks.spawn(proposal_batch::run(Arc::clone(&inner), groups, tasks.clone()));
-        tasks.spawn(rollback_check::run(Arc::clone(&inner), register("store_rollback_check")));
-        tasks.spawn(latency_monitor::run(Arc::clone(&inner)));
-        tasks.spawn(lease::run(Arc::clone(&inner), register("store_lease_expiry")));
-        tasks.spawn(hash_check::run(Arc::clone(&inner), register("store_hash_check")));
-        tasks.spawn(compaction::run_physical_compaction(Arc::clone(&inner), register("store_compaction")));
-        tasks.spawn(compaction::run_space_reclamation(Arc::clone(&inner), register("store_space_reclamation")));
-        tasks.spawn(compaction::run_auto_compaction(
-            Arc::clone(&inner),
-            config.retention,
-            register("store_auto_compaction"),
-        ));
+        runner.spawn("store_rollback_check", rollback_check::AckBroadcast::new(&inner));
+        runner.spawn_server("store_latency", {
+            let inner = Arc::clone(&inner);
+            |_| latency_monitor::run(inner)
+        });
+        runner.spawn("store_lease_expiry", lease::Revoker::new(&inner));
+        runner.spawn("store_hash_check", hash_check::HashCheck::new(&inner));
+        runner.spawn("store_compaction", compaction::PhysicalCompaction::new(&inner));
+        runner.spawn("store_space_reclamation", compaction::SpaceReclamation::new(&inner));
+        runner.spawn("store_auto_compaction", compaction::AutoCompaction::new(&inner, config.retention));
         let store = Self { inner };
         tasks.spawn(read_index::run(store.clone(), waiting, shutdown));
         Ok(store)

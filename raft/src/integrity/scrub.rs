@@ -8,9 +8,10 @@
 
 use std::{io, ops::ControlFlow, sync::Arc, time::Duration};
 
-use quorate_proto::{kv::txn::Revision, task_health::TaskHandle};
+use quorate_proto::{kv::txn::Revision, limits::backoff::Backoff};
+use quorate_task::{Next, Pass, PassResult, Runner, Task, TaskError};
 use tokio::{runtime::Handle, time::sleep};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     fault::is_corruption,
@@ -60,43 +61,37 @@ impl RowChecksum {
 /// an error.
 pub(crate) type Throttle<'a> = dyn FnMut(usize) -> io::Result<()> + 'a;
 
-/// Scrubs the store once a day and fences it if corruption is found. After an unclean shutdown the
-/// first scrub starts immediately and skips the state, which was verified when the store was
-/// opened.
-pub(crate) async fn run(
-    engine: Arc<dyn Engine>,
-    snapshots: SnapshotStore,
-    mut unclean_shutdown: bool,
-    tasks: TaskTracker,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut delay = if unclean_shutdown { Duration::ZERO } else { SCRUB_INTERVAL };
-    while shutdown.run_until_cancelled(sleep(delay)).await.is_some() {
-        delay = SCRUB_INTERVAL;
-        let with_state = !std::mem::take(&mut unclean_shutdown);
-        let (engine, snapshots, shutdown) = (Arc::clone(&engine), snapshots.clone(), shutdown.clone());
-        let read = tasks
-            .spawn_blocking(move || verify_all(&*engine, &snapshots, with_state, &mut rate_limited(shutdown)))
-            .await;
-        match read {
-            Ok(Ok(())) => {
-                tracing::info!("scrub completed without finding corruption");
-                task.succeeded();
-            }
-            Ok(Err(error)) => {
-                tracing::warn!(%error, "scrub did not complete");
-                // The throttle interrupts a scrub on shutdown, which is not a failure.
-                if error.kind() != io::ErrorKind::Interrupted {
-                    task.failed(format!("failed to verify the stored data: {error}"));
-                }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "scrub task failed");
-                // The text of a panic may quote stored data, so it goes only to the log.
-                task.failed("the scrub ended unexpectedly; see the daemon's log");
-            }
-        }
+/// Scrubs the store once a day, and fences it if corruption is found.
+pub(crate) struct Scrub {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) snapshots: SnapshotStore,
+    /// Whether the next scrub is due at once. It then skips the state, which was verified when the store was opened.
+    pub(crate) follows_unclean_shutdown: bool,
+    pub(crate) runner: Runner,
+}
+
+impl Task for Scrub {
+    /// The reads are throttled.
+    const STALL_TIMEOUT: Duration = Duration::from_hours(6);
+    const RETRY: Backoff = Backoff::fixed(SCRUB_INTERVAL);
+
+    async fn start(&mut self) -> Next {
+        if self.follows_unclean_shutdown { Next::Now } else { Next::After(SCRUB_INTERVAL) }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let with_state = !std::mem::take(&mut self.follows_unclean_shutdown);
+        let (engine, snapshots) = (Arc::clone(&self.engine), self.snapshots.clone());
+        let shutdown = self.runner.shutdown.clone();
+        let verify = move || verify_all(&*engine, &snapshots, with_state, &mut rate_limited(shutdown));
+        let verified = self.runner.tracker.spawn_blocking(verify).await.map_err(|error| {
+            // The text of a panic may quote stored data, so it goes only to the log.
+            tracing::warn!(%error, "scrub task failed");
+            TaskError::new("the scrub ended unexpectedly; see the daemon's log")
+        })?;
+        verified.map_err(|error| format!("failed to verify the stored data: {error}"))?;
+        tracing::info!("scrub completed without finding corruption");
+        Ok(Next::After(SCRUB_INTERVAL))
     }
 }
 

@@ -21,10 +21,10 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::{ids::NodeId, task_health::TaskHandle};
+use quorate_proto::{ids::NodeId, limits::backoff::Backoff};
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
 use serde::{Deserialize, Serialize};
-use tokio::{sync::watch, time::sleep};
-use tokio_util::sync::CancellationToken;
+use tokio::sync::watch;
 
 use crate::storage::{self, Engine};
 
@@ -198,35 +198,26 @@ pub fn check_free_space(directory: &Path, needed: u64) -> Option<u64> {
     free().filter(|free| *free < needed)
 }
 
-/// Polls free disk space and publishes level changes until shutdown. Holds the ballast while there
-/// is enough space.
-pub(crate) async fn run(
-    engine: Arc<dyn Engine>,
-    mut ballast: Ballast,
-    disk_space: watch::Sender<DiskSpace>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    loop {
-        match engine.free_space() {
-            Ok(free) => {
-                publish(&disk_space, free, ballast.deficit());
-                let short = disk_space.borrow().shortage().is_some();
-                if short {
-                    ballast.release();
-                } else {
-                    ballast.allocate(free);
-                }
-                task.succeeded();
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to query free disk space");
-                task.failed(error);
-            }
+/// Polls the free disk space, and publishes its level. Holds the ballast while there is enough space.
+pub(crate) struct SpaceMonitor {
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) ballast: Ballast,
+    pub(crate) disk_space: watch::Sender<DiskSpace>,
+}
+
+impl Task for SpaceMonitor {
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let free = self.engine.free_space().map_err(TaskError::new)?;
+        publish(&self.disk_space, free, self.ballast.deficit());
+        let is_short = self.disk_space.borrow().shortage().is_some();
+        if is_short {
+            self.ballast.release();
+        } else {
+            self.ballast.allocate(free);
         }
-        if shutdown.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-            return;
-        }
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 
@@ -251,6 +242,9 @@ fn publish(disk_space: &watch::Sender<DiskSpace>, free: u64, ballast_deficit: u6
 
 #[cfg(test)]
 mod tests {
+    use quorate_task::Runner;
+    use tokio::time::sleep;
+
     use super::*;
     use crate::MemoryEngine;
 
@@ -282,9 +276,9 @@ mod tests {
         let (directory, memory) = (tempfile::tempdir().unwrap(), MemoryEngine::new());
         let (size, file) = (1 << 20, directory.path().join(ballast::FILE));
         let (sender, disk_space) = watch::channel(DiskSpace::Enough);
-        let (disk, shutdown) = (Arc::new(memory.clone()), CancellationToken::new());
+        let (runner, ballast) = (Runner::default(), Ballast::new(Some(directory.path()), size));
         let monitor =
-            run(disk, Ballast::new(Some(directory.path()), size), sender, TaskHandle::default(), shutdown.clone());
+            runner.run("space", SpaceMonitor { engine: Arc::new(memory.clone()), ballast, disk_space: sender });
         let checks = async {
             let enough = RESERVE / 4 * 5 + size;
             for (free, expect_ballast) in [(u64::MAX, true), (FLOOR - 1, false), (enough - 1, false), (enough, true)] {
@@ -297,7 +291,7 @@ mod tests {
                     "{free} bytes free"
                 );
             }
-            shutdown.cancel();
+            runner.shutdown.cancel();
         };
         tokio::join!(monitor, checks);
     }
@@ -307,9 +301,9 @@ mod tests {
         let (directory, memory) = (tempfile::tempdir().unwrap(), MemoryEngine::new());
         memory.set_free(RESERVE);
         let (sender, disk_space) = watch::channel(DiskSpace::Enough);
-        let (disk, shutdown) = (Arc::new(memory.clone()), CancellationToken::new());
+        let (runner, ballast) = (Runner::default(), Ballast::new(Some(directory.path()), BALLAST));
         let monitor =
-            run(disk, Ballast::new(Some(directory.path()), BALLAST), sender, TaskHandle::default(), shutdown.clone());
+            runner.run("space", SpaceMonitor { engine: Arc::new(memory.clone()), ballast, disk_space: sender });
         let checks = async {
             for (free, short) in [(RESERVE, false), (RESERVE - 1, true), (RESERVE / 4 * 5, false)] {
                 memory.set_free(free);
@@ -317,7 +311,7 @@ mod tests {
                 assert_eq!(disk_space.borrow().shortage().is_some(), short, "{free} bytes free");
             }
             assert!(!directory.path().join(ballast::FILE).exists());
-            shutdown.cancel();
+            runner.shutdown.cancel();
         };
         tokio::join!(monitor, checks);
     }

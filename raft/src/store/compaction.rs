@@ -13,16 +13,27 @@ use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 use quorate_proto::{
     ids::RequestId,
     kv::txn::{Command, Revision},
-    task_health::TaskHandle,
+    limits::backoff::Backoff,
 };
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError, either_changed, wait_until};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use super::{Inner, PROPOSE_TIMEOUT, propose::background_failure};
 use crate::{
+    Status,
     config::Retention,
     consensus::snapshot_builder::{self, SnapshotBuilder},
     mvcc, record,
-    storage::{Engine, columns::Column, disk_space::FLOOR, with_view},
+    storage::{
+        Engine,
+        columns::Column,
+        disk_space::{DiskSpace, FLOOR, LimitingDisk},
+        with_view,
+    },
+    watch::Progress,
 };
 
 mod defrag;
@@ -112,72 +123,80 @@ impl RevisionTimeline {
     }
 }
 
-/// Proposes compactions while this node is the leader. Runs until the store stops.
-pub(super) async fn run_auto_compaction(inner: Arc<Inner>, retention: Retention, task: TaskHandle) {
-    let (mut status, mut progress, mut limiting_disk) =
-        (inner.status.clone(), inner.feed.progress(), inner.limiting_disk.clone());
-    let (mut timeline, mut history_size, mut low_space) =
-        (RevisionTimeline::new(retention), HistorySize::new(retention.bytes), LowSpacePolicy::new(retention.time));
-    // Writes wake this loop, so it reports being idle only at the start and after a compaction.
-    let mut should_report_idle = true;
-    loop {
-        status.mark_unchanged();
-        limiting_disk.mark_unchanged();
-        let seen = *progress.borrow_and_update();
-        let now = Instant::now();
-        timeline.record(now, seen.revision);
-        let outdated = inner.feed.outdated();
-        let over_limit = history_size.compaction_target(outdated, seen.revision).filter(|upto| *upto > seen.compacted);
-        let due = match over_limit {
-            _ if inner.is_low_on_space() => low_space.due(now, seen.revision, seen.compacted, outdated),
+/// Proposes compactions while this node is the leader.
+pub(super) struct AutoCompaction {
+    inner: Arc<Inner>,
+    status: watch::Receiver<Status>,
+    progress: watch::Receiver<Progress>,
+    limiting_disk: watch::Receiver<LimitingDisk>,
+    timeline: RevisionTimeline,
+    history_size: HistorySize,
+    low_space: LowSpacePolicy,
+}
+
+impl AutoCompaction {
+    pub(super) fn new(inner: &Arc<Inner>, retention: Retention) -> Self {
+        Self {
+            inner: Arc::clone(inner),
+            status: inner.status.clone(),
+            progress: inner.feed.progress(),
+            limiting_disk: inner.limiting_disk.clone(),
+            timeline: RevisionTimeline::new(retention),
+            history_size: HistorySize::new(retention.bytes),
+            low_space: LowSpacePolicy::new(retention.time),
+        }
+    }
+
+    fn due(&mut self, now: Instant) -> NextCompaction {
+        let seen = *self.progress.borrow_and_update();
+        self.timeline.record(now, seen.revision);
+        let outdated = self.inner.feed.outdated();
+        let target = self.history_size.compaction_target(outdated, seen.revision);
+        match target.filter(|upto| *upto > seen.compacted) {
+            _ if self.inner.is_low_on_space() => self.low_space.due(now, seen.revision, seen.compacted, outdated),
             Some(upto) => NextCompaction::Now(upto),
-            None => timeline.due(now, seen.revision, seen.compacted),
-        };
-        let leading = status.borrow().leading;
-        if let (NextCompaction::Now(revision), true) = (due, leading) {
-            should_report_idle = true;
-            let request = RequestId(u128::from(inner.random.number()) << 64 | u128::from(inner.random.number()));
-            let Ok(command) = record::encode(&Command::Compact { request, revision }) else { return };
-            let attempt = timeout(PROPOSE_TIMEOUT, inner.submit(command));
-            match inner.shutdown.run_until_cancelled(attempt).await {
-                None => return,
-                Some(Ok(super::ProposalAttempt::Done(outcome))) => {
-                    tracing::debug!(?outcome, "compacted");
-                    task.succeeded();
-                }
-                Some(attempt) => {
-                    if let Some(error) = background_failure(attempt) {
-                        task.failed(format!("failed to compact the history: {error}"));
-                    }
-                    // Retry after the next change.
-                    inner.wait_before_retry().await;
-                }
-            }
-        } else if should_report_idle {
-            should_report_idle = false;
-            task.succeeded();
+            None => self.timeline.due(now, seen.revision, seen.compacted),
         }
-        let wake = async {
-            match due {
-                NextCompaction::At(at) => sleep_until(at).await,
-                // A successful compaction changes the progress, which wakes this task earlier.
-                NextCompaction::Now(_) if leading => sleep(RETRY_DELAY).await,
-                NextCompaction::Now(_) | NextCompaction::Never => std::future::pending().await,
-            }
-        };
+    }
+}
+
+impl Task for AutoCompaction {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
         tokio::select! {
-            () = inner.shutdown.cancelled() => return,
-            changed = status.changed() => if changed.is_err() { return },
-            changed = limiting_disk.changed() => if changed.is_err() { return },
-            changed = progress.changed() => {
-                // Under load, progress changes thousands of times a second, so rate-limit the
-                // checks.
-                if changed.is_err() || inner.shutdown.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-                    return;
-                }
+            changed = either_changed(&mut self.status, &mut self.limiting_disk) => changed,
+            changed = self.progress.changed() => {
+                // Under load, progress changes thousands of times a second.
+                sleep(POLL_INTERVAL).await;
+                Ok(changed?)
             }
-            () = wake => {}
         }
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        self.limiting_disk.mark_unchanged();
+        let (is_leading, now) = (self.status.borrow_and_update().leading, Instant::now());
+        let revision = match self.due(now) {
+            NextCompaction::Now(revision) if is_leading => revision,
+            NextCompaction::At(at) => return Ok(Next::After(at.saturating_duration_since(now))),
+            NextCompaction::Now(_) | NextCompaction::Never => return Ok(Next::OnWork),
+        };
+        let inner = &self.inner;
+        let request = RequestId(u128::from(inner.random.number()) << 64 | u128::from(inner.random.number()));
+        let command = record::encode(&Command::Compact { request, revision }).map_err(TaskError::new)?;
+        match timeout(PROPOSE_TIMEOUT, inner.submit(command)).await {
+            Ok(super::ProposalAttempt::Done(outcome)) => tracing::debug!(?outcome, "compacted"),
+            attempt => {
+                match background_failure(attempt) {
+                    Some(error) => pass.failed(format!("failed to compact the history: {error}")),
+                    None => pass.inconclusive(),
+                }
+                inner.wait_before_retry().await;
+            }
+        }
+        // A successful compaction changes the progress, which is earlier.
+        Ok(Next::After(RETRY_DELAY))
     }
 }
 
@@ -209,82 +228,111 @@ impl CompactionCursor {
     }
 }
 
-/// Physically removes compacted rows. Runs until the store stops.
-pub(super) async fn run_physical_compaction(inner: Arc<Inner>, task: TaskHandle) {
-    let (mut compactions, mut cursor, mut completed) =
-        (inner.feed.compacted(), CompactionCursor::default(), Revision(0));
-    loop {
-        let wait = compactions.wait_for(|compacted| *compacted > completed);
-        let compacted = match inner.shutdown.run_until_cancelled(wait).await {
-            Some(Ok(compacted)) => *compacted,
-            Some(Err(_)) | None => return,
-        };
-        loop {
-            let step = cursor.step(&*inner.engine, &inner.snapshot_builder);
-            let delay = match inner.shutdown.run_until_cancelled(step).await {
-                None => return,
-                Some(Ok(true)) => STEP_INTERVAL,
-                Some(Ok(false)) => break,
-                // The store is fenced, which is permanent and reported elsewhere.
-                Some(Err(_)) if inner.fence.fault().is_some() => return,
-                Some(Err(error)) => {
-                    // Reads and watches do not depend on physical compaction.
-                    tracing::warn!(%error, "physical compaction failed; will retry");
-                    task.failed(error);
-                    RETRY_DELAY
-                }
-            };
-            if inner.shutdown.run_until_cancelled(sleep(delay)).await.is_none() {
-                return;
-            }
-        }
-        completed = compacted;
-        task.succeeded();
+/// Physically removes compacted rows. Reads and watches do not depend on it.
+pub(super) struct PhysicalCompaction {
+    inner: Arc<Inner>,
+    compactions: watch::Receiver<Revision>,
+    cursor: CompactionCursor,
+    /// The compaction whose rows are being removed.
+    begun: Option<Revision>,
+    completed: Revision,
+}
+
+impl PhysicalCompaction {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        let (compactions, cursor) = (inner.feed.compacted(), CompactionCursor::default());
+        Self { inner: Arc::clone(inner), compactions, cursor, begun: None, completed: Revision(0) }
     }
 }
 
-/// Reclaims the space of purged log entries and deleted state while the disk is low on space. Runs
-/// until the store stops.
-pub(super) async fn run_space_reclamation(inner: Arc<Inner>, task: TaskHandle) {
-    let mut disk_space = inner.disk_space.clone();
-    let mut defrag = DefragSchedule::new(Instant::now(), 0);
-    // Most passes do not defragment, and they must not clear the failure of one that did.
-    let mut is_defrag_failing = false;
-    loop {
-        if disk_space.borrow().shortage().is_none() {
-            defrag = DefragSchedule::new(Instant::now(), inner.feed.outdated());
-            is_defrag_failing = false;
-            task.succeeded();
+impl Task for PhysicalCompaction {
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+    /// A step waits while a snapshot is built.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.compactions, |compacted| self.begun.is_none() && *compacted > self.completed).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let begun = *self.begun.get_or_insert(*self.compactions.borrow());
+        match self.cursor.step(&*self.inner.engine, &self.inner.snapshot_builder).await {
+            Ok(true) => Ok(Next::After(STEP_INTERVAL)),
+            Ok(false) => {
+                self.completed = begun;
+                self.begun = None;
+                Ok(Next::OnWork)
+            }
+            // The store is fenced, which is permanent and reported elsewhere.
+            Err(_) if self.inner.fence.fault().is_some() => Ok(Next::Done),
+            Err(error) => Err(TaskError::new(error)),
         }
-        let short = async {
-            let short = disk_space.wait_for(|disk_space| disk_space.shortage().is_some()).await.is_ok();
-            // The log is purged at the same time, possibly more than once.
-            sleep(LOW_SPACE_POLL_INTERVAL).await;
-            short
-        };
-        if inner.shutdown.run_until_cancelled(short).await != Some(true) {
-            return;
-        }
-        let engine = Arc::clone(&inner.engine);
+    }
+}
+
+/// Reclaims the space of purged log entries and deleted state while the disk is low on space.
+pub(super) struct SpaceReclamation {
+    inner: Arc<Inner>,
+    disk_space: watch::Receiver<DiskSpace>,
+    defrag: DefragSchedule,
+    is_defrag_failing: bool,
+    /// Whether the wait has seen a shortage, which may have ended since.
+    was_short: bool,
+}
+
+impl SpaceReclamation {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        let (disk_space, defrag) = (inner.disk_space.clone(), DefragSchedule::new(Instant::now(), 0));
+        Self { inner: Arc::clone(inner), disk_space, defrag, is_defrag_failing: false, was_short: false }
+    }
+
+    async fn reclaim(&mut self, pass: &Pass) {
+        let (inner, engine) = (&self.inner, Arc::clone(&self.inner.engine));
         // Deleting log files needs no disk space.
-        let deleted = inner.snapshot_builder.run_blocking(move || engine.reclaim(Column::RaftLog)).await;
-        if let Err(error) = &deleted {
-            tracing::debug!(%error, "failed to delete unused log files");
-            task.failed(format!("failed to delete unused log files: {error}"));
+        if let Err(error) = inner.snapshot_builder.run_blocking(move || engine.reclaim(Column::RaftLog)).await {
+            pass.failed(format!("failed to delete unused log files: {error}"));
         }
-        if defrag.is_due(Instant::now(), inner.feed.outdated()) {
+        if self.defrag.is_due(Instant::now(), inner.feed.outdated()) {
             let reclaimed = inner.reclaim().await;
-            is_defrag_failing = reclaimed.is_err();
+            self.is_defrag_failing = reclaimed.is_err();
             let written = reclaimed.unwrap_or_else(|error| {
-                tracing::warn!(%error, "failed to reclaim disk space of deleted data");
-                task.failed(format!("failed to reclaim disk space of deleted data: {error}"));
+                pass.failed(format!("failed to reclaim disk space of deleted data: {error}"));
                 0
             });
-            defrag.record_attempt(Instant::now(), written);
+            self.defrag.record_attempt(Instant::now(), written);
         }
-        if deleted.is_ok() && !is_defrag_failing {
-            task.succeeded();
+    }
+}
+
+impl Task for SpaceReclamation {
+    /// Defragmentation rewrites the whole state.
+    const STALL_TIMEOUT: Duration = Duration::from_hours(1);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.disk_space, |disk_space| disk_space.shortage().is_some()).await?;
+        // The log is purged at the same time, possibly more than once.
+        sleep(LOW_SPACE_POLL_INTERVAL).await;
+        self.was_short = true;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if std::mem::take(&mut self.was_short) {
+            self.reclaim(pass).await;
         }
+        if self.disk_space.borrow().shortage().is_none() {
+            self.defrag = DefragSchedule::new(Instant::now(), self.inner.feed.outdated());
+            self.is_defrag_failing = false;
+            pass.succeeded();
+        } else if self.is_defrag_failing {
+            // Most passes do not defragment.
+            pass.inconclusive();
+        }
+        Ok(Next::OnWork)
     }
 }
 

@@ -9,8 +9,12 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use quorate_proto::{ids::NodeId, kv::txn::Revision, task_health::TaskHandle};
-use tokio::time::{sleep, timeout};
+use quorate_proto::{ids::NodeId, kv::txn::Revision};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::Inner;
 use crate::{
@@ -20,6 +24,7 @@ use crate::{
         MessagePriority,
         rpc::{self, RpcRequest, RpcResponse},
     },
+    watch::Progress,
 };
 
 /// Minimum interval between checks.
@@ -31,40 +36,49 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for a hash request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs hash checks until the store stops.
-pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
-    let mut progress = inner.feed.progress();
-    let mut compared = Revision(0);
-    loop {
-        let next = async {
-            let newer = progress.wait_for(|progress| progress.revision > compared).await.is_ok();
-            sleep(CHECK_INTERVAL).await;
-            newer
-        };
-        if inner.shutdown.run_until_cancelled(next).await != Some(true) {
-            return;
-        }
-        let Some((revision, own)) = inner.feed.newest_hash() else { continue };
-        let members = inner.status.borrow().members.len();
-        match inner.shutdown.run_until_cancelled(inner.compare_hashes(revision, own, members)).await {
-            None => return,
-            Some(HashVerdict::Unknown) => {}
-            Some(HashVerdict::Consistent) => {
-                compared = revision;
-                task.succeeded();
+/// Compares this node's state with that of the other members after writes.
+pub(super) struct HashCheck {
+    inner: Arc<Inner>,
+    progress: watch::Receiver<Progress>,
+    compared: Revision,
+}
+
+impl HashCheck {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { inner: Arc::clone(inner), progress: inner.feed.progress(), compared: Revision(0) }
+    }
+}
+
+impl Task for HashCheck {
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.progress, |progress| progress.revision > self.compared).await?;
+        sleep(CHECK_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let Some((revision, own)) = self.inner.feed.newest_hash() else { return Ok(Next::OnWork) };
+        let members = self.inner.status.borrow().members.len();
+        match self.inner.compare_hashes(revision, own, members).await {
+            HashVerdict::Unknown => pass.inconclusive(),
+            HashVerdict::Consistent => self.compared = revision,
+            HashVerdict::Diverged { agreed } => {
+                self.inner.fence.raise(Fault::Diverged { revision, own, agreed });
+                return Ok(Next::Done);
             }
-            Some(HashVerdict::Diverged { agreed }) => {
-                return inner.fence.raise(Fault::Diverged { revision, own, agreed });
+            HashVerdict::PeerDiverged => {
+                pass.failed(format!("another node has diverged from the majority at revision {revision}"));
             }
-            Some(HashVerdict::PeerDiverged) => {
-                tracing::warn!(%revision, "state hash mismatch: another node has diverged from the majority and should fence itself");
-                task.failed(format!("another node has diverged from the majority at revision {revision}"));
-            }
-            Some(HashVerdict::Split) => {
+            HashVerdict::Split => {
                 tracing::error!(%revision, "state hash mismatch: the nodes have diverged and no majority agrees on one state");
-                task.failed(format!("no majority agrees on the state at revision {revision}"));
+                pass.failed(format!("no majority agrees on the state at revision {revision}"));
             }
         }
+        Ok(Next::OnWork)
     }
 }
 

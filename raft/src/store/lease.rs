@@ -18,18 +18,22 @@ use quorate_proto::{
         query::ReadConsistency,
         txn::{Command, CommandRejection},
     },
-    task_health::TaskHandle,
 };
-use tokio::time::{Instant, sleep_until, timeout};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, either_changed};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use self::expiry::{LeaseExpiry, LeaseLookup};
 use super::{
     CommandError, Inner, PROPOSE_TIMEOUT, ProposeError, ReadError, Store, propose::background_failure, read_index,
 };
 use crate::{
-    mvcc, record,
+    Status, mvcc, record,
     storage::with_view,
     transport::rpc::{LeaseTtl, RpcRequest, RpcResponse},
+    watch::Leases,
 };
 
 /// Maximum number of concurrent revocations.
@@ -134,7 +138,7 @@ impl Inner {
     }
 
     /// Revokes expired leases. Returns whether the caller can continue without a delay.
-    async fn revoke_expired(&self, term: u64, task: &TaskHandle) -> bool {
+    async fn revoke_expired(&self, term: u64, pass: &Pass) -> bool {
         // Confirm leadership first, so that a deposed leader revokes nothing.
         if !matches!(timeout(self.timing().leader_wait_timeout(), self.read_index()).await, Ok(Ok(_))) {
             return false;
@@ -148,8 +152,9 @@ impl Inner {
             let attempt = timeout(PROPOSE_TIMEOUT, self.submit(command)).await;
             tracing::debug!(%lease, "revoking expired lease");
             let is_done = matches!(attempt, Ok(super::ProposalAttempt::Done(_)));
-            if let Some(error) = background_failure(attempt) {
-                task.failed(format!("failed to revoke an expired lease: {error}"));
+            match background_failure(attempt) {
+                Some(error) => pass.failed(format!("failed to revoke an expired lease: {error}")),
+                None => pass.progressed(),
             }
             is_done
         });
@@ -157,45 +162,42 @@ impl Inner {
     }
 }
 
-/// Revokes leases as they expire while this node is the leader. Runs until the store stops.
-pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
-    let (mut status, mut leases) = (inner.status.clone(), inner.feed.leases());
-    // Writes wake this loop, so it reports being idle only at the start and after a revocation.
-    let mut should_report_idle = true;
-    loop {
-        status.mark_unchanged();
-        leases.mark_unchanged();
-        let (next, term) = {
-            let expiry = inner.lock_lease_expiry();
+/// Revokes leases as they expire while this node is the leader.
+pub(super) struct Revoker {
+    inner: Arc<Inner>,
+    status: watch::Receiver<Status>,
+    leases: watch::Receiver<Leases>,
+}
+
+impl Revoker {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { inner: Arc::clone(inner), status: inner.status.clone(), leases: inner.feed.leases() }
+    }
+}
+
+impl Task for Revoker {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        either_changed(&mut self.status, &mut self.leases).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        self.status.mark_unchanged();
+        self.leases.mark_unchanged();
+        let (deadline, term) = {
+            let expiry = self.inner.lock_lease_expiry();
             (expiry.next_deadline(), expiry.term())
         };
-        if should_report_idle && next.is_none_or(|at| at > Instant::now()) {
-            should_report_idle = false;
-            task.succeeded();
+        let Some(deadline) = deadline else { return Ok(Next::OnWork) };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if !remaining.is_zero() {
+            return Ok(Next::After(remaining));
         }
-        let expired = async {
-            match next {
-                Some(at) => sleep_until(at).await,
-                None => std::future::pending().await,
-            }
-        };
-        tokio::select! {
-            () = inner.shutdown.cancelled() => return,
-            changed = status.changed() => if changed.is_err() { return },
-            changed = leases.changed() => if changed.is_err() { return },
-            () = expired => {
-                should_report_idle = true;
-                let ending = async {
-                    if inner.revoke_expired(term.unwrap_or_default(), &task).await {
-                        task.succeeded();
-                    } else {
-                        inner.wait_before_retry().await;
-                    }
-                };
-                if inner.shutdown.run_until_cancelled(ending).await.is_none() {
-                    return;
-                }
-            }
+        if !self.inner.revoke_expired(term.unwrap_or_default(), pass).await {
+            pass.inconclusive();
+            self.inner.wait_before_retry().await;
         }
+        Ok(Next::Now)
     }
 }

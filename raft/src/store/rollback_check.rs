@@ -24,8 +24,12 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
-use quorate_proto::{ids::NodeId, task_health::TaskHandle};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use quorate_proto::ids::NodeId;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 
 use super::{Inner, RETRY_DELAY, Store};
 use crate::{
@@ -39,6 +43,7 @@ use crate::{
         MessagePriority,
         rpc::{self, RpcRejection, RpcRequest, RpcResponse},
     },
+    watch::Progress,
 };
 
 /// Maximum wait for other members at startup, when the node has not yet measured its network
@@ -53,30 +58,45 @@ pub(crate) struct RollbackCheck {
     finished: bool,
 }
 
-/// Runs the startup check and enables elections. Then broadcasts the acknowledgement history after
-/// writes, until the store stops.
-pub(super) async fn run(inner: Arc<Inner>, task: TaskHandle) {
-    if inner.shutdown.run_until_cancelled(inner.query_all_members()).await.is_none() || inner.fence.fault().is_some() {
-        return;
+/// Runs the startup check and enables elections. Then broadcasts the acknowledgement history after writes.
+/// Neither fails: a member may be down, and a rollback fences the store.
+pub(super) struct AckBroadcast {
+    inner: Arc<Inner>,
+    progress: watch::Receiver<Progress>,
+    has_written: bool,
+}
+
+impl AckBroadcast {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { inner: Arc::clone(inner), progress: inner.feed.progress(), has_written: false }
     }
-    inner.raft.runtime_config().elect(true);
-    inner.rollback_check.send_modify(|check| check.finished = true);
-    let mut progress = inner.feed.progress();
-    loop {
-        // Neither the check nor a broadcast fails: a member may be down, and a rollback fences the store.
-        task.succeeded();
-        let next = async {
-            let moved = progress.changed().await.is_ok();
-            // Under load, progress changes thousands of times a second.
-            sleep(inner.scaler.fastest.heartbeat).await;
-            if moved {
-                inner.broadcast_ack_history().await;
-            }
-            moved
-        };
-        if inner.shutdown.run_until_cancelled(next).await != Some(true) {
-            return;
+}
+
+impl Task for AckBroadcast {
+    async fn start(&mut self) -> Next {
+        self.inner.query_all_members().await;
+        if self.inner.fence.fault().is_some() {
+            return Next::Done;
         }
+        self.inner.raft.runtime_config().elect(true);
+        self.inner.rollback_check.send_modify(|check| check.finished = true);
+        self.progress.mark_unchanged();
+        Next::Now
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.progress.changed().await?;
+        self.has_written = true;
+        // Under load, progress changes thousands of times a second.
+        sleep(self.inner.scaler.fastest.heartbeat).await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        if self.has_written {
+            self.inner.broadcast_ack_history().await;
+        }
+        Ok(Next::OnWork)
     }
 }
 

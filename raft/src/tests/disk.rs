@@ -449,7 +449,9 @@ async fn root_real_disk_reclaims_log_space_when_low() {
         put_noise(&store, "large", number).await.unwrap();
     }
     flush_and_reclaim(&store).await;
-    mounted.set_free_space(RESERVE - (4 << 20));
+    // RocksDB may still be rewriting a table of up to 12 MiB. The space that this frees must not end the
+    // shortage before the store has noticed it, because a store with enough space keeps its log.
+    mounted.set_free_space(RESERVE - (20 << 20));
     wait_until("enough space is free to clear the alarm", || async {
         (store.inner.engine.free_space().unwrap() > RESERVE / 4 * 5).then_some(())
     })

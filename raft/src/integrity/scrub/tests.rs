@@ -8,6 +8,7 @@ use quorate_proto::{
         txn::{Command, Document, Txn},
     },
 };
+use quorate_task::Runner;
 use tokio::time::Instant;
 
 use super::*;
@@ -159,17 +160,11 @@ async fn daily_scrub_fences_store_on_data_loss() {
     for killed in [false, true] {
         let torn =
             modified_state(|batch| batch.delete(Column::History, columns::history_key(pod("a").as_str(), Revision(2))));
-        let (fence, tasks) = (Fence::new(), TaskTracker::new());
+        let fence = Fence::new();
         let engine = Arc::new(FencedEngine::new(Arc::new(torn), fence.clone()));
         let began = Instant::now();
-        tasks.spawn(run(
-            engine,
-            SnapshotStore::memory(MemoryEngine::new()),
-            killed,
-            tasks.clone(),
-            TaskHandle::default(),
-            CancellationToken::new(),
-        ));
+        let (snapshots, runner) = (SnapshotStore::memory(MemoryEngine::new()), Runner::default());
+        runner.spawn("scrub", Scrub { engine, snapshots, follows_unclean_shutdown: killed, runner: runner.clone() });
         let fault = fence.subscribe().wait_for(Option::is_some).await.unwrap().clone();
         assert!(fault.as_ref().is_some_and(Fault::is_data_loss), "{fault:?}");
         assert_eq!(began.elapsed().as_secs(), SCRUB_INTERVAL.as_secs(), "the state was just verified at startup");
