@@ -120,14 +120,14 @@ impl Schedule {
     /// Returns the Unix time at which the next backup is due, or `None` if there is no backup yet.
     /// `taken` holds the times of the existing ones. Those after `now` are ignored, or a clock that
     /// was once wrong would suspend the schedule.
-    pub(crate) fn next_due(&self, taken: &[i64], now: i64) -> Option<i64> {
+    pub fn next_due(&self, taken: &[i64], now: i64) -> Option<i64> {
         let newest = taken.iter().copied().filter(|time| *time <= now).max()?;
         Some(newest.saturating_add_unsigned(self.every.as_secs()))
     }
 
     /// Returns the backups to delete after one was written at `written`. That one always remains.
     /// Backups with a later time are deleted first, because they were written earlier.
-    pub(crate) fn surplus(&self, taken: &[i64], written: i64) -> Vec<i64> {
+    pub fn surplus(&self, taken: &[i64], written: i64) -> Vec<i64> {
         let mut taken = taken.to_vec();
         taken.sort_unstable_by_key(|time| (*time <= written, *time));
         taken.truncate(taken.len().saturating_sub(self.keep));
@@ -140,7 +140,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::recovery::backup_encryption::generate_identity;
+    use crate::encryption::generate_identity;
 
     fn parse(data: &Value) -> Result<Schedule, ScheduleError> {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});

@@ -9,17 +9,17 @@ use std::{
     path::Path,
 };
 
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use quorate_proto::error::chain;
 use tempfile::NamedTempFile;
 
-use super::{
-    backup::{self, BackupSummary},
-    backup_encryption::{self, EncryptingWriter, EncryptionKey},
+use crate::{
+    BackupSummary,
+    encryption::{self, EncryptingWriter, EncryptionKey},
+    inspect,
 };
 
 /// The name prefix of a file that is being written.
-pub(crate) const PARTIAL_PREFIX: &str = ".partial-backup-";
+pub const PARTIAL_PREFIX: &str = ".partial-backup-";
 
 /// A backup file that is being written. Dropping it deletes the file.
 pub struct PartialBackup(EncryptingWriter<NamedTempFile>);
@@ -42,20 +42,28 @@ impl PartialBackup {
     pub fn commit(self, path: &Path, overwrite: bool) -> io::Result<BackupSummary> {
         let (mut file, key) = self.0.finish()?;
         file.as_file().sync_all()?;
-        // Evict the file from the page cache, so that the verification reads the disk.
-        if let Err(error) = posix_fadvise(file.as_file(), 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) {
-            tracing::debug!(%error, "failed to evict the backup from the page cache");
-        }
+        #[cfg(target_os = "linux")]
+        evict_from_page_cache(file.as_file());
         file.rewind()?;
         let unverified = |cause: String| io::Error::other(format!("verification after writing failed: {cause}"));
-        let written = backup_encryption::decrypt(file.as_file(), key.as_ref());
+        let written = encryption::decrypt(file.as_file(), key.as_ref());
         let written = written.map_err(|error| unverified(chain(&error)))?;
-        let summary = backup::inspect(written).map_err(|error| unverified(chain(&error)))?;
+        let summary = inspect(written).map_err(|error| unverified(chain(&error)))?;
         let persisted = if overwrite { file.persist(path) } else { file.persist_noclobber(path) };
         persisted.map_err(|error| error.error)?;
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new(".")))?.sync_all()?;
         Ok(summary)
+    }
+}
+
+/// Makes the verification read the disk.
+#[cfg(target_os = "linux")]
+fn evict_from_page_cache(file: &File) {
+    use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+    if let Err(error) = posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED) {
+        tracing::debug!(%error, "failed to evict the backup from the page cache");
     }
 }
 
