@@ -29,6 +29,8 @@ pub enum ProgramError {
         program: String,
         /// The timeout.
         seconds: u64,
+        /// The start and the end of its standard error.
+        stderr: String,
     },
     /// The program has exited with a code that is not accepted, or was killed.
     #[error("`{program}` failed ({status}): {}", one_line(stderr))]
@@ -62,7 +64,7 @@ impl ProgramError {
         match self {
             Self::Missing { program } => format!("failed to run {program}: {}", io::Error::from(Errno::ENOENT)),
             Self::Io { program, error } => format!("failed to run {program}: {error}"),
-            Self::Timeout { program, seconds } => format!("{program} did not finish within {seconds} s"),
+            Self::Timeout { program, seconds, .. } => format!("{program} did not finish within {seconds} s"),
             Self::Failed { program, status, stderr } => format!("{program} failed ({status}): {}", one_line(stderr)),
         }
     }

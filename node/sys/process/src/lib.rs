@@ -10,6 +10,7 @@
 //! - A run that is cancelled or misses its deadline is ended with its process group (`group`). It
 //!   returns even if a process hangs in the kernel, as on a dead volume, and so survives `SIGKILL`.
 
+mod activity;
 mod error;
 mod group;
 mod program;

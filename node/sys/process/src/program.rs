@@ -33,6 +33,7 @@ pub struct Program {
     pub(crate) stderr: Option<Stdio>,
     pub(crate) accepted: Vec<i32>,
     pub(crate) timeout: Option<Duration>,
+    pub(crate) counts_activity: bool,
     pub(crate) max_output: usize,
     pub(crate) grace: Duration,
     pub(crate) has_own_group: bool,
@@ -63,6 +64,7 @@ impl Program {
             stderr: None,
             accepted: Vec::new(),
             timeout: Some(DEFAULT_TIMEOUT),
+            counts_activity: false,
             max_output: DEFAULT_MAX_OUTPUT,
             grace: Duration::ZERO,
             has_own_group: true,
@@ -162,6 +164,13 @@ impl Program {
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
+    }
+
+    /// Like [`Self::timeout`], but the deadline also starts again whenever the program or a child of it computes, or
+    /// moves data other than its own output. For work whose duration depends on a size or a link.
+    pub const fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.counts_activity = true;
+        self.timeout(timeout)
     }
 
     /// Removes the deadline, for a run that a user waits for and can interrupt.

@@ -1,11 +1,13 @@
 //! Runs of a program to its exit, with a deadline and bounded output.
 
 use std::{
+    convert::Infallible,
     future,
     io::{self, Read},
     mem, panic,
     pin::Pin,
     process::{ExitStatus, Stdio},
+    sync::atomic::{AtomicU64, Ordering},
     thread,
     time::Duration,
 };
@@ -15,10 +17,17 @@ use tokio::{
     process::{ChildStdin, Command},
     runtime,
     sync::Notify,
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 
-use crate::{error::ProgramError, group::ProcessGroup, program::Program, search_path::is_installed};
+use crate::{
+    activity::{SAMPLE_INTERVAL, Sample},
+    error::ProgramError,
+    group::ProcessGroup,
+    program::Program,
+    search_path::is_installed,
+};
 
 /// Number of bytes that are kept of standard error.
 const MAX_STDERR: usize = 4096;
@@ -29,6 +38,9 @@ const PROMPT_READS: u32 = 64;
 
 /// The time for which such a stream fills its pipe between two reads.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
+
+/// The number of samples for which a program counts as active on a system without counters.
+const UNOBSERVED_ROUNDS: u64 = 300;
 
 /// Consumes a piece of standard output, and returns whether it shows progress.
 type OnOutput<'a> = &'a mut (dyn FnMut(&[u8]) -> bool + Send);
@@ -134,8 +146,8 @@ impl Program {
             let seconds = self.timeout.unwrap_or_default().as_secs();
             let mut messages = Vec::new();
             let status = self.supervise(on_output, &mut messages).await.map_err(io_error(&program))?;
-            let Some(status) = status else { return Err(ProgramError::Timeout { program, seconds }) };
             let stderr = String::from_utf8_lossy(&messages).into_owned();
+            let Some(status) = status else { return Err(ProgramError::Timeout { program, seconds, stderr }) };
             match status.code() {
                 Some(code) if code == 0 || accepted.contains(&code) => Ok(Exit { code, stdout: String::new(), stderr }),
                 _ => Err(ProgramError::Failed { program, status, stderr: stderr.trim().to_owned() }),
@@ -152,24 +164,35 @@ impl Program {
         self.stdout.get_or_insert_with(Stdio::piped);
         self.stderr.get_or_insert_with(Stdio::piped);
         let (limit, grace, is_own) = (self.timeout, self.grace, self.has_own_group);
+        let counts_activity = self.counts_activity;
         // The command is dropped at once, because its copies of the streams would hide their end.
         let mut child = Command::from(self.into_command()).spawn()?;
         let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let observed = child.id().filter(|_| counts_activity);
         let mut group = ProcessGroup { leader: Some(child), is_own, grace };
 
         let progress = Notify::new();
+        let printed = AtomicU64::new(0);
+        let count = |bytes: &[u8]| printed.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         let report = |bytes: &[u8]| {
+            count(bytes);
             if on_output(bytes) {
                 progress.notify_one();
             }
         };
         let streams = async {
-            let keep = |bytes: &[u8]| append_keeping_ends(messages, bytes);
+            let keep = |bytes: &[u8]| {
+                count(bytes);
+                append_keeping_ends(messages, bytes);
+            };
             tokio::try_join!(write_input(stdin, &input), read_all(stdout, report), read_all(stderr, keep)).map(drop)
         };
         let stalled = async {
             let Some(limit) = limit else { return future::pending().await };
-            while timeout(limit, progress.notified()).await.is_ok() {}
+            tokio::select! {
+                () = async { while timeout(limit, progress.notified()).await.is_ok() {} } => {}
+                never = observe(observed, &printed, &progress) => match never {},
+            }
         };
         group.supervise(streams, stalled).await
     }
@@ -177,6 +200,25 @@ impl Program {
     fn display_name(&self) -> String {
         self.name.to_string_lossy().into_owned()
     }
+}
+
+/// Reports the activity of a process as progress.
+async fn observe(process: Option<u32>, printed: &AtomicU64, progress: &Notify) -> Infallible {
+    let Some(process) = process else { return future::pending().await };
+    let mut previous = Sample::default();
+    for round in 1.. {
+        sleep(SAMPLE_INTERVAL).await;
+        let printed = printed.load(Ordering::Relaxed);
+        let is_active = match spawn_blocking(move || Sample::take(process, printed)).await {
+            Ok(current) if current.shows_work_since(mem::replace(&mut previous, current)) => true,
+            Ok(current) if current.has_bytes => false,
+            Ok(_) | Err(_) => round <= UNOBSERVED_ROUNDS,
+        };
+        if is_active {
+            progress.notify_one();
+        }
+    }
+    future::pending().await
 }
 
 fn io_error(program: &str) -> impl Fn(io::Error) -> ProgramError {

@@ -184,3 +184,14 @@ fn detached_child_outlives_its_handle() {
     input.write_all(b"a").unwrap();
     assert_eq!(output.read(&mut [0]).unwrap(), 1);
 }
+
+#[tokio::test]
+async fn idle_timeout_ends_only_a_program_that_does_nothing_but_print() {
+    let shell = |script: &str| Program::new("bash").args(["-c", script]).idle_timeout(Duration::from_secs(5));
+    // `read` waits without starting a process, which would count as work.
+    let printing = shell("exec 3<> <(:); while :; do echo retrying the request once more >&2; read -t 1 -u 3; done");
+    let copying = shell("for second in 1 2 3 4 5 6 7 8; do head -c 1000 /dev/zero >/dev/null; sleep 1; done");
+    let (printing, copying) = tokio::join!(printing.run(), copying.run());
+    assert!(matches!(printing, Err(ProgramError::Timeout { stderr, .. }) if stderr.contains("retrying")));
+    assert_eq!(copying.unwrap().code, 0);
+}
