@@ -3,10 +3,14 @@
 
 pub mod atomic_file;
 mod listing;
+#[cfg(target_os = "linux")]
 pub mod mount_table;
 mod not_found;
+#[cfg(target_os = "linux")]
 pub mod null_device;
+#[cfg(target_os = "linux")]
 pub mod submounts;
+#[cfg(target_os = "linux")]
 pub mod tree;
 
 pub use self::{

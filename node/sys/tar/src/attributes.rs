@@ -16,7 +16,7 @@ use crate::{
     acl,
     entry::Kind,
     error::Failure,
-    handle::{self, handle_path},
+    handle,
     metadata::{self, Attribute},
 };
 
@@ -51,6 +51,7 @@ pub fn is_unsupported(path: &Path, name: &[u8]) -> bool {
 ///
 /// # Errors
 /// Fails if the entry is missing, or if its mode cannot be set.
+#[cfg(target_os = "linux")]
 pub fn add(path: &Path, attributes: &[Attribute], mut on_failure: impl FnMut(&Attribute, io::Error)) -> io::Result<()> {
     if attributes.is_empty() {
         return Ok(());
@@ -61,7 +62,8 @@ pub fn add(path: &Path, attributes: &[Attribute], mut on_failure: impl FnMut(&At
         // Only root sets `user.*` without write permission, which the ACL before it may have removed.
         metadata::set_mode(&file, mode | OWNER_WRITE).map_err(Failure::Entry)?;
         let Attribute { name, value } = attribute;
-        if let Err(errno) = fs::setxattr(handle_path(file.as_fd()), name.as_slice(), value, XattrFlags::empty()) {
+        if let Err(errno) = fs::setxattr(handle::handle_path(file.as_fd()), name.as_slice(), value, XattrFlags::empty())
+        {
             on_failure(attribute, errno.into());
         }
     }

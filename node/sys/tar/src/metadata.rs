@@ -16,10 +16,9 @@ use rustix::{
     io::Errno,
 };
 
-use crate::{
-    error::{EntryError, failed_to, quote},
-    handle::handle_path,
-};
+use crate::error::{EntryError, failed_to, quote};
+#[cfg(target_os = "linux")]
+use crate::handle::handle_path;
 
 /// The attribute with the capabilities of a program.
 pub const CAPABILITY: &str = "security.capability";
@@ -59,6 +58,7 @@ pub struct Attribute {
 
 /// How much of an entry's metadata an extracted file gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg(target_os = "linux")]
 pub struct Options {
     /// Only root can give files to other users. Without its owner, a regular file loses its setuid,
     /// setgid and sticky bits, because a setuid program would run as this user.
@@ -81,6 +81,7 @@ impl From<&std::fs::Metadata> for Metadata {
 
 impl Metadata {
     /// Reads the metadata of a directory.
+    #[cfg(target_os = "linux")]
     pub(crate) fn read(directory: &OwnedFd) -> io::Result<Self> {
         let status = File::from(directory.try_clone()?).metadata()?;
         Ok(Self { attributes: read_attributes(directory.as_fd())?, ..Self::from(&status) })
@@ -93,6 +94,7 @@ impl Metadata {
     }
 
     /// Applies everything. `file_type` is the actual type of `handle`.
+    #[cfg(target_os = "linux")]
     pub(crate) fn apply(&self, handle: &OwnedFd, file_type: FileType, options: Options) -> Result<(), EntryError> {
         self.set_owner_and_attributes(handle, file_type, options)?;
         set_time(handle, self.modified)?;
@@ -104,6 +106,7 @@ impl Metadata {
     }
 
     /// Applies what must precede the mode. Changing the owner clears capabilities and the setuid bit.
+    #[cfg(target_os = "linux")]
     pub(crate) fn set_owner_and_attributes(
         &self,
         handle: &OwnedFd,
@@ -132,6 +135,7 @@ impl Metadata {
 }
 
 /// Reads all extended attributes that the caller may see.
+#[cfg(target_os = "linux")]
 pub(crate) fn read_attributes(handle: BorrowedFd<'_>) -> io::Result<Vec<Attribute>> {
     let path = handle_path(handle);
     let mut buffer = vec![0_u8; MAX_ATTRIBUTE_BYTES];
@@ -156,12 +160,20 @@ pub(crate) fn read_attributes(handle: BorrowedFd<'_>) -> io::Result<Vec<Attribut
     Ok(attributes)
 }
 
+/// Returns no attributes, because those of another system mean nothing in a container.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn read_attributes(_: BorrowedFd<'_>) -> io::Result<Vec<Attribute>> {
+    Ok(Vec::new())
+}
+
 /// Sets the mode of something that is not a symbolic link. This comes last, because the mode can
 /// lock out a caller that is not root.
+#[cfg(target_os = "linux")]
 pub(crate) fn set_mode(handle: &OwnedFd, mode: u32) -> Result<(), EntryError> {
     fs::chmod(handle_path(handle.as_fd()), Mode::from_raw_mode(mode)).map_err(failed_to("set the mode"))
 }
 
+#[cfg(target_os = "linux")]
 pub(crate) fn set_time(handle: &OwnedFd, modified: Timespec) -> Result<(), EntryError> {
     let times = Timestamps { last_access: modified, last_modification: modified };
     fs::utimensat(fs::CWD, handle_path(handle.as_fd()), &times, AtFlags::empty())

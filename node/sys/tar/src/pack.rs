@@ -22,9 +22,9 @@ use rustix::{
 use crate::{
     attributes::COMPLETE_MARKER,
     entry::{Entry, Kind, as_path},
-    handle::{self, handle_path},
+    handle,
     metadata::{Attribute, CAPABILITY, Metadata, read_attributes},
-    root::{IdMap, Root, belongs_to_kernel},
+    root::{self, IdMap, Root},
     writer::{WriteError, Writer},
 };
 
@@ -66,9 +66,10 @@ impl Source {
     ///
     /// # Errors
     /// Fails if the path does not exist or belongs to the kernel.
+    #[cfg(target_os = "linux")]
     pub fn find(root: &Root, path: &str) -> io::Result<Self> {
         let handle = File::from(root.locate(path.as_bytes(), OFlags::NOFOLLOW)?);
-        if belongs_to_kernel(&handle)? {
+        if root::belongs_to_kernel(&handle)? {
             return Err(io::Error::other("the files of /proc and /sys cannot be copied; read them with a command"));
         }
         let name = path.rsplit('/').find(|name| !name.is_empty()).filter(|name| *name != "..").unwrap_or(".");
@@ -177,7 +178,7 @@ impl<W: Write> Packer<'_, W> {
     fn append(&mut self, handle: &File, depth: usize) -> io::Result<()> {
         let status = handle.metadata()?;
         let is_plain = matches!(self.fidelity, Fidelity::Plain(..));
-        let kind = match FileType::from_raw_mode(status.mode()) {
+        let kind = match FileType::from_raw_mode(status.mode() as fs::RawMode) {
             FileType::Directory => return self.append_directory(handle, &status, depth),
             FileType::RegularFile if is_plain => return self.append_file(handle, &status),
             FileType::RegularFile => match self.earlier_name(&status) {
@@ -191,10 +192,13 @@ impl<W: Write> Packer<'_, W> {
                     return appended;
                 }
             },
+            #[cfg(target_os = "linux")]
             FileType::Symlink => Kind::Symlink { target: fs::readlinkat(handle, "", Vec::new())?.into_bytes() },
+            #[cfg(not(target_os = "linux"))]
+            FileType::Symlink => Kind::Symlink { target: fs::readlink(&self.path, Vec::new())?.into_bytes() },
             FileType::Fifo if !is_plain => Kind::Fifo,
             file_type @ (FileType::CharacterDevice | FileType::BlockDevice) if self.is_container() => {
-                Kind::Device { file_type, number: status.rdev() }
+                Kind::Device { file_type, number: status.rdev() as fs::Dev }
             }
             // A container could fill the list without a limit.
             _ if self.is_container() => return Ok(()),
@@ -211,14 +215,15 @@ impl<W: Write> Packer<'_, W> {
         self.name.push(b'/');
         let own_entry = self.entry(directory, status, Kind::Directory)?;
         self.archive.append(&own_entry, io::empty())?;
-        if self.is_container() && belongs_to_kernel(directory)? {
+        #[cfg(target_os = "linux")]
+        if self.is_container() && root::belongs_to_kernel(directory)? {
             return Ok(());
         }
         if depth == MAX_DEPTH {
             return Err(io::Error::other(format!("directories are nested deeper than the limit of {MAX_DEPTH}")));
         }
         let prefix_len = self.name.len();
-        for entry in Dir::new(File::open(handle_path(directory.as_fd()))?)? {
+        for entry in Dir::new(handle::reopen(directory)?)? {
             let entry = entry?;
             let name = entry.file_name().to_bytes();
             if name == b"." || name == b".." {
@@ -230,6 +235,11 @@ impl<W: Write> Packer<'_, W> {
             let appended = match handle::child(directory, name, OFlags::empty()) {
                 // The container has removed it meanwhile.
                 Err(Errno::NOENT) if self.is_container() => Ok(()),
+                // macOS opens no socket.
+                Err(Errno::OPNOTSUPP) if cfg!(not(target_os = "linux")) => {
+                    self.skipped.push(self.path.clone());
+                    Ok(())
+                }
                 Err(errno) => Err(errno.into()),
                 Ok(handle) => self.append(&File::from(handle), depth + 1),
             };
@@ -259,8 +269,7 @@ impl<W: Write> Packer<'_, W> {
     }
 
     fn append_file(&mut self, handle: &File, status: &Status) -> io::Result<()> {
-        // This opens the inode that was checked, whatever its path names by now.
-        let file = File::open(handle_path(handle.as_fd()))?;
+        let file = handle::reopen(handle)?;
         let mut entry = self.entry(handle, status, Kind::File { size: status.len() })?;
         if self.is_container() && self.edit.is_none() {
             entry.metadata.attributes.extend(read_capability(&file)?);

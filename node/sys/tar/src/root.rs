@@ -6,10 +6,11 @@
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::{
-    fs::{self, Mode, OFlags, ResolveFlags},
+    fs::{self, Mode, OFlags},
     io::Errno,
 };
 
+#[cfg(target_os = "linux")]
 use crate::handle::{child, handle_path};
 
 /// `openat2` gives up on `..` if anything on the host is renamed or mounted at the same time.
@@ -20,6 +21,7 @@ const PARENT_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// The types of proc, sysfs and both cgroup file systems. They hold no files of the container, and
 /// permit the daemon more than they permit the container.
+#[cfg(target_os = "linux")]
 const KERNEL_FILE_SYSTEMS: [fs::FsWord; 4] = [0x9fa0, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
 
 /// The ID that the kernel shows for an owner who has none in a user namespace.
@@ -63,6 +65,7 @@ pub struct Root {
     pub id_map: Option<IdMap>,
 }
 
+#[cfg(target_os = "linux")]
 impl Root {
     /// Wraps an open directory.
     #[must_use]
@@ -76,7 +79,7 @@ impl Root {
     /// Fails if the path does not exist, or passes through a link of `/proc` to an open file.
     pub fn locate(&self, path: &[u8], flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
-        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        let resolve = fs::ResolveFlags::IN_ROOT | fs::ResolveFlags::NO_MAGICLINKS;
         for _ in 0..ATTEMPTS {
             match fs::openat2(&self.directory, path, flags, Mode::empty(), resolve) {
                 Err(Errno::AGAIN) => {}
@@ -112,6 +115,7 @@ impl Root {
     }
 }
 
+#[cfg(target_os = "linux")]
 pub(crate) fn belongs_to_kernel(handle: impl AsFd) -> Result<bool, Errno> {
     Ok(KERNEL_FILE_SYSTEMS.contains(&fs::fstatfs(handle)?.f_type))
 }
