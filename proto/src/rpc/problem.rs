@@ -69,6 +69,27 @@ pub enum Severity {
     Warning,
 }
 
+/// An administrator's statement that a problem is deliberate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Silence {
+    /// The administrator's reason.
+    pub because: String,
+    /// Its end in RFC 3339 format, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+}
+
+/// A problem with its silence.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SilencedProblem {
+    /// The object that has the problem.
+    pub object: Subject,
+    /// See [`Problem::reason`].
+    pub reason: String,
+    /// The silence.
+    pub silence: Silence,
+}
+
 /// The problems that a user may see.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -79,4 +100,7 @@ pub struct ProblemList {
     pub omitted: usize,
     /// What was not checked and why, one phrase each.
     pub unchecked: Vec<String>,
+    /// The problems that an administrator has silenced, which are not among `problems`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub silenced: Vec<SilencedProblem>,
 }

@@ -11,6 +11,9 @@ pub const CHUNK_SIZE: usize = 1 << 20;
 /// Maximum number of packages of one upgrade.
 pub const MAX_PACKAGES: usize = 8;
 
+/// Maximum number of keys whose releases a cluster accepts.
+pub const MAX_TRUSTED_KEYS: usize = 8;
+
 /// Maximum number of workers that restart together.
 pub const MAX_BATCH_SIZE: u32 = 200;
 
@@ -43,6 +46,11 @@ pub enum UpgradeRequest {
     Rollback,
     /// Starts to make the new version permanent. Response: `Upgrade`.
     Finalize,
+    /// Like `Start`, for a cluster that accepts only signed packages. Response: `Upgrade`.
+    StartSigned(StartUpgrade, SignedChecksums),
+    /// Replaces the public keys, one of which must have signed the packages of an upgrade. Without any,
+    /// all packages are accepted. Response: `Upgrade`.
+    Trust(#[serde(deserialize_with = "bounded_vec::at_most::<MAX_TRUSTED_KEYS, _, _>")] Vec<String>),
 }
 
 impl UpgradeRequest {
@@ -51,8 +59,8 @@ impl UpgradeRequest {
     pub const fn is_mutating(&self) -> bool {
         match self {
             Self::Status => false,
-            Self::Start(start) => !start.dry_run,
-            Self::Upload { .. } | Self::Abort | Self::Rollback | Self::Finalize => true,
+            Self::Start(start) | Self::StartSigned(start, _) => !start.dry_run,
+            Self::Upload { .. } | Self::Abort | Self::Rollback | Self::Finalize | Self::Trust(_) => true,
         }
     }
 }
@@ -69,6 +77,15 @@ pub struct StartUpgrade {
     pub batch_size: u32,
     /// Whether only to check the request, for which the packages need not be uploaded.
     pub dry_run: bool,
+}
+
+/// The checksums of a release, and their signature.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedChecksums {
+    /// The file `SHA256SUMS`.
+    pub checksums: String,
+    /// The file `SHA256SUMS.sig`.
+    pub signature: String,
 }
 
 /// The description of a package file.
@@ -164,6 +181,9 @@ pub struct UpgradeStatus {
     /// In the response to a dry run, whether the request would resume an earlier upgrade.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub resumes: bool,
+    /// In the response to `Status`, the keys of which one must have signed the packages of an upgrade.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub trusted_keys: Vec<String>,
 }
 
 /// A node in an [`UpgradeStatus`].

@@ -138,6 +138,19 @@ pub enum VolumeRequest {
         /// Whether to change nothing, and only report what would be created.
         dry_run: bool,
     },
+    /// Like [`Self::RestoreObjects`], for the objects of one Compose project.
+    RestoreProject {
+        /// The idempotency key.
+        request: RequestId,
+        /// The namespace, which need not exist.
+        namespace: String,
+        /// The name of the project.
+        project: String,
+        /// The ID of a site backup, or its start. `None` selects the latest that has the namespace.
+        snapshot: Option<String>,
+        /// Whether to change nothing, and only report what would be created.
+        dry_run: bool,
+    },
 }
 
 impl VolumeRequest {
@@ -155,6 +168,7 @@ impl VolumeRequest {
             | Self::Verify { request, .. }
             | Self::DeleteBackup { request, .. }
             | Self::RestoreObjects { request, .. }
+            | Self::RestoreProject { request, .. }
             | Self::BackUpSite { request } => Some(*request),
             Self::List { .. } | Self::Operations { .. } | Self::Snapshots { .. } | Self::Target => None,
         }
@@ -290,6 +304,9 @@ pub struct OperationStatus {
     /// The restore whose replaced data this one brings back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
+    /// Whether it was started in an earlier namespace of that name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_earlier_namespace: bool,
 }
 
 /// The claims of the built-in classes.

@@ -31,6 +31,20 @@ pub struct BackupSnapshot {
     pub revision: Option<u64>,
     /// The size of its files.
     pub bytes: Option<u64>,
+    /// The identity of its namespace. Releases before 0.5 recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace_identity: Option<String>,
+    /// Whether it is known to be of another namespace than the one that has that name now.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_earlier_namespace: bool,
+}
+
+impl BackupSnapshot {
+    /// Returns whether it can be of the namespace with this identity. An unknown identity matches any.
+    #[must_use]
+    pub fn may_be_of(&self, identity: Option<&str>) -> bool {
+        self.namespace_identity.as_deref().zip(identity).is_none_or(|(own, other)| own == other)
+    }
 }
 
 /// A volume in a backup.
@@ -53,6 +67,9 @@ pub struct BackedUpVolume {
     /// The rest of the claim. Responses leave it out, because a thousand of them would exceed their limit.
     #[serde(skip)]
     pub metadata: Option<ClaimMetadata>,
+    /// The size of its files. Releases before 0.5 recorded only that of the whole backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_bytes: Option<u64>,
 }
 
 /// What a backup records of a claim, so that a restore can create it again.
@@ -114,6 +131,12 @@ pub struct RestoredObjects {
     pub refused: BTreeMap<String, String>,
     /// The backup's claims of the built-in classes, each with the name of the volume that it had.
     pub claims: BTreeMap<String, String>,
+    /// The access that the created RoleBindings give, and the bindings that are left out.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub access_warnings: Vec<String>,
+    /// The identity of the namespace in the backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace_identity: Option<String>,
 }
 
 /// The interval, the retention and the verification of scheduled backups.
