@@ -18,6 +18,9 @@ pub const HOST_PATH: &str = "quorate.dev/host-path";
 /// The annotation that limits a claim to some paths in its [`HOST_PATH`], as a JSON list.
 pub const HOST_FILES: &str = "quorate.dev/host-files";
 
+/// The annotation with which a claim goes on without the data that was on another disk. The error gives its value.
+pub const ACCEPTED_DISK: &str = "quorate.dev/accepted-disk";
+
 /// The annotation of a workload with the host paths that need no backup, as a JSON list.
 pub const EXCLUDED_PATHS: &str = "quorate.dev/backup-exclude-paths";
 

@@ -20,3 +20,4 @@ pub mod volume_backup;
 pub mod volume_copies;
 pub mod volume_operation;
 pub mod volume_space;
+pub mod writers;

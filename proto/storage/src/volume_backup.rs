@@ -5,6 +5,7 @@ mod annotation;
 pub mod claim_metadata;
 pub mod coverage;
 mod history;
+pub mod namespace_identity;
 mod pod_settings;
 pub mod restores;
 mod retention;

@@ -38,9 +38,8 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::in_place::InPlace;
 pub use crate::persistent_volume::{HOLD, LOCK};
-use crate::{backup_target::verification::Verdict, replicated_volume::Slot};
+use crate::{backup_target::verification::Verdict, in_place::InPlace, replicated_volume::Slot};
 
 pub mod create;
 pub mod markers;
@@ -104,6 +103,9 @@ pub struct Operation {
     /// The node that the user has named for a restore, which gives up the copies on nodes that are not Ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_node: Option<NodeRef>,
+    /// The identity of the namespace, which a backup records. It is set when `Pending` ends.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace_identity: Option<String>,
 }
 
 /// The files of a backup that a scheduled test restores.
@@ -332,6 +334,7 @@ impl Operation {
             sample: None,
             undoes: None,
             restore_node: None,
+            namespace_identity: None,
         }
     }
 
@@ -430,6 +433,7 @@ impl Operation {
             created: self.created,
             phase_started: self.phase_started,
             undoes: self.undoes.clone(),
+            is_of_earlier_namespace: false,
         }
     }
 }

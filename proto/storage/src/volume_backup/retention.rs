@@ -5,7 +5,8 @@
 //! it displace nothing.
 //!
 //! Invariant: the newest scheduled backup of each volume, every manual backup, every backup of another cluster,
-//! and every backup of a volume that its claim no longer has, remain.
+//! every backup of a volume that its claim no longer has, and the last one before a volume lost most of its data,
+//! remain.
 
 use std::{
     cmp::Reverse,
@@ -17,6 +18,9 @@ use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot};
 use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot, Schedule};
 
 use super::{history::MAX_CLOCK_SKEW, schedule::schedule_of};
+
+/// A smaller volume has only lock files and the like, which come and go.
+const MIN_LOSS_BYTES: u64 = 4096;
 
 const DAY_SECONDS: i64 = 24 * 3600;
 
@@ -111,6 +115,38 @@ pub fn beyond_keep<'a>(
     counted.into_iter().map(|backup| backup.id).filter(|id| !kept.contains(id)).collect()
 }
 
+/// Bounds what a volume keeps whose size swings all the time.
+const MAX_LATEST_LOSSES: usize = 8;
+
+/// A volume's sizes in two successive backups.
+struct Loss<'a> {
+    before: u64,
+    after: u64,
+    backups: [&'a str; 2],
+}
+
+/// Returns the backups before and after the losses of most of a volume's data. `backups` is oldest
+/// first. The one after a loss stays as its evidence, since the volume may grow again without its old data.
+fn around_losses<'a>(backups: &'a [BackupSnapshot], directory: &str) -> Vec<&'a str> {
+    let with_volume = |backup: &'a BackupSnapshot| {
+        let volume = backup.volumes.iter().find(|volume| volume.directory == directory)?;
+        (!backup.is_foreign).then_some((backup, volume.used_bytes))
+    };
+    let series: Vec<(&BackupSnapshot, Option<u64>)> = backups.iter().filter_map(with_volume).collect();
+    let mut losses = Vec::new();
+    for ((earlier, used_before), (later, used_after)) in series.iter().zip(series.iter().skip(1)) {
+        let Some((before, after)) = used_before.zip(*used_after).or(earlier.bytes.zip(later.bytes)) else { continue };
+        if before >= MIN_LOSS_BYTES && after < before / 2 {
+            losses.push(Loss { before, after, backups: [earlier.id.as_str(), later.id.as_str()] });
+        }
+    }
+    let largest = losses.iter().max_by_key(|loss| loss.before);
+    let most_complete = losses.iter().max_by_key(|loss| loss.before / loss.after.max(1));
+    let latest = losses.iter().rev().take(MAX_LATEST_LOSSES);
+    let kept: BTreeSet<&str> = latest.chain(largest).chain(most_complete).flat_map(|loss| loss.backups).collect();
+    kept.into_iter().collect()
+}
+
 /// Returns the IDs of the backups of a namespace that no claim keeps. `written` and `now` are as for
 /// [`beyond_keep`].
 #[must_use]
@@ -145,7 +181,32 @@ pub fn surplus(
             }
         };
         let released: BTreeSet<&str> = released.into_iter().collect();
+        kept.extend(around_losses(backups, directory));
         kept.extend(series.iter().map(|backup| backup.id).filter(|id| !released.contains(id)));
     }
     expired.difference(&kept).map(|id| (*id).to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_before_a_loss_stays_although_the_volume_grows_again() {
+        let backup = |(index, kibibytes): (usize, &u64)| {
+            let volume = BackedUpVolume {
+                directory: "pvc-1".to_owned(),
+                used_bytes: Some(kibibytes << 10),
+                ..Default::default()
+            };
+            BackupSnapshot { id: index.to_string(), volumes: vec![volume], ..Default::default() }
+        };
+        let kept =
+            |sizes: &[u64]| around_losses(&sizes.iter().enumerate().map(backup).collect::<Vec<_>>(), "pvc-1").join(" ");
+        assert_eq!(kept(&[900, 1000, 600, 700]), "");
+        assert_eq!(kept(&[900, 1000, 0, 30, 2000]), "1 2");
+        assert_eq!(kept(&[1000, 0, 2000, 900]), "0 1 2 3");
+        let swinging = kept(&[&[1000, 0][..], &[2000, 900].repeat(20)].concat());
+        assert!(swinging.starts_with("0 1 ") && swinging.split(' ').count() == 2 + 2 * MAX_LATEST_LOSSES, "{swinging}");
+    }
 }

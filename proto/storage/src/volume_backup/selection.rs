@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot};
+use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot, RestoredObjects};
 use thiserror::Error;
 
 use super::{history::MAX_CLOCK_SKEW, retention::DatedBackup};
@@ -30,6 +30,9 @@ pub enum Doubt {
     /// The only backups are those of another site.
     #[error("the only backups are of another cluster's volume")]
     OtherCluster,
+    /// The only backups are those of a deleted namespace.
+    #[error("the only backups are of an earlier namespace of this name, which may have been another team's")]
+    EarlierNamespace,
     /// The order of the backups depends on a clock that has been wrong.
     #[error("a backup of release 0.3 is dated after later ones or in the future, so their order is unknown")]
     UnknownOrder,
@@ -138,11 +141,26 @@ pub struct SiteMoment<'a> {
     pub revision: Option<u64>,
     /// Whether the volumes return to this moment, instead of their latest backups.
     pub is_point_in_time: bool,
+    /// The identity that the claim's namespace has in it.
+    pub namespace_identity: Option<&'a str>,
 }
 
-impl SiteMoment<'_> {
+impl<'a> SiteMoment<'a> {
+    /// Describes the backup from which the objects of a namespace come.
+    #[must_use]
+    pub fn new(objects: &'a RestoredObjects, is_point_in_time: bool) -> Self {
+        Self {
+            cluster: &objects.cluster,
+            time: objects.time,
+            revision: objects.revision,
+            is_point_in_time,
+            namespace_identity: objects.namespace_identity.as_deref(),
+        }
+    }
+
     /// Returns whether a backup of volumes was requested before this one. It may have ended after it.
-    fn follows(&self, backup: &BackupSnapshot) -> bool {
+    #[must_use]
+    pub fn follows(&self, backup: &BackupSnapshot) -> bool {
         match backup.revision.zip(self.revision) {
             Some((of_volumes, own)) if !backup.is_foreign => of_volumes <= own,
             _ => backup.time <= self.time,
@@ -162,6 +180,7 @@ pub fn select_for_site(
 ) -> Result<BackupSnapshot, SelectError> {
     let of_claim = backups.iter().filter(|backup| volume_of(backup, claim.name).is_some());
     let mut candidates: Vec<BackupSnapshot> = of_claim.cloned().collect();
+    candidates.retain(|backup| backup.may_be_of(site.namespace_identity));
     arrange(&mut candidates, site.cluster);
     // The user has chosen the cluster with the site backup.
     if candidates.iter().any(|backup| backup.cluster.as_deref() == Some(site.cluster)) {
@@ -212,6 +231,9 @@ fn latest<'a>(
     // A restored site has a new ID, and the volumes of the old one.
     if last.is_foreign && !has_current_volumes(last, claims) {
         return Err(Doubt::OtherCluster);
+    }
+    if last.is_of_earlier_namespace {
+        return Err(Doubt::EarlierNamespace);
     }
     let dated: Vec<DatedBackup<'_>> = series.into_iter().map(DatedBackup::from).collect();
     if is_latest_known(&dated, now) { Ok(Some(last)) } else { Err(Doubt::UnknownOrder) }
@@ -340,5 +362,33 @@ mod tests {
         let backups = backups(&["a own v1 1 30", "b own v2 2 20", "c own v2 3 10"]);
         assert_eq!(latest_without(&backups, &backups[0]), [("v1".to_owned(), None)].into());
         assert_eq!(latest_without(&backups, &backups[2]), [("v2".to_owned(), Some(NOW - 20))].into());
+    }
+
+    #[test]
+    fn backup_of_an_earlier_namespace_is_taken_only_by_its_id() {
+        let mut listed = backups(&["a own v1 1 10"]);
+        listed[0].is_of_earlier_namespace = true;
+        let claims = [WantedClaim { name: "data", volume: None }];
+        let refusal = select(&listed, &claims, None, NOW);
+        assert!(matches!(refusal, Err(SelectError::MustChoose { doubt: Doubt::EarlierNamespace, .. })));
+        assert!(select(&listed, &claims, Some("a"), NOW).is_ok());
+    }
+
+    #[test]
+    fn objects_of_one_namespace_never_get_the_data_of_another() {
+        let mut listed = backups(&["a own v1 1 20", "b own v2 2 10"]);
+        listed[0].namespace_identity = Some("first".to_owned());
+        listed[1].namespace_identity = Some("second".to_owned());
+        let selected = |identity| {
+            let site = SiteMoment {
+                cluster: "own",
+                time: NOW,
+                revision: None,
+                is_point_in_time: false,
+                namespace_identity: Some(identity),
+            };
+            select_for_site(&listed, WantedClaim { name: "data", volume: None }, site, NOW).ok().map(|it| it.id)
+        };
+        assert_eq!(["first", "second", "third"].map(selected), [Some("a".to_owned()), Some("b".to_owned()), None]);
     }
 }
