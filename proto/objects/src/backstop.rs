@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::{Snapshot, Stored};
 
 /// The reason that a component gives for an object that it skips.
-pub const SKIPPED: &str = "skipped until it changes, because working on it has crashed the node's daemon repeatedly";
+pub const SKIPPED: &str = "skipped for now, because working on it has crashed the node's daemon repeatedly";
 
 static MONITOR: OnceLock<&'static dyn Monitor> = OnceLock::new();
 
@@ -78,7 +78,8 @@ pub struct Notices {
 
 /// Follows the work of a process.
 pub trait Monitor: Sync {
-    /// Returns whether the work may run. For an object, the answer changes only with the object.
+    /// Returns whether the work may run. For an object, the answer changes with the object,
+    /// and once more when the [notices](Self::notices) stop naming it.
     fn allows(&self, work: &Work) -> bool;
     /// Records that this thread has begun the work, possibly within other work.
     fn begin(&self, work: Work);

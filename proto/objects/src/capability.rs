@@ -14,6 +14,7 @@ use crate::{
 const V0_2: Release = Release::new(0, 2, 0);
 const V0_3: Release = Release::new(0, 3, 0);
 const V0_4: Release = Release::new(0, 4, 0);
+const V0_5: Release = Release::new(0, 5, 0);
 
 /// Something that nodes can do since some release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub enum Capability {
     NodeRoles,
     /// Sends notifications as the leader.
     Notifications,
+    /// Answers the TCP exchange of the self-test, and reports host paths that have become read-only.
+    OutcomeChecks,
     /// Keeps Secrets in clear text after `quorate ca decrypt`.
     PausedEncryption,
     /// Finds the image pins of a template in a pin record.
@@ -65,6 +68,8 @@ pub enum Capability {
     ProbeMetrics,
     /// Ignores the Nodes that have no machine.
     PlaceholderNodes,
+    /// Restores the objects of one Compose project.
+    ProjectRestore,
     /// Enforces RBAC and revocations, and issues and verifies service account tokens.
     Rbac,
     /// Provisions replicated volumes, and protects the annotation that declares support for them.
@@ -79,6 +84,8 @@ pub enum Capability {
     SecuritySettings,
     /// Tests itself, maintains the conditions with the results, and helps its peers to do so.
     SelfTest,
+    /// Refuses to start an upgrade whose packages no trusted key has signed.
+    SignedUpgrades,
     /// Takes part in `quorate upgrade`.
     Upgrades,
     /// Verifies and deletes backups, orders them without a clock, keeps them by the calendar, and undoes restores.
@@ -127,6 +134,7 @@ impl Capability {
             | Self::PlaceholderNodes
             | Self::SelfTest
             | Self::VerifiedBackups => V0_4,
+            Self::OutcomeChecks | Self::ProjectRestore | Self::SignedUpgrades => V0_5,
         }
     }
 

@@ -37,6 +37,9 @@ pub const COPY_PROGRAM: &str = "/.quorate-volumes/no-program-is-needed";
 /// The label on every object of a project. Its value is the project's name.
 pub const PROJECT_LABEL: &str = "quorate.dev/compose-project";
 
+/// The label of the objects that record a project, and outlast `down`. Its value is the project's name.
+pub const RECORD_LABEL: &str = "quorate.dev/compose-record";
+
 /// The annotation of a claim with its role in the project.
 pub const ROLE_ANNOTATION: &str = "quorate.dev/compose-volume";
 

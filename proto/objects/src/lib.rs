@@ -37,6 +37,7 @@ pub mod quoting;
 pub mod record;
 pub mod release;
 pub mod resource_claim;
+pub mod secret;
 pub mod settings;
 pub mod snapshot;
 pub mod upgrade;

@@ -51,11 +51,22 @@ pub enum NodeFault {
     /// Ready pods refuse connections to their published ports. The message is a list of
     /// [`ClosedPort`](crate::closed_port::ClosedPort), and each is a problem of its pod.
     PortsNotListening,
+    /// The file system of a host path that a pod writes to has become read-only.
+    HostPathReadOnly,
+    /// The file system of such a path does not respond.
+    HostPathHung,
+    /// Connections from this node to a port of a Service's ready pod get no answer.
+    EndpointsUnreachable,
+    /// Many requests for some Ingresses end with 502 or 504. The message lists them as `NAMESPACE/NAME`, and
+    /// each has a problem of its own.
+    IngressesFailing,
+    /// A restore of some volumes would not fit beside their data. The message lists their claims in the same way.
+    RestoreSpaceLacking,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 23] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -74,6 +85,11 @@ impl NodeFault {
         Self::PeersUnreachable,
         Self::PublishedPortsUnreachable,
         Self::PortsNotListening,
+        Self::HostPathReadOnly,
+        Self::HostPathHung,
+        Self::EndpointsUnreachable,
+        Self::IngressesFailing,
+        Self::RestoreSpaceLacking,
     ];
 
     /// The faults for which the scheduler prefers other nodes. Many pods work despite them, and all nodes may
@@ -82,7 +98,8 @@ impl NodeFault {
 
     /// Returns the faults that are the administrator's to fix, and so raise an alarm.
     pub fn of_machine() -> impl Iterator<Item = Self> {
-        Self::ALL.into_iter().filter(|fault| *fault != Self::PortsNotListening)
+        let of_objects = [Self::PortsNotListening, Self::IngressesFailing, Self::RestoreSpaceLacking];
+        Self::ALL.into_iter().filter(move |fault| !of_objects.contains(fault))
     }
 
     /// Returns the type of the fault's condition, which is also its reason.
@@ -107,6 +124,11 @@ impl NodeFault {
             Self::PeersUnreachable => "PeersUnreachable",
             Self::PublishedPortsUnreachable => "PublishedPortsUnreachable",
             Self::PortsNotListening => "PortsNotListening",
+            Self::HostPathReadOnly => "HostPathReadOnly",
+            Self::HostPathHung => "HostPathHung",
+            Self::EndpointsUnreachable => "EndpointsUnreachable",
+            Self::IngressesFailing => "IngressesFailing",
+            Self::RestoreSpaceLacking => "RestoreSpaceLacking",
         }
     }
 
@@ -140,6 +162,19 @@ impl NodeFault {
                 "check the site's router and uplink; if the site has no name server, remove the `nameserver` lines \
                  from the machine's /etc/resolv.conf"
             }
+            Self::HostPathReadOnly => {
+                "see `dmesg` on the machine, and repair that file system or mount it writable again"
+            }
+            Self::HostPathHung => "see `dmesg` on the machine, and check that file system's disk or server",
+            Self::EndpointsUnreachable => {
+                "look for a rule about that port in the firewalls of both machines; the pod may also have a firewall \
+                 of its own, or be overloaded"
+            }
+            Self::IngressesFailing => "see the logs of the backend's pods, and the proxy's lines in the daemon's log",
+            Self::RestoreSpaceLacking => {
+                "free space on that disk, or enlarge it; otherwise a restore works only on another node, or after the \
+                 present data has been deleted"
+            }
             Self::HostPathFull => "delete files on that file system, or enlarge it; `df -h` and `df -i` show its usage",
             Self::DiskFailed => {
                 "see `dmesg` on the machine, and repair or replace the disk; running pods keep their DNS and traffic, \
@@ -157,7 +192,8 @@ impl NodeFault {
     pub fn condition(self, node: &Object) -> Option<Condition<'_>> {
         let condition = node.as_node().status().condition(self.condition_type()).filter(|found| found.is_true())?;
         // After a rollback, the earlier release leaves the conditions that it does not know in place.
-        let is_outdated = self >= Self::SafeMode && !node.supports(Capability::SelfTest);
+        let is_outdated = (self >= Self::SafeMode && !node.supports(Capability::SelfTest))
+            || (self >= Self::HostPathReadOnly && !node.supports(Capability::OutcomeChecks));
         (!is_outdated).then_some(condition)
     }
 
@@ -165,5 +201,10 @@ impl NodeFault {
     #[must_use]
     pub fn message(self, node: &Object) -> Option<&str> {
         Some(self.condition(node)?.message().unwrap_or_default())
+    }
+
+    /// Iterates over the namespaces and names of the objects that the message of this fault lists.
+    pub fn listed_objects(self, node: &Object) -> impl Iterator<Item = (&str, &str)> {
+        self.message(node).into_iter().flat_map(str::split_whitespace).filter_map(|entry| entry.split_once('/'))
     }
 }

@@ -93,8 +93,14 @@ impl SecuritySettings {
 /// Returns whether the enforced pod security level of an object's namespace allows a `hostPath`.
 #[must_use]
 pub fn allows_host_paths(snapshot: &Snapshot, object: &Object) -> bool {
+    allows_host_paths_in(snapshot, object.namespace())
+}
+
+/// Like [`allows_host_paths`], for the name of a namespace.
+#[must_use]
+pub fn allows_host_paths_in(snapshot: &Snapshot, namespace: Option<&str>) -> bool {
     let defaults = &SecuritySettings::read(snapshot).pod_security;
-    let namespace = object.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
+    let namespace = namespace.and_then(|name| snapshot.find(&NAMESPACES, None, name));
     let level = namespace.map_or(defaults.enforce, |namespace| defaults.levels(&namespace.object).enforce);
     level == SecurityLevel::Privileged
 }

@@ -240,6 +240,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The versions of the ConfigMaps and Secrets that the revision's pods started with.",
     },
     Entry {
+        key: "quorate.dev/last-failure",
+        kinds: &[&JOBS],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "How the last container of a failed Job ended, for `quorate problems`.",
+    },
+    Entry {
         key: "quorate.dev/index-failures",
         kinds: &[&JOBS],
         location: Location::Annotation,

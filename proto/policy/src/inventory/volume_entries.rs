@@ -171,6 +171,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The backup for which `quorate volume restore` created the claim. A Compose project may adopt it.",
     },
     Entry {
+        key: "quorate.dev/namespace-identity",
+        kinds: &[&NAMESPACES],
+        location: Location::Annotation,
+        writer: Writer::ClusterAndEditors,
+        effect: "Makes the namespace continue an earlier one of its name, whose backups its users may then restore.",
+    },
+    Entry {
         key: "quorate.dev/host-path",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
@@ -183,6 +190,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Other("Editors who may also `create` `pods`, where host paths are allowed"),
         effect: "Limits a volume in place to these paths in its directory, as a JSON list.",
+    },
+    Entry {
+        key: "quorate.dev/accepted-disk",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Lets a volume in place go on without the data that was on another disk.",
     },
     Entry {
         key: "quorate.dev/backup-exclude-paths",

@@ -19,6 +19,9 @@ pub const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 /// The Job annotation that holds the time for which its CronJob scheduled it.
 pub const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 
+/// The annotation of a failed Job that says how its last container ended, because its pods may be deleted.
+pub const LAST_FAILURE: &str = "quorate.dev/last-failure";
+
 /// The `managedBy` value of the built-in controller.
 const BUILTIN_MANAGER: &str = "kubernetes.io/job-controller";
 

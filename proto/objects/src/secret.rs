@@ -1,7 +1,8 @@
 //! Access to the values of Secrets.
 
 use data_encoding::BASE64;
-use quorate_objects::object::Object;
+
+use crate::object::Object;
 
 /// Returns the decoded value of a key of a Secret.
 #[must_use]
