@@ -1,5 +1,7 @@
 //! `quorate problems`: list everything that is wrong now, with causes and remedies.
 
+mod silence;
+
 use std::io::{self, Write};
 
 use quorate_args::{Problems, StatusOutput};
@@ -15,13 +17,16 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
         Request, Response,
-        problem::{Problem, ProblemList, Severity, Subject},
+        problem::{Problem, ProblemList, Severity, SilencedProblem, Subject},
     },
 };
 
 const FAILED: &str = "failed to list problems";
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Result<(), CliError> {
+    if let Some(command) = arguments.command {
+        return silence::run(session, command).await;
+    }
     let namespace = session.named_namespace.clone().filter(|_| !arguments.all_namespaces);
     let list = session.query_for_display(async |session| fetch(&session.client, namespace).await).await??;
     if arguments.output == StatusOutput::Json {
@@ -34,6 +39,10 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Resul
     }
     if list.problems.is_empty() {
         writeln!(out, "No problems found.")?;
+    }
+    for SilencedProblem { object, reason, silence } in &list.silenced {
+        let until = silence.until.as_ref().map(|until| format!(", until {until}")).unwrap_or_default();
+        writeln!(out, "Silenced {}: {reason}{until}: {}", describe(object), silence.because)?;
     }
     if list.omitted > 0 {
         writeln!(out, "{} more problems are not shown; select a namespace with -n", list.omitted)?;

@@ -6,6 +6,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector},
     kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS},
     meta::{age::human_duration, duration},
+    node_fault::NodeFault,
     object::Object,
     record::{RecordError, cluster_id},
     snapshot::Snapshot,
@@ -13,6 +14,7 @@ use quorate_objects::{
 use quorate_proto::{clock::Timestamp, rpc::problem::Subject};
 use quorate_storage::{
     backup_target::{BackupTarget, repository::BackupRepository},
+    persistent_volume,
     volume_backup::{self, EVERY, Failure, History, coverage, verification::Fault},
     volume_operation::{Action, Operation},
 };
@@ -52,12 +54,31 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         report.add(&claim, check_claim(inspector, &claim, target.as_ref(), by_claim_uid.get(claim.uid()).copied()));
     }
 
+    report_lack_of_space(snapshot, report);
     let Some((target, cluster)) = target.zip(cluster_id(snapshot)) else { return };
     let site_backup = running.iter().find(|operation| matches!(operation.action, Action::SiteBackup { .. }));
     let mut findings = check_site(&target, site_backup, inspector.now.as_second());
     findings.extend(check_repositories(inspector.snapshot, &target));
     for finding in findings {
         report.add_to(Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: cluster.to_string() }, finding);
+    }
+}
+
+/// Reports the claims that have backups which their node has no room to restore.
+fn report_lack_of_space(snapshot: &Snapshot, report: &mut Report) {
+    let fault = NodeFault::RestoreSpaceLacking;
+    for stored in snapshot.nodes() {
+        let node = stored.object.unparsed();
+        for (namespace, name) in fault.listed_objects(&node) {
+            let Some(stored) = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name) else { continue };
+            let claim = stored.object.unparsed();
+            // A node speaks only for its own volumes.
+            let is_there = checked_volume(snapshot, &claim).is_some_and(|it| persistent_volume::is_on(it, &node));
+            if is_there && volume_backup::last_backup(&claim).is_some() {
+                let cause = format!("its disk on node {} has no room to restore a backup beside the data", node.name());
+                report.add(&claim, [Finding::warning("RestoreLacksSpace", cause).hint(fault.hint())]);
+            }
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, INGRESSES, SECRETS},
     meta::age::human_duration,
     object::Object,
+    secret::secret_value,
     settings::NAMESPACE,
     snapshot::{Snapshot, covering_wildcard},
 };
@@ -47,6 +48,12 @@ pub enum CertificateError {
     /// The reader's parser rejects the chain or the key.
     #[error("{0}")]
     Rejected(Box<dyn Error + Send + Sync>),
+}
+
+/// Returns the certificate chain and the private key of a TLS Secret.
+pub fn key_pair(secret: &Object) -> Result<(Vec<u8>, Vec<u8>), CertificateError> {
+    let value = |key: &'static str| secret_value(secret, key).ok_or(CertificateError::MissingEntry(key));
+    Ok((value("tls.crt")?, value("tls.key")?))
 }
 
 /// Reads the certificate of a TLS Secret.

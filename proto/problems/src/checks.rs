@@ -7,7 +7,7 @@ use quorate_proto::{
 };
 
 use crate::{
-    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, replication,
+    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, replicas, replication,
     report::{CLUSTER_KIND, Report},
     service, settings, volume,
     warnings::Warnings,
@@ -29,6 +29,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     node::report(inspector, &mut report);
     let warnings = Warnings::collect(snapshot, now);
     workload::report(inspector, &warnings, &mut report);
+    replicas::report(inspector, &mut report);
     claim::report(inspector, &mut report);
     record::report(inspector, &mut report);
     backup::report(inspector, &mut report);
@@ -37,6 +38,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);
+    node::report_failing_ingresses(snapshot, &mut report);
     namespace_limits::report(inspector, &mut report);
     settings::report(inspector, &mut report);
     deletion::report(inspector, &mut report);

@@ -16,13 +16,16 @@ pub mod ingress;
 mod local_volume;
 mod namespace_limits;
 mod node;
+pub mod notification_state;
 pub mod pod;
 pub mod record;
+mod replicas;
 pub mod replication;
 mod report;
 pub mod resource_claim;
 pub mod service;
 mod settings;
+pub mod silence;
 #[cfg(test)]
 mod tests;
 pub mod volume;

@@ -1,12 +1,13 @@
 //! Checks of local volumes: moves, restores and clones that fail or stall, holds, imports and disk usage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
     compose::{self, FILL_SOURCE},
     diagnosis::{Finding, Inspector},
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
+    snapshot::Snapshot,
 };
 use quorate_proto::{clock::Timestamp, rpc::volume::Phase};
 use quorate_storage::{
@@ -17,7 +18,7 @@ use quorate_storage::{
         Action, Operation,
         create::{Hold, held_reason},
     },
-    volume_space,
+    volume_space, writers,
 };
 
 use crate::{
@@ -55,6 +56,32 @@ pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut
     for stored in snapshot.nodes() {
         let node = stored.object.unparsed();
         report.add(&node, check_disk_rollback(&node));
+        report_duplicate_writers(snapshot, node.name(), report);
+    }
+}
+
+/// Reports the pods that run the same service as another project on the same directory.
+fn report_duplicate_writers(snapshot: &Snapshot, node: &str, report: &mut Report) {
+    // Reading each pod's mounts is costly, and most nodes have no two projects.
+    let pods = snapshot.pods_on_node(node).map(|stored| &stored.object);
+    let projects: BTreeSet<_> =
+        pods.filter_map(|pod| Some((pod.namespace(), pod.label(compose::PROJECT_LABEL)?))).collect();
+    if projects.len() < 2 {
+        return;
+    }
+    let writers = writers::on_node(snapshot, node);
+    for (pod, own) in &writers {
+        let mut others = writers.iter().map(|(_, other)| other);
+        let Some(other) = others.find(|other| other.path == own.path && other.is_duplicate_of(own)) else { continue };
+        let Some(project) = &other.project else { continue };
+        let cause = format!(
+            "service {} of project {project} also writes to {} on {node}, which corrupts the files of a database",
+            other.container,
+            own.path.display()
+        );
+        let hint =
+            "stop one of them with `quorate compose -p PROJECT stop`, or silence this if they share it on purpose";
+        report.add(&pod.object, [Finding::error("DataDirectoryConflict", cause).hint(hint)]);
     }
 }
 

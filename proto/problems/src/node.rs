@@ -3,7 +3,7 @@
 use quorate_objects::{
     closed_port::ClosedPort,
     diagnosis::{Finding, Inspector, explain_command},
-    kinds::PODS,
+    kinds::{INGRESSES, PODS},
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     object::{Object, PRESSURE_CONDITIONS},
     ports::Protocol,
@@ -11,7 +11,7 @@ use quorate_objects::{
 };
 use quorate_routing::endpoints::host_ports;
 
-use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message};
+use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message, subject};
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for stored in inspector.snapshot.nodes() {
@@ -35,6 +35,25 @@ fn report_closed_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) 
             let cause = format!("its TCP port {} is published, but nothing listens on it", closed.port);
             let finding = Finding::warning("PortNotListening", cause).hint(NodeFault::PortsNotListening.hint());
             report.add(&stored.object, [finding]);
+        }
+    }
+}
+
+/// Reports the Ingresses whose requests fail on a node, unless they have a problem that would be the cause.
+pub(crate) fn report_failing_ingresses(snapshot: &Snapshot, report: &mut Report) {
+    for stored in snapshot.nodes() {
+        let node = stored.object.unparsed();
+        if !node.as_node().is_ready() {
+            continue;
+        }
+        for (namespace, name) in NodeFault::IngressesFailing.listed_objects(&node) {
+            if let Some(ingress) = snapshot.find(&INGRESSES, Some(namespace), name)
+                && !report.has_any(&subject(&ingress.object))
+            {
+                let cause = format!("its requests through {} keep ending with 502 or 504", node.name());
+                let finding = Finding::error("RequestsFailing", cause).hint(NodeFault::IngressesFailing.hint());
+                report.add(&ingress.object, [finding]);
+            }
         }
     }
 }

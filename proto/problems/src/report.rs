@@ -43,6 +43,10 @@ impl Report {
         }
     }
 
+    pub(crate) fn has_any(&self, subject: &Subject) -> bool {
+        self.findings.range((subject.clone(), "")..).next().is_some_and(|((found, _), _)| found == subject)
+    }
+
     pub(crate) fn into_problems(self) -> Vec<Problem> {
         self.findings.into_iter().map(|((object, _), finding)| finding.into_problem(object)).collect()
     }

@@ -140,7 +140,11 @@ fn faults_of_pods_belong_to_their_workload() {
         (pod("a", true, 100, &crashed(running(100))), ""),
         (with(unscheduled.clone(), &new), ""),
         (unscheduled, "Error Deployment Unschedulable"),
-        (with(pod("a", false, 90, &json!({})), &json!({"status": {"phase": "Failed"}})), ""),
+        (with(pod("a", false, 5, &json!({})), &json!({"status": {"phase": "Failed"}})), ""),
+        (
+            with(pod("a", false, 90, &json!({})), &json!({"status": {"phase": "Failed"}})),
+            "Error Deployment ReplicasMissing",
+        ),
     ];
     for (pod, expected) in cases {
         assert_eq!(summary(&deployment(1, vec![pod.clone()])), expected, "{pod}");
@@ -421,4 +425,68 @@ fn working_compose_project_has_no_problem() {
         objects.extend([name.clone(), host_gateway.clone()]);
         assert_eq!(summary(&objects), "", "{case}");
     }
+}
+
+fn evicted_pod(name: &str, age: i64) -> Object {
+    let status = json!({"phase": "Failed", "reason": "Evicted", "message": "The node was low on resource: memory."});
+    with(pod(name, false, age, &running(age)), &json!({"status": status}))
+}
+
+#[test]
+fn workload_without_its_pods_is_a_problem_with_the_last_failure() {
+    assert_eq!(summary(&deployment(1, vec![evicted_pod("web-1", 5)])), "", "its replacement may be on its way");
+    let found = problems(&deployment(1, vec![evicted_pod("web-1", 7200)]));
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert_eq!((found[0].object.kind.as_str(), found[0].reason.as_str()), ("Deployment", "ReplicasMissing"));
+    assert_eq!(found[0].cause, "0 of its 1 pods are ready; pod web-1: The node was low on resource: memory.");
+}
+
+#[test]
+fn old_failure_does_not_turn_a_rollout_into_a_problem() {
+    let mut objects = deployment(1, vec![evicted_pod("web-1", 7200)]);
+    let available = json!({"type": "Available", "status": "False", "lastTransitionTime": ago(5)});
+    objects[1] = with(objects[1].clone(), &json!({"status": {"conditions": [available]}}));
+    assert_eq!(summary(&objects), "");
+}
+
+#[test]
+fn workload_that_keeps_losing_pods_is_a_problem_although_it_runs() {
+    for (ages, expected) in [([60, 120, 180], vec!["PodsKeepFailing"]), ([60, 120, 7200], vec![])] {
+        let mut pods: Vec<Object> = ages.iter().map(|age| evicted_pod(&format!("web-{age}"), *age)).collect();
+        pods.push(ready_pod("web-new"));
+        let found = problems(&deployment(1, pods));
+        assert_eq!(found.iter().map(|problem| problem.reason.as_str()).collect::<Vec<_>>(), expected, "{ages:?}");
+    }
+}
+
+#[test]
+fn failing_requests_are_a_problem_of_an_ingress_that_has_no_other() {
+    let reported = json!({"status": {"conditions": [
+        {"type": "Ready", "status": "True"},
+        {"type": "IngressesFailing", "status": "True", "message": "shop/web other/absent"},
+    ]}});
+    let node = object("node", "n1", &reported);
+    let service = service("web", &json!(8080));
+    assert_eq!(summary(&[node.clone(), ingress("web", 80), service, ready_pod("a")]), "Error Ingress RequestsFailing");
+    assert_eq!(summary(&[node, ingress("web", 80)]), "Error Ingress ServiceNotFound");
+}
+
+#[test]
+fn same_service_of_two_projects_on_one_directory_is_a_problem() {
+    let writer = |project: &str, service: &str| {
+        let container =
+            json!({"name": service, "image": "db", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+        let volume = json!({"name": "data", "hostPath": {"path": "/srv/data"}});
+        let spec = json!({"nodeName": "n1", "containers": [container], "volumes": [volume]});
+        with(
+            ready_pod(project),
+            &json!({"metadata": {"labels": {"quorate.dev/compose-project": project}}, "spec": spec}),
+        )
+    };
+    let node = object("node", "n1", &json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
+    let conflicts = |other: &str| {
+        let found = problems(&[node.clone(), writer("shop", "db"), writer("store", other)]);
+        found.iter().filter(|problem| problem.reason == "DataDirectoryConflict").count()
+    };
+    assert_eq!((conflicts("db"), conflicts("dump")), (2, 0));
 }

@@ -14,7 +14,7 @@ use quorate_objects::{
     pod::run_state,
     snapshot::{Snapshot, Stored},
 };
-use quorate_policy::workload::cron_schedule::Schedule;
+use quorate_policy::workload::{cron_schedule::Schedule, job::LAST_FAILURE};
 use quorate_proto::{
     clock::Timestamp,
     rpc::problem::{Severity, Subject},
@@ -82,7 +82,7 @@ pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut
 }
 
 /// Returns the outermost built-in controller of an object, or the object itself.
-fn top_controller<'a>(snapshot: &'a Snapshot, mut object: &'a Object) -> &'a Object {
+pub(crate) fn top_controller<'a>(snapshot: &'a Snapshot, mut object: &'a Object) -> &'a Object {
     // No built-in chain is longer, and users can write cycles.
     for _ in 0..2 {
         let Some(reference) = object.controller() else { break };
@@ -175,7 +175,7 @@ impl PodGroup<'_> {
     }
 }
 
-fn desired_pods(controller: &Object) -> Option<u64> {
+pub(crate) fn desired_pods(controller: &Object) -> Option<u64> {
     u64::try_from(controller.as_workload().desired_pods()?).ok()
 }
 
@@ -221,6 +221,8 @@ fn check_job(snapshot: &Snapshot, job: &Object) -> Option<Finding> {
         let name = last.object.name();
         finding.cause = format!("{}; pod {name}: {}", finding.cause, pod::failure(&last.object));
         finding = finding.hint(format!("run `quorate logs {name} -n {}`", job.namespace().unwrap_or("default")));
+    } else if let Some(evidence) = job.annotation(LAST_FAILURE) {
+        finding.cause = format!("{}; {evidence}", finding.cause);
     }
     Some(finding.since(changed(failed), 0))
 }

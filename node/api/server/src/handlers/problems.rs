@@ -10,13 +10,16 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_offload::offload_if;
-use quorate_problems::{CLUSTER_KIND, NO_QUORUM, OBJECTS_UNCHECKED, deletion::DELETION_STUCK, workload::CONTROLLERS};
+use quorate_problems::{
+    CLUSTER_KIND, NO_QUORUM, OBJECTS_UNCHECKED, deletion::DELETION_STUCK, silence, workload::CONTROLLERS,
+};
 use quorate_proto::{
+    clock::Timestamp,
     error::{ApiError, Reason},
     kv::txn::Document,
     rpc::{
         Response,
-        problem::{Problem, ProblemList, Subject, select_fairly},
+        problem::{Problem, ProblemList, SilencedProblem, Subject, select_fairly},
     },
 };
 
@@ -29,6 +32,7 @@ use crate::{
 
 /// Maximum number of problems in a response, which must fit in one frame.
 const MAX_LISTED: usize = 400;
+const MAX_SILENCED: usize = 100;
 
 /// Number of problems that can be authorized in about a millisecond.
 const FEW_PROBLEMS: usize = 16;
@@ -42,7 +46,7 @@ impl Shared {
         let user = caller.user();
         let cluster = self.settings.cluster.to_string();
         let list = offload_if(problems.len() > FEW_PROBLEMS, || {
-            Reader::new(&user, &snapshot, &cluster).select(&problems, namespace)
+            Reader::new(&user, &snapshot, &cluster).select(&problems, namespace, self.clock.wall())
         });
         let encoded = serde_json::to_vec(&list)
             .map_err(|error| ApiError::new(Reason::Internal, "failed to encode the problems", error.to_string()))?;
@@ -67,20 +71,29 @@ impl<'a> Reader<'a> {
         Self { user, snapshot, cluster, may_see_status, decisions: BTreeMap::new() }
     }
 
-    fn select(&mut self, problems: &[Problem], namespace: Option<&str>) -> ProblemList {
-        let mut visible = Vec::new();
+    fn select(&mut self, problems: &[Problem], namespace: Option<&str>, now: Timestamp) -> ProblemList {
+        let (mut visible, mut silenced) = (Vec::new(), Vec::new());
         for problem in problems {
             let own_namespace = problem.object.namespace.as_deref();
             let is_requested = namespace.is_none() || own_namespace.is_none() || own_namespace == namespace;
             if is_requested && self.may_see(problem) {
-                visible.push(problem);
+                match silence::find(self.snapshot, problem, now) {
+                    Some(silence) => silenced.push(SilencedProblem {
+                        object: problem.object.clone(),
+                        reason: problem.reason.clone(),
+                        silence,
+                    }),
+                    None => visible.push(problem),
+                }
             }
         }
+        silenced.truncate(MAX_SILENCED);
         let listed = select_fairly(&visible, MAX_LISTED);
         let mut list = ProblemList {
             omitted: visible.len() - listed.len(),
             problems: listed.into_iter().map(|problem| self.redact(problem)).collect(),
             unchecked: Vec::new(),
+            silenced,
         };
         if problems.iter().any(|problem| problem.reason == NO_QUORUM) {
             list.unchecked.push("changes since the responding node lost its quorum".to_owned());
@@ -154,13 +167,16 @@ fn quoted_kinds(problem: &Problem) -> Vec<&'static Kind> {
 mod tests {
     use quorate_objects::{
         diagnosis::Finding,
-        kinds::{ROLEBINDINGS, ROLES},
+        kinds::{CONFIGMAPS, ROLEBINDINGS, ROLES},
         object::Object,
+        settings::NAMESPACE,
     };
     use quorate_proto::kv::txn::Txn;
     use serde_json::json;
 
     use super::*;
+
+    const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
     fn problem(kind: &str, namespace: Option<&str>, reason: &'static str) -> Problem {
         let object = Subject { kind: kind.to_owned(), namespace: namespace.map(str::to_owned), name: "x".to_owned() };
@@ -194,7 +210,7 @@ mod tests {
             problem("Secret", Some("shop"), DELETION_STUCK),
         ];
         let ada = UserInfo::new("ada", ["staff"]);
-        let select = |resources: &[&str]| Reader::new(&ada, &granting(resources), "x").select(&problems, None);
+        let select = |resources: &[&str]| Reader::new(&ada, &granting(resources), "x").select(&problems, None, NOW);
 
         let list = select(&["deployments", "pods", "events"]);
         assert_eq!(list.problems, [problems[0].clone(), problems[4].clone()]);
@@ -204,10 +220,34 @@ mod tests {
     }
 
     #[test]
+    fn silence_hides_one_problem_until_it_ends_but_never_a_lost_quorum() {
+        let problems = [
+            problem("Cluster", None, NO_QUORUM),
+            problem("Deployment", Some("shop"), "CrashLoop"),
+            problem("Deployment", Some("shop"), "NotReady"),
+        ];
+        let entry = json!({"because": "planned", "until": "1970-01-02T00:00:00Z"}).to_string();
+        let key = |problem: &Problem| silence::key(&problem.object, &problem.reason);
+        let metadata = json!({"name": silence::NAME, "namespace": NAMESPACE});
+        let silences = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,
+            "data": {key(&problems[0]): entry, key(&problems[1]): entry}});
+        let mut snapshot = granting(&["deployments", "pods", "events"]);
+        let stored_at = CONFIGMAPS.key(Some(NAMESPACE), silence::NAME).unwrap();
+        snapshot.commit(&Txn::new().put(stored_at, Document(silences.to_string().into()))).unwrap();
+        let ada = UserInfo::new("ada", ["staff"]);
+        let select = |now| Reader::new(&ada, &snapshot, "x").select(&problems, None, now);
+
+        let during = select(NOW);
+        assert_eq!(during.problems, [problems[0].clone(), problems[2].clone()]);
+        assert_eq!(during.silenced.iter().map(|entry| entry.reason.as_str()).collect::<Vec<_>>(), ["CrashLoop"]);
+        assert_eq!(select("1970-01-02T00:00:00Z".parse().unwrap()).problems, problems);
+    }
+
+    #[test]
     fn every_user_learns_that_the_objects_are_unchecked() {
         let problems = [problem("Cluster", None, OBJECTS_UNCHECKED), problem("Node", None, "SafeMode")];
         let ada = UserInfo::new("ada", ["staff"]);
-        let list = Reader::new(&ada, &granting(&["pods"]), "x").select(&problems, Some("shop"));
+        let list = Reader::new(&ada, &granting(&["pods"]), "x").select(&problems, Some("shop"), NOW);
         assert_eq!(list.problems, problems[..1]);
         assert_eq!(list.unchecked[0], "the objects, because the responding node is in safe mode");
     }
@@ -218,10 +258,10 @@ mod tests {
         problems.extend([problem("Node", None, "NodeNotReady"), problem("Pod", Some("shop"), "CrashLoop")]);
         let (root, snapshot) = (UserInfo::administrator("root"), Snapshot::default());
 
-        let all = Reader::new(&root, &snapshot, "x").select(&problems, None);
+        let all = Reader::new(&root, &snapshot, "x").select(&problems, None, NOW);
         assert_eq!((all.problems.len(), all.omitted, all.unchecked.len()), (MAX_LISTED, 2, 0));
         assert_eq!(all.problems[MAX_LISTED - 2..], problems[MAX_LISTED..], "only the flooding namespace loses entries");
-        let shop = Reader::new(&root, &snapshot, "x").select(&problems, Some("shop"));
+        let shop = Reader::new(&root, &snapshot, "x").select(&problems, Some("shop"), NOW);
         assert_eq!(shop.problems, problems[MAX_LISTED..]);
     }
 }
