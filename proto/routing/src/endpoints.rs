@@ -8,6 +8,7 @@ mod external_ips;
 mod floating_addresses;
 mod load_balancer;
 mod port_holder;
+mod reachability;
 mod sctp;
 mod slices;
 
@@ -35,7 +36,6 @@ use quorate_objects::{
 };
 use quorate_proto::kv::key::Key;
 
-pub(crate) use self::port_holder::port_claimable;
 pub use self::{
     external_ips::{ExternalPort, MAX_EXTERNAL_IPS, MAX_EXTERNAL_PORTS, external_ports, has_builtin_ingress},
     floating_addresses::{FloatingAddressError, SharingError, floating_addresses},
@@ -46,12 +46,14 @@ pub use self::{
     port_holder::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
     },
+    reachability::UnreachableNodes,
     sctp::{has_sctp_port, sctp_limitation},
     slices::{SERVICE_NAME, slices_of},
 };
 pub(crate) use self::{
     external_ips::{check_external_port, check_foreign_address},
     load_balancer::{SOURCE_RANGES_ANNOTATION, published_addresses},
+    port_holder::port_claimable,
 };
 
 /// The annotation that, with `true`, makes a cluster IP forward the ports and protocols that its Service
@@ -496,19 +498,19 @@ mod tests {
         snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
     }
 
-    fn snapshot(objects: &[Value]) -> Snapshot {
+    pub(super) fn snapshot(objects: &[Value]) -> Snapshot {
         let mut snapshot = Snapshot::default();
         objects.iter().for_each(|value| put(&mut snapshot, value));
         snapshot
     }
 
-    fn pod(name: &str, ready: bool) -> Value {
+    pub(super) fn pod(name: &str, ready: bool) -> Value {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default", "labels": {"app": "web"}},
             "spec": {"nodeName": "n1", "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 8080}]}]},
             "status": {"phase": "Running", "podIP": "10.214.1.5", "conditions": [{"type": "Ready", "status": if ready { "True" } else { "False" }}]}})
     }
 
-    fn service() -> Value {
+    pub(super) fn service() -> Value {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "default"},
             "spec": {"clusterIP": "10.213.0.20", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http"}]}})
     }

@@ -20,7 +20,7 @@ use quorate_objects::{
     capability::Capability,
     dual_stack::Family,
     identity::api_service_address,
-    kinds::{NETWORKPOLICIES, PODS},
+    kinds::{NETWORKPOLICIES, PERSISTENTVOLUMECLAIMS, PODS},
     node_role::{self, NodeRole},
     object::Object,
 };
@@ -33,12 +33,13 @@ use quorate_routing::{
     network_policy::selecting_policies,
 };
 use quorate_runtime::{PodRef, RuntimeError};
+use quorate_task::Runner;
+use quorate_volume::layout::{Layout, disk_identity::Purpose};
 use thiserror::Error;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::{LocalNode, docker_writers::DockerWriters, faults::NodeFaults};
-use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel, task::Spawner};
+use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel};
 
 /// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
 pub(crate) const POD_NETWORK_RELAYED: &str = "PodNetworkRelayed";
@@ -100,10 +101,9 @@ impl NetworkSetup {
         faults: &NodeFaults,
         streams: LinkTunnel,
         random: Arc<dyn Random>,
-        spawner: &Spawner,
-        shutdown: &CancellationToken,
+        runner: &Runner,
     ) -> io::Result<(DataPlane, Proxy, NetworkStatus)> {
-        let Spawner { tracker: tasks, registry } = spawner;
+        let tasks = &runner.tracker;
         let network = self.network.clone();
         let services = ServiceConfig {
             node: local.name.clone(),
@@ -115,8 +115,7 @@ impl NetworkSetup {
             ],
         };
         let config = proxy::Config { services, limits: proxy::Limits::default() };
-        let proxy =
-            Proxy::start(config, Arc::new(streams), random, tasks, registry.register("proxy_listeners"), shutdown);
+        let proxy = Proxy::start(config, Arc::new(streams), random, runner);
         let kernel = self.kernel.as_ref().ok();
         let host_config = HostConfig {
             network: network.clone(),
@@ -131,7 +130,7 @@ impl NetworkSetup {
                 let redirect = proxy.listen_for_redirects(&network, tasks)?;
                 let backend = KernelBackend::new(local.node, network, tunnel, redirect, listeners);
                 let address = local.addresses.first().map(SocketAddr::ip);
-                let address_uses = backend.spawn(address, faults.subscribe(), &runtime, tasks, registry, shutdown);
+                let address_uses = backend.spawn(address, faults.subscribe(), &runtime, runner);
                 let data_plane = DataPlane::new(local.node, host, proxy.clone(), Some(backend));
                 let status = NetworkStatus { mode: Ok(mode), failure: data_plane.failure(), address_uses };
                 Ok((data_plane, proxy, status))
@@ -231,6 +230,8 @@ pub(crate) struct PolicyGate {
     pub(crate) enforced: watch::Receiver<Enforced>,
     pub(crate) status: NetworkStatus,
     pub(crate) docker_writers: Option<DockerWriters>,
+    /// `None` for simulated pods.
+    pub(crate) volumes: Option<Layout>,
 }
 
 impl PolicyGate {
@@ -254,10 +255,20 @@ impl PolicyGate {
 #[async_trait]
 impl NetworkGate for PolicyGate {
     async fn check_host_paths(&self, pod: &PodRef) -> Result<(), RuntimeError> {
-        let Some(writers) = &self.docker_writers else { return Ok(()) };
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };
-        writers.check_start(&stored.object).await
+        let claims: Vec<String> = stored.object.unparsed().as_pod().named_claims().map(str::to_owned).collect();
+        for name in claims {
+            let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&pod.namespace), &name);
+            if let Some((volumes, claim)) = self.volumes.as_ref().zip(claim) {
+                let checked = Box::pin(volumes.check_identity(&claim.object, Purpose::Use)).await;
+                checked.map_err(|error| RuntimeError::host(format!("claim {name} is on hold"), error))?;
+            }
+        }
+        match &self.docker_writers {
+            Some(writers) => writers.check_start(&stored.object).await,
+            None => Ok(()),
+        }
     }
 
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError> {
@@ -307,7 +318,8 @@ mod tests {
             address_uses: watch::channel(AddressUses::new()).1,
         };
         let snapshots = watch::channel(Arc::new(snapshot)).1;
-        let gate = PolicyGate { snapshots, enforced: enforced.subscribe(), status, docker_writers: None };
+        let gate =
+            PolicyGate { snapshots, enforced: enforced.subscribe(), status, docker_writers: None, volumes: None };
         let pod = |name: &str| PodRef { namespace: "shop".to_owned(), name: name.to_owned(), uid: name.to_owned() };
         let address = Ipv4Addr::new(10, 214, 1, 5);
 

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{BoxFuture, OptionFuture};
 use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
 use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
@@ -22,30 +23,27 @@ use quorate_objects::{
 };
 use quorate_offload::offload;
 use quorate_proto::{
-    clock::Clock,
+    clock::{Clock, Instant},
     kv::{key::Key, txn::Revision},
     limits::duty_cycle::DutyCycle,
-    task_health::TaskHandle,
 };
 use quorate_routing::{
     address_conflict::cluster_address,
     dns_client::DnsClient,
-    endpoints::{self, Endpoints, has_builtin_ingress},
+    endpoints::{self, Endpoints, ServiceEndpoints, UnreachableNodes, has_builtin_ingress},
     network_policy::PolicyTable,
     network_settings::NetworkSettings,
 };
 use quorate_storage::replicated_volume::ReplicatedVolume;
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     faults::NodeFaults,
     network::{Enforced, node_info},
     self_test::SelfTest,
 };
-use crate::{
-    backstop::resumed, cache::local_overlay::LocalOverlay, peer::local_addresses, reconcile_loop::sleep_until,
-};
+use crate::{backstop::resumed, cache::local_overlay::LocalOverlay, peer::local_addresses};
 
 /// Interval between checks of the host's addresses and listeners. It is short because
 /// clients wait for an address that a tool such as `keepalived` moves here.
@@ -82,6 +80,8 @@ pub(crate) struct ServiceSync {
     pub self_test: SelfTest,
     /// The clock.
     pub clock: Arc<dyn Clock>,
+    /// The nodes that this one cannot reach, while no leader judges them.
+    pub disconnected: watch::Receiver<BTreeSet<String>>,
 }
 
 /// The data to publish, updated incrementally.
@@ -98,91 +98,118 @@ struct DerivedState {
     policy_tracker: Option<DependencyTracker<()>>,
     desired: Desired,
     zone: Option<Arc<Zone>>,
+    unreachable: UnreachableNodes,
+    /// The Services before `unreachable` is applied.
+    stored_services: Arc<[Arc<ServiceEndpoints>]>,
+}
+
+struct SyncTask {
+    sync: ServiceSync,
+    state: LocalOverlay,
+    known: Option<BoxFuture<'static, bool>>,
+    derived: DerivedState,
+    duty: DutyCycle,
+    resume_at: Instant,
+    /// When to compare the machine with what the data plane has installed.
+    poll_at: Instant,
+    /// Whether the next pass must publish, even if the snapshot is the same.
+    must_publish: bool,
+    /// Whether the data plane has installed its last plan.
+    is_applied: bool,
+    /// Stays set while safe mode pauses the zone.
+    is_zone_outdated: bool,
+}
+
+impl Task for SyncTask {
+    async fn start(&mut self) -> Next {
+        if OptionFuture::from(self.known.take()).await != Some(true) {
+            return Next::Done;
+        }
+        resumed(Component::Services).await;
+        Next::Now
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        let sync = &mut self.sync;
+        sleep(self.resume_at.since(sync.clock.now())).await;
+        tokio::select! {
+            is_open = self.state.changed() => if !is_open { return Err(Closed) },
+            Ok(()) = sync.blocked_ingress_ports.changed() => {}
+            Ok(()) = sync.disconnected.changed() => {}
+            () = resumed(Component::DnsZone), if self.is_zone_outdated => {}
+            () = host_changed(sync.data_plane.as_mut()) => {
+                self.poll_at = sync.clock.now();
+                sync.self_test.note_host_change();
+            }
+        }
+        Ok(())
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let Self { sync, derived, .. } = self;
+        let mut has_drifted = false;
+        if let Some(data_plane) = sync.data_plane.as_mut().filter(|_| sync.clock.now() >= self.poll_at) {
+            has_drifted = data_plane.detect_drift() | refresh_addresses(&mut derived.desired.addresses);
+            self.poll_at = sync.clock.now() + HOST_POLL_INTERVAL;
+        }
+        self.must_publish |= derived.set_disconnected(sync.disconnected.borrow_and_update().clone());
+        let blocked_ports = sync.blocked_ingress_ports.borrow_and_update().clone();
+        has_drifted |= replace(&mut derived.desired.blocked_ingress_ports, blocked_ports);
+        let begun = sync.clock.now();
+        let derive = || {
+            let has_changed =
+                derived.update(self.state.latest(), &sync.node, sync.dns_address) | mem::take(&mut self.must_publish);
+            sync.responder.configure(&NetworkSettings::read(&derived.snapshot));
+            if has_changed || self.is_zone_outdated {
+                let published = backstop::run_pass(Component::DnsZone, || sync.publish_zone(derived));
+                self.is_zone_outdated = published.is_none();
+            }
+            sync.data_plane.as_mut().filter(|_| has_changed || has_drifted).map(|plane| plane.plan(&derived.desired))
+        };
+        let plan = offload(|| backstop::run_pass(Component::Services, derive)).flatten();
+        self.resume_at = self.duty.record_work(begun, sync.clock.now());
+        if let Some((data_plane, plan)) = sync.data_plane.as_mut().zip(plan) {
+            self.is_applied = data_plane.apply(&derived.desired, plan).await;
+        }
+        let revision = derived.snapshot.revision();
+        sync.enforced.send_modify(|enforced| {
+            let clients = derived.dns_clients.values();
+            enforced.dns_clients = clients.map(|client| (client.uid.clone(), client.address)).collect();
+            enforced.services = Some(Arc::clone(&derived.desired.services));
+            if self.is_applied {
+                enforced.revision = revision;
+                enforced.pods.clone_from(&derived.local_pods);
+                enforced.replication_peers.clone_from(&derived.desired.replication_peers);
+            }
+        });
+        sync.routed.send_replace(revision);
+        if let Some(faults) = sync.data_plane.as_ref().map(DataPlane::host_faults) {
+            sync.faults.set(NodeFault::HostUnfit, faults.unfit);
+            sync.faults.set(NodeFault::HostDegraded, faults.degraded);
+        }
+        if let Some(because) = sync.network_failure.as_ref().and_then(|failure| failure.borrow().clone()) {
+            pass.failed(format!("failed to update the pod network: {because}"));
+        }
+        Ok(Next::by(sync.data_plane.as_ref().map(|_| self.poll_at), sync.clock.now()))
+    }
 }
 
 impl ServiceSync {
-    /// Publishes the data derived from each new state, until `shutdown` is cancelled. It starts
-    /// only once `known` reports that the cluster knows this node, because earlier negative
-    /// responses could be wrong.
-    pub(crate) async fn run(
-        mut self,
-        state: LocalOverlay,
-        known: impl Future<Output = bool>,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        let sync = async {
-            if known.await {
-                resumed(Component::Services).await;
-                self.sync(state, &task).await;
-            }
-        };
-        shutdown.run_until_cancelled(sync).await;
-    }
-
-    async fn sync(&mut self, mut state: LocalOverlay, task: &TaskHandle) {
-        let (mut derived, mut duty) = (DerivedState::default(), DutyCycle::with_max_delay(MAX_SYNC_DELAY));
-        let (mut is_first, mut is_applied, mut poll_at) = (true, false, self.clock.now());
-        // Stays set while safe mode pauses the zone.
-        let mut is_zone_outdated = false;
-        loop {
-            let mut has_drifted = false;
-            if let Some(data_plane) = self.data_plane.as_mut().filter(|_| self.clock.now() >= poll_at) {
-                has_drifted = data_plane.detect_drift() | refresh_addresses(&mut derived.desired.addresses);
-                poll_at = self.clock.now() + HOST_POLL_INTERVAL;
-            }
-            let blocked_ports = self.blocked_ingress_ports.borrow_and_update().clone();
-            has_drifted |= replace(&mut derived.desired.blocked_ingress_ports, blocked_ports);
-            let begun = self.clock.now();
-            let pass = || {
-                let has_changed =
-                    derived.update(state.latest(), &self.node, self.dns_address) | mem::take(&mut is_first);
-                self.responder.configure(&NetworkSettings::read(&derived.snapshot));
-                if has_changed || is_zone_outdated {
-                    let published = backstop::run_pass(Component::DnsZone, || self.publish_zone(&mut derived));
-                    is_zone_outdated = published.is_none();
-                }
-                self.data_plane
-                    .as_mut()
-                    .filter(|_| has_changed || has_drifted)
-                    .map(|plane| plane.plan(&derived.desired))
-            };
-            let plan = offload(|| backstop::run_pass(Component::Services, pass)).flatten();
-            let (resume_at, revision) = (duty.record_work(begun, self.clock.now()), derived.snapshot.revision());
-            if let Some((data_plane, plan)) = self.data_plane.as_mut().zip(plan) {
-                is_applied = data_plane.apply(&derived.desired, plan).await;
-            }
-            self.enforced.send_modify(|enforced| {
-                let clients = derived.dns_clients.values();
-                enforced.dns_clients = clients.map(|client| (client.uid.clone(), client.address)).collect();
-                enforced.services = Some(Arc::clone(&derived.desired.services));
-                if is_applied {
-                    enforced.revision = revision;
-                    enforced.pods.clone_from(&derived.local_pods);
-                    enforced.replication_peers.clone_from(&derived.desired.replication_peers);
-                }
-            });
-            self.routed.send_replace(revision);
-            if let Some(faults) = self.data_plane.as_ref().map(DataPlane::host_faults) {
-                self.faults.set(NodeFault::HostUnfit, faults.unfit);
-                self.faults.set(NodeFault::HostDegraded, faults.degraded);
-            }
-            match self.network_failure.as_ref().and_then(|failure| failure.borrow().clone()) {
-                Some(because) => task.failed(format!("failed to update the pod network: {because}")),
-                None => task.succeeded(),
-            }
-            sleep_until(&*self.clock, Some(resume_at)).await;
-            let next_poll = self.data_plane.as_ref().map(|_| poll_at);
-            tokio::select! {
-                is_open = state.changed() => if !is_open { return },
-                () = sleep_until(&*self.clock, next_poll) => {}
-                Ok(()) = self.blocked_ingress_ports.changed() => {}
-                () = resumed(Component::DnsZone), if is_zone_outdated => {}
-                () = host_changed(self.data_plane.as_mut()) => {
-                    poll_at = self.clock.now();
-                    self.self_test.note_host_change();
-                }
-            }
+    /// Returns the task that publishes the data derived from each new state. It starts only once `known`
+    /// reports that the cluster knows this node, because earlier negative responses could be wrong.
+    pub(crate) fn into_task(self, state: LocalOverlay, known: BoxFuture<'static, bool>) -> impl Task {
+        let now = self.clock.now();
+        SyncTask {
+            sync: self,
+            state,
+            known: Some(known),
+            derived: DerivedState::default(),
+            duty: DutyCycle::with_max_delay(MAX_SYNC_DELAY),
+            resume_at: now,
+            poll_at: now,
+            must_publish: true,
+            is_applied: false,
+            is_zone_outdated: false,
         }
     }
 
@@ -270,7 +297,8 @@ impl DerivedState {
             return false;
         }
         let services = self.endpoints.apply_changes(&snapshot);
-        let mut changed = !Arc::ptr_eq(&services, &self.desired.services);
+        let mut have_endpoints_changed = !Arc::ptr_eq(&services, &self.stored_services);
+        let mut changed = false;
         let mut has_replication_changed = false;
         for Difference { key, before, after } in snapshot.changes_since(&self.snapshot) {
             has_replication_changed |= REPLICATEDVOLUMES.matches_key(key);
@@ -278,6 +306,12 @@ impl DerivedState {
                 // Read a copy, so that the snapshot does not keep the parsed form of every node.
                 let info = after.and_then(|node| node_info(&node.object.unparsed()));
                 changed |= update_node(&mut self.desired.nodes, key.name(), info);
+                let is_lost = after.is_some_and(|node| node.object.as_node().ready_status() == Some("Unknown"));
+                have_endpoints_changed |= if is_lost && key.name() != node {
+                    self.unreachable.lost.insert(key.name().to_owned())
+                } else {
+                    self.unreachable.lost.remove(key.name())
+                };
             } else if PODS.matches_key(key) {
                 let address =
                     |pod: &Arc<Stored>| pod.object.as_pod().ip().filter(|_| !pod.object.as_pod().is_finished());
@@ -305,8 +339,20 @@ impl DerivedState {
         if has_replication_changed {
             changed |= replace(&mut desired.replication_peers, replication_peers(&snapshot, node));
         }
-        (desired.services, self.snapshot) = (services, snapshot);
-        changed
+        if have_endpoints_changed {
+            desired.services = self.unreachable.leave_out(&services);
+        }
+        (self.stored_services, self.snapshot) = (services, snapshot);
+        changed || have_endpoints_changed
+    }
+
+    /// Returns whether the set has changed.
+    fn set_disconnected(&mut self, nodes: BTreeSet<String>) -> bool {
+        let has_changed = replace(&mut self.unreachable.disconnected, nodes);
+        if has_changed {
+            self.desired.services = self.unreachable.leave_out(&self.stored_services);
+        }
+        has_changed
     }
 
     /// Evaluates the policies of local pods again if anything that they read has changed. Returns
