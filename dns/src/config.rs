@@ -18,10 +18,8 @@ use hickory_proto::{
 };
 use ipnet::{IpNet, Ipv4Net};
 use quorate_objects::dual_stack::DualStack;
-use quorate_proto::{
-    limits::budget::{Budget, BudgetSize},
-    task_health::TaskRegistry,
-};
+use quorate_proto::limits::budget::{Budget, BudgetSize};
+use quorate_task::TaskRegistry;
 use thiserror::Error;
 
 /// Configuration of the DNS server.

@@ -50,10 +50,19 @@ const SKIP_SECONDS: u64 = 15;
 /// What has happened to forwarded queries in some period.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Activity {
-    /// Whether a server has sent a response other than SERVFAIL. Cache hits do not count.
+    /// Whether a server has shown that it works. Cache hits do not count.
     pub(crate) has_answered: bool,
-    /// Whether a client's query has timed out or failed on every server.
+    /// Whether a client's query has got no usable response from any server, or a denial that may be wrong.
     pub(crate) has_failed: bool,
+}
+
+/// Returns whether a response tells a client anything about its name, unlike SERVFAIL or REFUSED.
+const fn is_usable(code: ResponseCode) -> bool {
+    matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)
+}
+
+fn has_records(response: &Message) -> bool {
+    response.response_code == ResponseCode::NoError && !response.answers.is_empty()
 }
 
 /// One upstream DNS server.
@@ -66,7 +75,9 @@ struct UpstreamServer {
     skip_until: AtomicU64,
     /// See [`Activity::has_answered`].
     has_answered: AtomicBool,
-    /// The latest query that got a response other than SERVFAIL.
+    /// Whether the server has denied a name, after it has known one. A router may deny all when its uplink fails.
+    has_denied: AtomicBool,
+    /// The latest query whose response had records.
     last_answered: ArcSwapOption<UpstreamQuery>,
 }
 
@@ -78,6 +89,7 @@ impl UpstreamServer {
             responses: AtomicU64::new(0),
             skip_until: AtomicU64::new(0),
             has_answered: AtomicBool::new(false),
+            has_denied: AtomicBool::new(false),
             last_answered: ArcSwapOption::empty(),
         }
     }
@@ -86,16 +98,26 @@ impl UpstreamServer {
     /// answered. A server without access to the Internet knows only its own names.
     async fn probe(&self) -> bool {
         let root = UpstreamQuery { name: Name::root().into(), kind: RecordType::NS, flags: DnssecFlags::default() };
-        let last_answered = self.last_answered.load_full();
-        let (answers_root, answers_last) =
-            tokio::join!(self.answers(&root), self.answers(last_answered.as_deref().unwrap_or(&root)));
-        answers_root || answers_last
+        let Some(known) = self.last_answered.load_full() else {
+            return self.ask(&root).await.is_some_and(|response| is_usable(response.response_code));
+        };
+        let responses: [Option<Message>; 2] = tokio::join!(self.ask(&root), self.ask(&known)).into();
+        responses.iter().flatten().any(has_records)
     }
 
-    /// Returns whether the server sends a response other than SERVFAIL. Bypasses the cache.
-    async fn answers(&self, query: &UpstreamQuery) -> bool {
-        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(exchange(self.address, query))).await;
-        matches!(result, Ok(Ok(response)) if response.response_code != ResponseCode::ServFail)
+    /// Returns the server's response, if it sends one. Bypasses the cache.
+    async fn ask(&self, query: &UpstreamQuery) -> Option<Message> {
+        let response = timeout(ATTEMPT_TIMEOUT, Box::pin(exchange(self.address, query))).await.ok()?;
+        response.ok().map(Message::from)
+    }
+
+    fn record_usable(&self, query: &UpstreamQuery, response: &Message) {
+        if has_records(response) {
+            self.last_answered.store(Some(Arc::new(query.clone())));
+        } else if self.last_answered.load().is_some() {
+            return self.has_denied.store(true, Ordering::Relaxed);
+        }
+        self.has_answered.store(true, Ordering::Relaxed);
     }
 
     /// Queries this server or its cache. `now` is in seconds since the forwarder was created.
@@ -105,9 +127,10 @@ impl UpstreamServer {
             // Boxed, so that queries for cluster names do not carry this large future.
             let result = timeout(time_limit, Box::pin(exchange(self.address, query))).await;
             let result = result.unwrap_or(Err(NetError::Timeout));
-            if result.as_ref().is_ok_and(|response| response.response_code != ResponseCode::ServFail) {
-                self.has_answered.store(true, Ordering::Relaxed);
-                self.last_answered.store(Some(Arc::new(query.clone())));
+            if let Ok(response) = &result
+                && is_usable(response.response_code)
+            {
+                self.record_usable(query, response);
             }
             if result.is_ok() {
                 self.responses.fetch_add(1, Ordering::Relaxed);
@@ -150,10 +173,12 @@ impl Forwarder {
     /// Returns the activity since the previous call.
     pub(crate) fn take_activity(&self) -> Activity {
         let mut has_answered = false;
+        let mut has_failed = self.has_failed.swap(false, Ordering::Relaxed);
         for server in &self.servers {
             has_answered |= server.has_answered.swap(false, Ordering::Relaxed);
+            has_failed |= server.has_denied.swap(false, Ordering::Relaxed);
         }
-        Activity { has_answered, has_failed: self.has_failed.swap(false, Ordering::Relaxed) }
+        Activity { has_answered, has_failed }
     }
 
     /// Returns whether any server answers now.
@@ -209,7 +234,7 @@ impl Forwarder {
                 ResponseSections::empty(ResponseCode::ServFail)
             }
         };
-        if sections.code == ResponseCode::ServFail {
+        if !is_usable(sections.code) {
             self.has_failed.store(true, Ordering::Relaxed);
         }
         sections
@@ -228,7 +253,7 @@ impl Forwarder {
         let mut result = Err(NetError::NoConnections);
         for server in servers {
             match server.lookup(query, time_limit, now).await {
-                Ok(response) if matches!(response.response_code, ResponseCode::NoError | ResponseCode::NXDomain) => {
+                Ok(response) if is_usable(response.response_code) => {
                     return Ok(response);
                 }
                 Ok(response) => result = Ok(response),

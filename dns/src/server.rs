@@ -27,7 +27,8 @@ use hickory_server::{
     server::{Request, RequestHandler, ResponseHandler, ResponseInfo, Server},
     zone_handler::MessageResponseBuilder,
 };
-use quorate_proto::{random::Random, task_health::TaskHandle};
+use quorate_proto::random::Random;
+use quorate_task::{Next, Pass, PassResult, Runner, Task};
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -65,21 +66,18 @@ pub fn start(
     let sockets: Vec<Sockets> =
         config.listen.iter().copied().map(|address| bind(address, bind_tcp)).collect::<Result<_, _>>()?;
     let limits = config.limits;
-    let registry = config.task_registry.clone();
+    let runner = Runner::new(tasks, &config.task_registry, shutdown);
     let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random);
     for Sockets { address, udp, tcp } in sockets {
         // Each socket has its own server, so that the exit of any one is detected.
         let mut over_udp = Server::new(Handler(responder.clone()));
         over_udp.register_socket(udp);
-        tasks.spawn(run(over_udp, address, registry.register("dns_udp"), shutdown.clone()));
-        tasks.spawn(tcp::serve(
-            responder.clone(),
-            tcp,
-            limits,
-            tasks.clone(),
-            registry.register("dns_tcp"),
-            shutdown.clone(),
-        ));
+        runner.spawn("dns_udp", UdpServer { server: over_udp, address });
+        let budget = limits.connection_budget();
+        runner.spawn(
+            "dns_tcp",
+            tcp::TcpServer { responder: responder.clone(), listener: tcp, budget, runner: runner.clone() },
+        );
     }
     Ok(responder)
 }
@@ -125,19 +123,22 @@ fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-async fn run(mut server: Server<Handler>, address: SocketAddr, task: TaskHandle, shutdown: CancellationToken) {
-    // Queries are not passes, because a report takes a lock.
-    task.succeeded();
-    match shutdown.run_until_cancelled(server.block_until_done()).await {
-        Some(ended) => {
-            let error = ended.err().map(tracing::field::display);
-            tracing::error!(%address, error, "DNS server stopped serving UDP");
-            task.failed_permanently(format!("stopped serving DNS over UDP on {address}; restart the daemon"));
-        }
-        None => {
-            if let Err(error) = server.shutdown_gracefully().await {
-                tracing::debug!(%address, %error, "DNS server shutdown failed");
-            }
+struct UdpServer {
+    server: Server<Handler>,
+    address: SocketAddr,
+}
+
+impl Task for UdpServer {
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let ended = pass.serve(self.server.block_until_done()).await;
+        let cause = ended.err().map(|error| format!(": {error}")).unwrap_or_default();
+        pass.failed_permanently(format!("stopped serving DNS over UDP on {}{cause}; restart the daemon", self.address));
+        Ok(Next::Done)
+    }
+
+    async fn stop(&mut self) {
+        if let Err(error) = self.server.shutdown_gracefully().await {
+            tracing::debug!(address = %self.address, %error, "DNS server shutdown failed");
         }
     }
 }

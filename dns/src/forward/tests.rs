@@ -354,7 +354,9 @@ async fn cluster_name_with_a_search_domain_is_not_forwarded() {
 #[tokio::test]
 async fn probe_tells_a_failing_name_from_a_failing_server() {
     let upstream = MockUpstream::start(|response| {
-        if response.queries[0].name != name("nas") {
+        if response.queries[0].name == name("nas") {
+            response.answers = vec![address("nas", 60)];
+        } else {
             response.metadata.response_code = ResponseCode::ServFail;
         }
     })
@@ -370,4 +372,42 @@ async fn probe_tells_a_failing_name_from_a_failing_server() {
     let activity = forwarder.take_activity();
     assert!(activity.has_answered && !activity.has_failed);
     assert!(forwarder.probe().await);
+}
+
+#[tokio::test]
+async fn server_that_refuses_every_query_has_not_answered() {
+    let upstream = MockUpstream::start(|response| response.metadata.response_code = ResponseCode::Refused).await;
+    let (responder, _guard) = start_with_zone(&[upstream.address]);
+    let forwarder = responder.upstream().unwrap();
+    over_udp(&responder, &query("web", RecordType::A)).await;
+    let activity = forwarder.take_activity();
+    assert!(activity.has_failed && !activity.has_answered);
+    assert!(!forwarder.probe().await);
+}
+
+#[tokio::test]
+async fn server_that_denies_every_name_that_it_knew_has_not_answered() {
+    let has_uplink = Arc::new(AtomicBool::new(true));
+    let upstream = MockUpstream::start({
+        let has_uplink = Arc::clone(&has_uplink);
+        move |response| {
+            if response.queries[0].name == name("web") && has_uplink.load(Ordering::Relaxed) {
+                response.answers = vec![address("web", 60)];
+            } else {
+                response.metadata.response_code = ResponseCode::NXDomain;
+            }
+        }
+    })
+    .await;
+    let (responder, _guard) = start_with_zone(&[upstream.address]);
+    let forwarder = responder.upstream().unwrap();
+    over_udp(&responder, &query("web", RecordType::A)).await;
+    assert!(forwarder.take_activity().has_answered);
+    over_udp(&responder, &query("absent", RecordType::A)).await;
+    let activity = forwarder.take_activity();
+    assert!(activity.has_failed && !activity.has_answered);
+    assert!(forwarder.probe().await);
+
+    has_uplink.store(false, Ordering::Relaxed);
+    assert!(!forwarder.probe().await);
 }

@@ -7,11 +7,9 @@ use hickory_proto::{
     op::{Edns, Message, MessageType, OpCode, Query},
     rr::{Name, RData, Record, RecordType},
 };
-use quorate_proto::{
-    task_health::TaskRegistry,
-    testing::{ConstantRandom, FakeClock},
-};
+use quorate_proto::testing::{ConstantRandom, FakeClock};
 use quorate_routing::endpoints::{Endpoint, ServiceAddress};
+use quorate_task::TaskRegistry;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},

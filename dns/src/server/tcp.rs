@@ -8,17 +8,20 @@
 //! Invariant: open connections never exceed the total and per-client limits. An excess connection
 //! is closed immediately, without affecting open connections or UDP queries.
 
-use std::{future::poll_fn, net::SocketAddr, task::Poll, time::Duration};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
-use quorate_proto::task_health::TaskHandle;
+use quorate_proto::limits::{backoff::Backoff, budget::Budget};
+use quorate_task::{Next, Pass, PassResult, Runner, Task};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::timeout,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    config::Limits,
     framing::{self, FrameError},
     message::Transport,
     responder::Responder,
@@ -30,56 +33,38 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// again.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts and serves connections until `shutdown` is cancelled.
-pub(crate) async fn serve(
-    responder: Responder,
-    listener: TcpListener,
-    limits: Limits,
-    tasks: TaskTracker,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let budget = limits.connection_budget();
-    task.succeeded();
-    while let Some((stream, source)) = shutdown.run_until_cancelled(accept(&listener, &task)).await {
-        let Some(permit) = budget.try_acquire(&source.ip().to_canonical(), false, 1) else {
-            tracing::debug!(from = %source, "closed DNS connection: connection limit reached");
-            continue;
-        };
-        let (responder, shutdown) = (responder.clone(), shutdown.clone());
-        tasks.spawn(async move {
-            let _permit = permit;
-            if let Some(Err(error)) = shutdown.run_until_cancelled(serve_connection(&responder, stream, source)).await {
-                tracing::debug!(from = %source, %error, "DNS connection failed");
-            }
-        });
+/// Accepts and serves connections.
+pub(crate) struct TcpServer {
+    pub(crate) responder: Responder,
+    pub(crate) listener: TcpListener,
+    pub(crate) budget: Budget<IpAddr>,
+    pub(crate) runner: Runner,
+}
+
+impl Task for TcpServer {
+    const RETRY: Backoff = Backoff::fixed(ACCEPT_RETRY_DELAY);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        pass.serve(self.accept_all()).await.map_err(|error| format!("failed to accept a connection: {error}").into())
     }
 }
 
-/// Returns the next connection, and retries after errors. It reports only errors and the recovery
-/// from them, because a report takes a lock and most connections carry a single query.
-async fn accept(listener: &TcpListener, task: &TaskHandle) -> (TcpStream, SocketAddr) {
-    let mut is_failing = false;
-    loop {
-        let accepted = poll_fn(|context| {
-            let polled = listener.poll_accept(context);
-            // An empty queue also ends the failure, because the next client may be hours away.
-            if is_failing && !matches!(polled, Poll::Ready(Err(_))) {
-                is_failing = false;
-                task.succeeded();
-            }
-            polled
-        })
-        .await;
-        match accepted {
-            Ok(connection) => return connection,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept DNS connection");
-                task.failed(format!("failed to accept a connection: {error}"));
-                is_failing = true;
-            }
+impl TcpServer {
+    async fn accept_all(&self) -> io::Result<Next> {
+        loop {
+            let (stream, source) = self.listener.accept().await?;
+            let Some(permit) = self.budget.try_acquire(&source.ip().to_canonical(), false, 1) else {
+                tracing::debug!(from = %source, "closed DNS connection: connection limit reached");
+                continue;
+            };
+            let responder = self.responder.clone();
+            self.runner.tracker.spawn(self.runner.shutdown.clone().run_until_cancelled_owned(async move {
+                let _permit = permit;
+                if let Err(error) = serve_connection(&responder, stream, source).await {
+                    tracing::debug!(from = %source, %error, "DNS connection failed");
+                }
+            }));
         }
-        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
     }
 }
 

@@ -4,7 +4,10 @@ use tokio::{
 };
 
 use super::*;
-use crate::responder::tests::{TEST_TIMEOUT, build_query, resolves_over_udp, start_with_zone};
+use crate::{
+    Limits,
+    responder::tests::{TEST_TIMEOUT, build_query, resolves_over_udp, start_with_zone},
+};
 
 /// Connects from a local address and sends a query. Returns the connection if the server responded.
 async fn query_from(responder: &Responder, from: [u8; 4]) -> Option<TcpStream> {
