@@ -110,6 +110,8 @@ struct Controller {
     router: Router,
     /// Whether safe mode has kept the router from its last update.
     is_paused: bool,
+    /// Whether the router left out an object at the last commit.
+    has_skipped: bool,
     listeners: Listeners,
     /// `None` until the proxy has its first routes.
     control: Option<ControlSocket>,
@@ -145,6 +147,7 @@ impl Controller {
             server: Arc::new(Server::new(proxy, max_connections, IDLE_TIMEOUT)),
             router: Router::default(),
             is_paused: false,
+            has_skipped: false,
             listeners: Listeners::default(),
             control: None,
             greeting: Greeting::default(),
@@ -220,7 +223,13 @@ impl Controller {
             }
             FeedMessage::Commit { revision, wall_millis } => {
                 self.clock.set_wall(wall_millis);
-                if mem::take(&mut peer.has_changes) || self.is_paused {
+                let skips = backstop::notices(pending).skipped.is_some();
+                let is_retry = mem::replace(&mut self.has_skipped, skips) && !skips;
+                if is_retry {
+                    // It remembers its result for each object.
+                    self.router = Router::default();
+                }
+                if mem::take(&mut peer.has_changes) || self.is_paused || is_retry {
                     pending.advance(revision);
                     self.apply(pending).await?;
                 }

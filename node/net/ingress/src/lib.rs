@@ -26,6 +26,7 @@ mod listener;
 mod local_response;
 mod matching;
 mod metrics;
+mod outcomes;
 mod path;
 pub mod process;
 mod proxy;
@@ -37,7 +38,6 @@ mod request_id;
 mod request_target;
 mod route;
 mod router;
-mod secret;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod spool;
@@ -49,5 +49,5 @@ mod upstream;
 
 pub use controller::{Config, serve};
 pub use metrics::register_metrics;
-pub use secret::secret_value;
+pub use outcomes::Outcomes;
 pub use tls::{Certificate, ClientVerifier, Io, PeerCertificate, SelectCertificate, ServerTls, Tls, TlsSession};

@@ -23,8 +23,8 @@ use quorate_proto::{
     limits::connection_pool::ConnectionPool,
     random::Random,
     rpc::{cluster::NodeRole, handshake::Epoch},
-    task_health::TaskHandle,
 };
+use quorate_task::{Next, Pass, PassResult, Task};
 use tokio::{
     runtime::Handle,
     sync::SetOnce,
@@ -210,6 +210,37 @@ pub(crate) struct QuicListener {
     replace_lock: Mutex<()>,
 }
 
+/// The task that accepts connections.
+pub(crate) struct AcceptTask {
+    pub(crate) port: Arc<QuicListener>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
+}
+
+impl Task for AcceptTask {
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let accept_all = async {
+            while let Some(incoming) = self.port.endpoint.accept().await {
+                self.port.admit(incoming, &self.dispatcher);
+            }
+        };
+        pass.serve(accept_all).await;
+        pass.failed_permanently(
+            "the QUIC endpoint has stopped, so this node accepts no connections; restart the daemon",
+        );
+        Ok(Next::Done)
+    }
+
+    /// Closes all connections, waits up to one second for peers to receive that, and releases the port.
+    async fn stop(&mut self) {
+        let port = &self.port;
+        port.endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.reason().as_bytes());
+        // A peer that misses the close detects it by idle timeout.
+        timeout(Duration::from_secs(1), port.endpoint.wait_idle()).await.unwrap_or_default();
+        port.sealed_socket.iter().for_each(|socket| socket.close());
+        port.socket.load().close();
+    }
+}
+
 impl QuicListener {
     /// Binds the UDP port. Requires a tokio runtime.
     pub(crate) fn bind(config: ListenerConfig, identity: Identity, clock: Arc<dyn Clock>) -> Result<Self, PortError> {
@@ -337,58 +368,33 @@ impl QuicListener {
         outbound::identify(address, &trust.identity.credentials, &self.clock).await
     }
 
-    /// Accepts connections until shutdown, then closes them all, waits up to one second for peers
-    /// to receive the close, and releases the port.
-    pub(crate) async fn accept(
-        self: Arc<Self>,
-        dispatcher: Arc<Dispatcher>,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        // Connection attempts are not passes, because a report takes a lock and any packet can be one.
-        task.succeeded();
-        loop {
-            let incoming = tokio::select! {
-                () = shutdown.cancelled() => break,
-                incoming = self.endpoint.accept() => incoming,
-            };
-            let Some(incoming) = incoming else {
-                task.failed_permanently(
-                    "the QUIC endpoint has stopped, so this node accepts no connections; restart the daemon",
-                );
-                break;
-            };
-            let waiting = dispatcher.handshakes.in_use();
-            if waiting >= RETRY_THRESHOLD && incoming.may_retry() && !incoming.remote_address_validated() {
-                // `retry` fails only for an address that is already validated.
-                incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
-                continue;
-            }
-            let address = canonical(incoming.remote_address());
-            let evicted = CancellationToken::new();
-            let eviction = evicted.clone();
-            let slot = dispatcher.handshakes.admit(address.ip(), move || eviction.cancel());
-            let (port, dispatcher) = (Arc::clone(&self), Arc::clone(&dispatcher));
-            let shutdown = shutdown.clone();
-            dispatcher.tasks.clone().spawn(async move {
-                let connection = tokio::select! {
-                    connection = port.handshake(incoming) => connection,
-                    () = evicted.cancelled() => None,
-                };
-                drop(slot);
-                if let Some(connection) = connection {
-                    tokio::select! {
-                        () = shutdown.cancelled() => CloseReason::Stopping.close(&connection),
-                        () = port.serve(&dispatcher, &connection, address) => {}
-                    }
-                }
-            });
+    /// Starts the handshake of a connection attempt, and then serves the connection.
+    fn admit(self: &Arc<Self>, incoming: quinn::Incoming, dispatcher: &Arc<Dispatcher>) {
+        let waiting = dispatcher.handshakes.in_use();
+        if waiting >= RETRY_THRESHOLD && incoming.may_retry() && !incoming.remote_address_validated() {
+            // `retry` fails only for an address that is already validated.
+            incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
+            return;
         }
-        self.endpoint.close(CloseReason::Stopping.code(), CloseReason::Stopping.reason().as_bytes());
-        // A peer that misses the close detects it by idle timeout.
-        timeout(Duration::from_secs(1), self.endpoint.wait_idle()).await.unwrap_or_default();
-        self.sealed_socket.iter().for_each(|socket| socket.close());
-        self.socket.load().close();
+        let address = canonical(incoming.remote_address());
+        let evicted = CancellationToken::new();
+        let eviction = evicted.clone();
+        let slot = dispatcher.handshakes.admit(address.ip(), move || eviction.cancel());
+        let (port, dispatcher) = (Arc::clone(self), Arc::clone(dispatcher));
+        let shutdown = dispatcher.shutdown.clone();
+        dispatcher.tasks.clone().spawn(async move {
+            let connection = tokio::select! {
+                connection = port.handshake(incoming) => connection,
+                () = evicted.cancelled() => None,
+            };
+            drop(slot);
+            if let Some(connection) = connection {
+                tokio::select! {
+                    () = shutdown.cancelled() => CloseReason::Stopping.close(&connection),
+                    () = port.serve(&dispatcher, &connection, address) => {}
+                }
+            }
+        });
     }
 
     /// Completes the handshake of an inbound connection.

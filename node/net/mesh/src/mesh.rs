@@ -25,8 +25,8 @@ use quorate_proto::{
     limits::connection_pool::ConnectionPool,
     random::Random,
     rpc::{cluster::NodeRole, handshake::Epoch},
-    task_health::TaskRegistry,
 };
+use quorate_task::{Runner, TaskRegistry};
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
@@ -45,7 +45,7 @@ use crate::{
     error::{FailedAttempt, MeshError, PortError},
     join::server::Acceptor,
     listener::{
-        Dispatcher, Handlers, ListenerConfig, QuicListener,
+        AcceptTask, Dispatcher, Handlers, ListenerConfig, QuicListener,
         allow_list::{AllowList, Membership, RejectedNodes},
         client_limits::ClientLimits,
         https::Https,
@@ -282,7 +282,8 @@ impl Mesh {
             shutdown: shutdown.clone(),
         });
         inner.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
-        inner.tasks.spawn(port.accept(dispatcher, config.task_registry.register("mesh_listener"), shutdown));
+        let runner = Runner { tracker: inner.tasks.clone(), registry: config.task_registry, shutdown };
+        runner.spawn("mesh_listener", AcceptTask { port, dispatcher });
         if let Some((path, sink)) = inner.fast_path.clone().zip(inner.handlers.packets.clone()) {
             inner.spawn_on_packet_runtime(path.receive(sink));
         }

@@ -10,9 +10,9 @@ use quorate_proto::{
     codec::cap,
     ids::{ClusterId, NodeId},
     rpc::handshake::Epoch,
-    task_health::TaskRegistry,
     testing::{FakeClock, SeededRandom},
 };
+use quorate_task::TaskRegistry;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

@@ -25,12 +25,10 @@ use std::{
 };
 
 use quorate_objects::node_fault::NodeFault;
-use quorate_proto::{ids::NodeId, task_health::TaskHandle};
+use quorate_proto::ids::NodeId;
 use quorate_routing::address_conflict::{AddressUse, AddressUses};
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout},
-};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
+use tokio::{sync::watch, time::Instant};
 
 pub(crate) use self::advertisement::Fitness;
 use self::{
@@ -110,6 +108,34 @@ pub(crate) struct Announcer {
     next_recheck: Instant,
 }
 
+struct AnnounceTask {
+    announcer: Announcer,
+    states: watch::Receiver<Option<Arc<FloatingState>>>,
+}
+
+impl Task for AnnounceTask {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.states.changed().await?)
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let Some(state) = self.states.borrow_and_update().clone() else { return Ok(Next::OnWork) };
+        let result = self.announcer.reconcile(&state, Instant::now()).await;
+        if let Err(error) = &result {
+            pass.failed(format!("failed to update the floating addresses: {error}"));
+        }
+        Ok(if self.announcer.phases.values().any(Phase::is_probing) {
+            Next::After(PROBE_INTERVAL)
+        } else if !state.addresses.is_empty() || result.is_err() {
+            Next::After(HEARTBEAT_INTERVAL)
+        } else if !state.ranges.is_empty() {
+            Next::After(RECHECK_INTERVAL)
+        } else {
+            Next::OnWork
+        })
+    }
+}
+
 impl Announcer {
     pub(crate) fn new(node: NodeId, node_address: Option<IpAddr>, tunnel: Arc<Tunnel>, faults: Faults) -> Self {
         Self {
@@ -141,42 +167,13 @@ impl Announcer {
         self.shutdown_plan.subscribe()
     }
 
-    /// Runs until the sender of `states` is dropped. Sends nothing while there is no address. The state is
-    /// `None` until the node's rules are installed, and the addresses of the previous run stay until then.
-    pub(crate) async fn run(mut self, mut states: watch::Receiver<Option<Arc<FloatingState>>>, task: TaskHandle) {
-        let forwarding = self.forwarding.subscribe();
+    /// Starts the announcer's tasks. They send nothing while there is no address. The state is `None` until
+    /// the node's rules are installed, and the addresses of the previous run stay until then.
+    pub(crate) fn spawn(self, states: watch::Receiver<Option<Arc<FloatingState>>>, runner: &Runner) {
         // `nft` can be slow, and must not delay a heartbeat.
-        tokio::select! {
-            () = handover::sync(forwarding) => {}
-            () = self.follow(&mut states, &task) => {}
-        }
-    }
-
-    async fn follow(&mut self, states: &mut watch::Receiver<Option<Arc<FloatingState>>>, task: &TaskHandle) {
-        let mut was_failing = false;
-        loop {
-            let current = states.borrow_and_update().clone();
-            let mut wait = Duration::MAX;
-            let mut result = Ok(());
-            if let Some(state) = current {
-                result = self.reconcile(&state, Instant::now()).await;
-                if self.phases.values().any(Phase::is_probing) {
-                    wait = PROBE_INTERVAL;
-                } else if !state.addresses.is_empty() || result.is_err() {
-                    wait = HEARTBEAT_INTERVAL;
-                } else if !state.ranges.is_empty() {
-                    wait = RECHECK_INTERVAL;
-                }
-            }
-            if let (false, Err(error)) = (was_failing, &result) {
-                tracing::warn!(%error, "failed to update the floating addresses; will retry");
-            }
-            was_failing = result.is_err();
-            task.report(result.map_err(|error| format!("failed to update the floating addresses: {error}")));
-            if let Ok(Err(_closed)) = timeout(wait, states.changed()).await {
-                return;
-            }
-        }
+        let forwarding = self.forwarding.subscribe();
+        runner.spawn_server("floating_handover", |_| handover::sync(forwarding));
+        runner.spawn("floating_addresses", AnnounceTask { announcer: self, states });
     }
 
     /// Runs one round. A failure for one address does not keep the others from being renewed.

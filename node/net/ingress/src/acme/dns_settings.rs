@@ -25,7 +25,7 @@ use thiserror::Error;
 use url::Url;
 
 use super::tsig::TsigKey;
-use crate::secret::secret_value;
+use quorate_objects::secret::secret_value;
 
 const DEFAULT_PROPAGATION_SECONDS: u64 = 20;
 const MAX_PROPAGATION_SECONDS: u64 = 600;

@@ -5,7 +5,7 @@ use instant_acme::ExternalAccountKey;
 use quorate_objects::{kinds::SECRETS, settings::NAMESPACE, snapshot::Snapshot};
 use thiserror::Error;
 
-use crate::secret::secret_value;
+use quorate_objects::secret::secret_value;
 
 /// A fault of the Secret that `acme-eab-secret` names.
 #[derive(Debug, Error)]

@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use super::protocol::{
     Channel, FeedMessage, Greeting, Instance, ObjectChange, ProxyStatus, Report, Request, decode, encode, to_json,
 };
-use crate::metrics;
+use crate::{Outcomes, metrics};
 
 /// A connection whose purpose is not yet chosen. Each one tells the proxy that it has a daemon.
 ///
@@ -20,7 +20,11 @@ pub struct Connection {
 }
 
 /// A connection over which the proxy gets its objects.
-pub struct Feed(Channel);
+pub struct Feed {
+    channel: Channel,
+    /// The recent requests, by Ingress.
+    pub outcomes: Outcomes,
+}
 
 impl Connection {
     /// Waits for the proxy's greeting.
@@ -39,7 +43,7 @@ impl Connection {
     /// Fails if the proxy exits or hangs.
     pub async fn into_feed(mut self, instance: Instance) -> io::Result<Feed> {
         self.channel.send(to_json(&Request::Feed(instance))?).await?;
-        Ok(Feed(self.channel))
+        Ok(Feed { channel: self.channel, outcomes: Outcomes::default() })
     }
 }
 
@@ -55,17 +59,18 @@ impl Feed {
         wall: Timestamp,
     ) -> io::Result<ProxyStatus> {
         for change in changes {
-            self.0.send(encode(&FeedMessage::Change(change))?).await?;
+            self.channel.send(encode(&FeedMessage::Change(change))?).await?;
         }
-        self.0.send(encode(&FeedMessage::Commit { revision, wall_millis: wall.as_millisecond() })?).await?;
-        let report: Report = decode(&self.0.response().await?)?;
+        self.channel.send(encode(&FeedMessage::Commit { revision, wall_millis: wall.as_millisecond() })?).await?;
+        let report: Report = decode(&self.channel.response().await?)?;
+        self.outcomes.add(&report.counts);
         metrics::add(report.counts);
         Ok(report.status)
     }
 
     /// Waits until the proxy has gone away. Cancel safe.
     pub async fn closed(&mut self) -> io::Error {
-        match self.0.next_frame().await {
+        match self.channel.next_frame().await {
             Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "it sent an unexpected message"),
             Err(error) => error,
         }

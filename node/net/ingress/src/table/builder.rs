@@ -6,6 +6,7 @@ use quorate_objects::{
     backstop::{self, Component},
     kinds::{INGRESSES, SECRETS},
     object::{Object, www_alias},
+    secret::secret_value,
     settings,
     snapshot::{Snapshot, covering_wildcard},
 };
@@ -24,7 +25,6 @@ use crate::{
     acme,
     client_check::ClientCheck,
     hosts::{self, HostOwners},
-    secret::secret_value,
     tls::Tls,
     upstream::Backend,
 };

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use quorate_objects::{kinds::SECRETS, object::Object};
+use quorate_objects::{kinds::SECRETS, object::Object, secret::secret_value};
 use quorate_routing::ingress::{Issuer, tls_entries};
 use thiserror::Error;
 
@@ -12,7 +12,6 @@ use super::{
 };
 use crate::{
     client_check::ClientCheck,
-    secret::secret_value,
     tls::{Certificate, ClientVerifier},
 };
 

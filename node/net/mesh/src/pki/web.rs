@@ -16,6 +16,7 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 use zeroize::Zeroizing;
 
 use crate::pki::{identity::IdentityError, pem_text::normalize_pem};
+use crate::{KeyPairError, check_key_pair};
 
 const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 const LEAF_LIFETIME: Duration = Duration::days(90);
@@ -94,6 +95,15 @@ pub struct WebCertificateInfo {
 }
 
 impl WebCertificateInfo {
+    /// Reads the first certificate of a chain, provided that it can be presented with this key.
+    ///
+    /// # Errors
+    /// See [`KeyPairError`].
+    pub fn of_key_pair(chain: &[u8], key: &[u8]) -> Result<Self, KeyPairError> {
+        check_key_pair(chain, key)?;
+        Self::parse(chain).ok_or(KeyPairError::MalformedCertificate)
+    }
+
     /// Reads the first certificate of a chain in PEM. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(chain: &[u8]) -> Option<Self> {

@@ -5,6 +5,7 @@ use std::{
     net::{SocketAddr, UdpSocket},
 };
 
+#[cfg(target_os = "linux")]
 use nix::sys::socket::{
     setsockopt,
     sockopt::{RcvBufForce, SndBufForce},
@@ -45,8 +46,11 @@ pub(super) fn bind_with(listen: SocketAddr, configure: fn(&Socket) -> io::Result
 /// not returned.
 fn enlarge_buffers(socket: &Socket) {
     // Only root may exceed the system's limits.
+    #[cfg(target_os = "linux")]
     let forced =
         setsockopt(socket, RcvBufForce, &BUFFER_SIZE).and_then(|()| setsockopt(socket, SndBufForce, &BUFFER_SIZE));
+    #[cfg(not(target_os = "linux"))]
+    let forced = Err(nix::Error::ENOTSUP);
     let set =
         forced.or_else(|_| socket.set_recv_buffer_size(BUFFER_SIZE).and(socket.set_send_buffer_size(BUFFER_SIZE)));
     let granted = socket.recv_buffer_size().and_then(|receive| Ok(receive.min(socket.send_buffer_size()?)));

@@ -10,16 +10,9 @@ use std::{
     task::{Context, Poll},
 };
 
-use nix::{
-    libc::{BPF_ABS, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, sock_filter, sock_fprog},
-    sys::socket::{setsockopt, sockopt::AttachReusePortCbpf},
-};
 use parking_lot::Mutex;
 use quinn::udp::RecvMeta;
-use socket2::SockRef;
 use tokio::sync::mpsc;
-
-use super::bind;
 
 /// The start of a sealed datagram. To QUIC, it is a long header with an unassigned version.
 pub(crate) const SEALED_MARK: [u8; 2] = [0xd1, 0x71];
@@ -28,7 +21,16 @@ pub(crate) const SEALED_MARK: [u8; 2] = [0xd1, 0x71];
 const MAX_QUEUED: usize = 256;
 
 /// Binds a second socket to the address of `quic`, and steers sealed datagrams to it.
+#[cfg(target_os = "linux")]
 pub(crate) fn bind_sealed_socket(quic: &UdpSocket) -> io::Result<UdpSocket> {
+    use nix::{
+        libc::{BPF_ABS, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, sock_filter, sock_fprog},
+        sys::socket::{setsockopt, sockopt::AttachReusePortCbpf},
+    };
+    use socket2::SockRef;
+
+    use super::bind;
+
     // The first socket was bound without this option, so a second daemon still finds the port in use.
     SockRef::from(quic).set_reuse_port(true)?;
     let sealed = bind::bind_with(quic.local_addr()?, |socket| socket.set_reuse_port(true))?;
@@ -42,6 +44,12 @@ pub(crate) fn bind_sealed_socket(quic: &UdpSocket) -> io::Result<UdpSocket> {
     ];
     setsockopt(&sealed, AttachReusePortCbpf, &sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() })?;
     Ok(sealed)
+}
+
+/// Fails, because only Linux steers datagrams. Only a node calls this.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn bind_sealed_socket(_: &UdpSocket) -> io::Result<UdpSocket> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// One socket's end of the exchange of misdirected datagrams.
@@ -99,7 +107,11 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::{error::PortError, quic::udp_socket::QuicUdpSocket, testing::with_timeout};
+    use crate::{
+        error::PortError,
+        quic::{bind, udp_socket::QuicUdpSocket},
+        testing::with_timeout,
+    };
 
     fn loopback() -> UdpSocket {
         bind::bind(([127, 0, 0, 1], 0).into()).unwrap()

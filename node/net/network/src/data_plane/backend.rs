@@ -6,10 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use quorate_proto::{error::chain, ids::NodeId, task_health::TaskRegistry};
+use quorate_proto::{error::chain, ids::NodeId};
 use quorate_routing::address_conflict::AddressUses;
+use quorate_task::Runner;
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::Instant};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     Desired, floating_state,
@@ -81,26 +81,19 @@ impl KernelBackend {
         address: Option<IpAddr>,
         faults: Faults,
         runtime: &Handle,
-        tasks: &TaskTracker,
-        registry: &TaskRegistry,
-        shutdown: &CancellationToken,
+        runner: &Runner,
     ) -> watch::Receiver<AddressUses> {
         let tunnel = Arc::clone(&self.tunnel);
         let announcer = Announcer::new(self.planner.node, address, Arc::clone(&tunnel), faults);
         let uses = announcer.uses();
-        tasks.spawn(restart::finish(announcer.shutdown_plan()));
-        let announce = announcer.run(self.floating.subscribe(), registry.register("floating_addresses"));
-        let task = registry.register("pod_tunnel");
-        let forward = async move {
-            // Packets are not passes, because a report takes a lock.
-            task.succeeded();
+        runner.tracker.spawn(restart::finish(announcer.shutdown_plan()));
+        let _runtime = runtime.enter();
+        runner.spawn_server("pod_tunnel", |pass| async move {
             if let Err(error) = tunnel.forward().await {
-                tracing::error!(%error, "the tunnel has stopped, so pods cannot reach other nodes; restart the daemon");
-                task.failed_permanently(format!("the tunnel to other nodes has stopped: {error}; restart the daemon"));
+                pass.failed_permanently(format!("the tunnel to other nodes has stopped: {error}; restart the daemon"));
             }
-        };
-        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(forward), runtime);
-        tasks.spawn_on(shutdown.clone().run_until_cancelled_owned(announce), runtime);
+        });
+        announcer.spawn(self.floating.subscribe(), runner);
         uses
     }
 

@@ -114,11 +114,22 @@ impl ForeignRules {
     /// Returns whether any rule for incoming packets accepts a port by its number, in a list or in a range.
     #[must_use]
     pub fn accepts_port(&self, protocol: Protocol, port: u16) -> bool {
+        self.has_accepting_rule(protocol, port, |_| true)
+    }
+
+    /// Returns whether such a rule names the sources or the interface for which it accepts the port.
+    #[must_use]
+    pub fn restricts_port(&self, protocol: Protocol, port: u16) -> bool {
+        let is_condition = |word: &str| matches!(word, "saddr" | "iif" | "iifname" | "-s" | "-i");
+        self.has_accepting_rule(protocol, port, |rule| rule.split_whitespace().any(is_condition))
+    }
+
+    fn has_accepting_rule(&self, protocol: Protocol, port: u16, matches: impl Fn(&str) -> bool) -> bool {
         let mut rules = input_rules(&iptables_chains(&self.iptables));
         rules.extend(input_rules(&nftables_chains(&self.nftables)));
         rules.into_iter().any(|rule| {
             let is_accept = rule.to_ascii_lowercase().contains("accept");
-            is_accept && rule.contains(keyword(protocol)) && has_destination_port(rule, port)
+            is_accept && rule.contains(keyword(protocol)) && has_destination_port(rule, port) && matches(rule)
         })
     }
 

@@ -15,8 +15,8 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate_objects::ports::Protocol;
-use quorate_proto::task_health::TaskHandle;
-use tokio::{sync::watch, task::JoinHandle, time::sleep};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
@@ -103,16 +103,21 @@ impl Listeners {
     }
 }
 
-/// Reconciles the bound ports with the service table until `shutdown` is cancelled.
-pub(crate) async fn run(
-    listeners: Arc<Listeners>,
-    health: watch::Sender<ProxyHealth>,
-    tasks: TaskTracker,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut table = listeners.dialler.table.clone();
-    loop {
+/// Reconciles the bound ports with the service table.
+pub(crate) struct PortBinder {
+    pub(crate) listeners: Arc<Listeners>,
+    pub(crate) table: watch::Receiver<Arc<PublishedTable>>,
+    pub(crate) health: watch::Sender<ProxyHealth>,
+    pub(crate) runner: Runner,
+}
+
+impl Task for PortBinder {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.table.changed().await?)
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let Self { listeners, table, health, runner } = self;
         let desired = Arc::clone(&table.borrow_and_update());
         for Listener { port, guard, task } in listeners.take_obsolete(&desired) {
             drop((port, guard));
@@ -120,18 +125,17 @@ pub(crate) async fn run(
             // that panicked has released it too.
             let _ended = task.await;
         }
-        let mut failed = listeners.bind(&desired, &tasks, &shutdown);
+        let mut failed = listeners.bind(&desired, &runner.tracker, &runner.shutdown);
         failed.extend(listeners.sync_open_ports());
         // A port that the table rejects is invalid input, not a failure of this task.
         let services = &listeners.dialler.config.services;
         let fault = failed
             .iter()
             .find(|(listen, error)| is_node_fault(error.kind(), services.is_service_address(listen.address.ip())));
-        match fault {
-            Some((listen, because)) => task.failed(format!("failed to listen on {listen}: {because}")),
-            None => task.succeeded(),
+        if let Some((listen, because)) = fault {
+            pass.failed(format!("failed to listen on {listen}: {because}"));
         }
-        let retry = !failed.is_empty();
+        let next = if failed.is_empty() { Next::OnWork } else { Next::After(RETRY_INTERVAL) };
         let mut unbound: BTreeMap<_, _> =
             desired.rejected.iter().map(|(listen, rejection)| (*listen, rejection.to_string())).collect();
         unbound.extend(failed.into_iter().map(|(listen, error)| (listen, error.to_string())));
@@ -144,11 +148,7 @@ pub(crate) async fn run(
             *health = newest;
             changed
         });
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            changed = table.changed() => if changed.is_err() { return },
-            () = sleep(RETRY_INTERVAL), if retry => {}
-        }
+        Ok(next)
     }
 }
 

@@ -12,7 +12,8 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random, task_health::TaskHandle};
+use quorate_proto::{limits::fair_share::FairShareLimiter, random::Random};
+use quorate_task::Runner;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -65,16 +66,9 @@ struct Inner {
 }
 
 impl Proxy {
-    /// Starts the proxy with an empty table. `task` reports whether it can listen on the ports.
+    /// Starts the proxy with an empty table.
     #[must_use]
-    pub fn start(
-        config: Config,
-        tunnel: Arc<dyn Tunnel>,
-        random: Arc<dyn Random>,
-        tasks: &TaskTracker,
-        task: TaskHandle,
-        shutdown: &CancellationToken,
-    ) -> Self {
+    pub fn start(config: Config, tunnel: Arc<dyn Tunnel>, random: Arc<dyn Random>, runner: &Runner) -> Self {
         let config = Arc::new(config);
         let (table, newest) = watch::channel(Arc::new(PublishedTable::default()));
         let (pods, known) = watch::channel(Arc::new(PodAddresses::default()));
@@ -89,7 +83,13 @@ impl Proxy {
         });
         let owned_listeners = Arc::new(Listeners::new(Arc::clone(&dialler)));
         let listeners = Arc::downgrade(&owned_listeners);
-        tasks.spawn(listeners::run(owned_listeners, report, tasks.clone(), task, shutdown.clone()));
+        let binder = listeners::PortBinder {
+            listeners: owned_listeners,
+            table: table.subscribe(),
+            health: report,
+            runner: runner.clone(),
+        };
+        runner.spawn("proxy_listeners", binder);
         let inner = Inner {
             config,
             dialler,
@@ -99,7 +99,7 @@ impl Proxy {
             stale_dials: Mutex::default(),
             health,
             streams: Mutex::default(),
-            shutdown: shutdown.clone(),
+            shutdown: runner.shutdown.clone(),
         };
         Self { inner: Arc::new(inner) }
     }

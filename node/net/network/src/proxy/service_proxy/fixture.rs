@@ -14,10 +14,11 @@ use std::{
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
 use quorate_objects::ports::Protocol;
-use quorate_proto::{task_health::TaskHandle, testing::SeededRandom};
+use quorate_proto::testing::SeededRandom;
 use quorate_routing::endpoints::{
     Endpoint, HostPort, LoadBalancer, PodPort, PortEndpoints, Routing, ServiceAddress, ServiceEndpoints,
 };
+use quorate_task::{Runner, TaskRegistry};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, ReadBuf, duplex},
     net::{TcpListener, TcpSocket, TcpStream, UdpSocket},
@@ -152,7 +153,12 @@ impl TestCluster {
         let config = Config { services, limits: self.limits };
         let wire = MemoryTunnel { from: name.to_owned(), nodes: Arc::clone(&self.nodes), tasks: self.tasks.clone() };
         let random = Arc::new(SeededRandom::new(1));
-        let proxy = Proxy::start(config, Arc::new(wire), random, &self.tasks, TaskHandle::default(), &self.shutdown);
+        let proxy = Proxy::start(
+            config,
+            Arc::new(wire),
+            random,
+            &Runner::new(&self.tasks, &TaskRegistry::default(), &self.shutdown),
+        );
         let node = TestNode { proxy, inputs: Arc::default() };
         self.nodes.lock().insert(name.to_owned(), node.clone());
         node
