@@ -97,7 +97,9 @@ impl Monitor {
             Namespace::Uts => self.info.uts_fd,
             Namespace::User => self.info.user_fd,
         }?;
-        Some(format!("/proc/{}/fd/{fd}", self.info.monitor.pid).into())
+        // runc 1.1.11 and later take a path that starts with `/proc/PID` for that process's own user
+        // namespace, and reject the container's mappings because they are not the monitor's.
+        Some(format!("/proc/self/root/proc/{}/fd/{fd}", self.info.monitor.pid).into())
     }
 
     /// Runs the OCI runtime's `create` and returns the container's process.

@@ -274,6 +274,8 @@ fn root_overlay_mounts_no_layers_and_the_most_layers() {
             mount -t overlay overlay -o "lowerdir=$2,upperdir=$1/upper,workdir=$1/work" "$1/root" && ls "$1/root""#;
         let mut command = Command::new("unshare");
         command.args(["--mount", "sh", "-c", script, "sh"]).arg(directory.path().join("container"));
+        // The runtime calls mount(2). A newer `mount` would use fsconfig(2), whose options have 255 bytes.
+        command.env("LIBMOUNT_FORCE_MOUNT2", "always");
         let output = command.arg(lowers.option()).current_dir(&lowers.base).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         assert_eq!(String::from_utf8_lossy(&output.stdout), expected);

@@ -27,7 +27,6 @@ use std::{
 
 use nix::mount::MsFlags;
 use quorate_fs::{atomic_file, if_exists, list_names, submounts, tree};
-
 use quorate_objects::pod::container_options::FileOwner;
 
 use self::fs_group::{GroupAccess, RemappedRoot};
@@ -94,6 +93,7 @@ pub fn remove(dir: &Path, name: &str) -> Result<(), RuntimeError> {
         if_exists(durable::sync_with_parents(dir, &volumes_dir(dir)))?;
         // The marker of the last move or restore goes after the data, which it may keep from being adopted.
         atomic_file::remove_durable(&volumes_dir(dir).join(COPY_MARKERS).join(name))?;
+        atomic_file::remove_durable(&dir.join("disks").join(name))?;
         atomic_file::remove_durable(&tombstone(dir, name))
     };
     clear().map_err(|error: io::Error| RuntimeError::host(format!("failed to remove persistent volume {name}"), error))

@@ -231,13 +231,21 @@ async fn logs_conform(runtime: &dyn Runtime, id: &str, (started, finished): (Tim
 /// Checks that a container exceeding its memory limit is killed and reported as OOM-killed.
 async fn limits_conform(runtime: &dyn Runtime, greedy: &ContainerSpec) {
     let limits = Limits { cpu_shares: 1024, memory: Some(32 << 20), ..greedy.limits };
-    // The engine may see the exit before the OOM event and omit the flag, so try several times.
+    // The engine loses the event if the container dies before it has started to watch, so try several times.
     for attempt in 0..5 {
+        let mut events = runtime.events().await.unwrap();
         let id = runtime.create(&ContainerSpec { attempt, limits, ..greedy.clone() }).await.unwrap();
         runtime.start(&id).await.unwrap();
         let observed = wait_for_exit(runtime, &id).await;
-        let RunState::Exited { code: 137, out_of_memory, .. } = observed.state else { panic!("{:?}", observed.state) };
-        if out_of_memory {
+        assert!(matches!(observed.state, RunState::Exited { code: 137, .. }), "{:?}", observed.state);
+        // The event may follow the exit.
+        let until_reported = async {
+            let state = async || find_one(runtime, |container| container.id == id).await.state;
+            while !matches!(state().await, RunState::Exited { out_of_memory: true, .. }) {
+                events.next().await.unwrap().unwrap();
+            }
+        };
+        if tokio::time::timeout(Duration::from_secs(10), until_reported).await.is_ok() {
             return;
         }
     }

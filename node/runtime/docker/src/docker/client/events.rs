@@ -58,6 +58,10 @@ impl Listener {
         match event.action.as_deref() {
             Some("create") => false,
             Some("start") => !self.starting.lock().remove(&id),
+            Some("oom") => {
+                cache.on_out_of_memory(&id);
+                true
+            }
             _ => true,
         }
     }

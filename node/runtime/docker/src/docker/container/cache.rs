@@ -19,7 +19,7 @@ use std::{
 };
 
 use bollard::models::ContainerStateStatusEnum;
-use quorate_runtime::Container;
+use quorate_runtime::{Container, RunState};
 use tokio::time::Instant;
 
 /// Maximum time between full relists.
@@ -27,6 +27,9 @@ const RELIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maximum number of containers queried by ID in one refresh.
 const MAX_IDS_PER_REFRESH: usize = 100;
+
+/// The exit code of a container whose main process got `SIGKILL`.
+const KILLED_EXIT_CODE: i32 = 137;
 
 /// Cached information about a container.
 #[derive(Debug)]
@@ -51,9 +54,21 @@ struct Row {
     confirmed: u64,
     /// Sequence number at which the container was last invalidated.
     changed: u64,
+    /// Whether the engine has sent an `oom` event for the container.
+    ran_out_of_memory: bool,
 }
 
 impl Row {
+    /// Returns the pod container.
+    fn container(&self) -> Option<Container> {
+        let mut container = self.entry.as_ref()?.container.clone()?;
+        if let RunState::Exited { code: KILLED_EXIT_CODE, out_of_memory, .. } = &mut container.state {
+            // The engine sets its own flag only if it learns of the shortage before it learns of the exit.
+            *out_of_memory |= self.ran_out_of_memory;
+        }
+        Some(container)
+    }
+
     /// Returns the entry if it is still valid.
     fn valid_entry(&self) -> Option<&CacheEntry> {
         let is_valid =
@@ -169,7 +184,9 @@ impl ContainerCache {
     /// gone by now.
     pub(crate) fn store_out_of_band(&mut self, id: &str, entry: CacheEntry) {
         self.sequence += 1;
-        self.rows.insert(id.to_owned(), Row { entry: Some(entry), confirmed: self.sequence, changed: 0 });
+        let row = self.rows.entry(id.to_owned()).or_default();
+        row.entry = Some(entry);
+        row.confirmed = self.sequence;
         self.invalidate(id);
     }
 
@@ -177,6 +194,11 @@ impl ContainerCache {
     pub(crate) fn invalidate(&mut self, id: &str) {
         self.sequence += 1;
         self.rows.entry(id.to_owned()).or_default().changed = self.sequence;
+    }
+
+    /// Records an `oom` event, which may arrive after the container's exit.
+    pub(crate) fn on_out_of_memory(&mut self, id: &str) {
+        self.rows.entry(id.to_owned()).or_default().ran_out_of_memory = true;
     }
 
     /// Records that an event may have been missed, which forces a full relist.
@@ -208,7 +230,7 @@ impl ContainerCache {
 
     /// Returns the cached pod containers.
     pub(crate) fn containers(&self) -> Vec<Container> {
-        self.rows.values().filter_map(|row| row.entry.as_ref()?.container.clone()).collect()
+        self.rows.values().filter_map(Row::container).collect()
     }
 
     /// Returns the cached pod containers, each with the path of its log if that is known.
@@ -231,7 +253,8 @@ impl ContainerCache {
 
 #[cfg(test)]
 mod tests {
-    use quorate_runtime::{Limits, PodRef, Role, RunState};
+    use quorate_proto::clock::Timestamp;
+    use quorate_runtime::{Limits, PodRef, Role};
 
     use super::*;
 
@@ -296,6 +319,27 @@ mod tests {
         assert_eq!(next_refresh(&mut cache, now), None, "a closed event stream should force a relist");
         cache.on_event();
         assert_eq!(next_refresh(&mut cache, now), None, "a reopened event stream should force a relist");
+    }
+
+    #[test]
+    fn oom_event_after_the_exit_marks_only_a_killed_container() {
+        let exited = |code, out_of_memory| RunState::Exited {
+            started: Timestamp::UNIX_EPOCH,
+            finished: Timestamp::UNIX_EPOCH,
+            code,
+            out_of_memory,
+            message: String::new(),
+            termination_message: String::new(),
+        };
+        for (code, expected) in [(137, true), (1, false)] {
+            let mut cache = ContainerCache::default();
+            let mut entry = running_entry("a", "exited");
+            entry.container.as_mut().unwrap().state = exited(code, false);
+            cache.store_out_of_band("a", entry);
+            assert_eq!(cache.containers()[0].state, exited(code, false));
+            cache.on_out_of_memory("a");
+            assert_eq!(cache.containers()[0].state, exited(code, expected));
+        }
     }
 
     #[test]

@@ -56,7 +56,8 @@ async fn root_native_pod_has_its_own_network() {
         assert_eq!(output, ["web", "reaches the gateway", own, "192.0.2.9 db", "nameserver 192.0.2.53", "0", "1", "0"]);
 
         let agent = node.start_pod(&SandboxSpec { host_network: true, ..sandbox_spec("agent") }).await;
-        let script = format!("busybox ls /sys/class/net | busybox grep -x {}; busybox id -u", node.config.bridge);
+        // A listing of the directory fails if another test removes its link meanwhile.
+        let script = format!("cd /sys/class/net; busybox ls -d {}; busybox id -u", node.config.bridge);
         let spec = ContainerSpec { attempt: 1, user: Some("7".into()), ..container(IMAGE, &agent.id, &script) };
         assert_eq!(run_to_completion(&node.runtime, &spec).await, [node.config.bridge.as_str(), "7"]);
     }
