@@ -27,7 +27,9 @@ pub(crate) mod pod_state;
 pub(crate) mod pod_worker;
 pub(crate) mod runtime_spec;
 pub(crate) mod sandbox_health;
+mod skipped;
 pub(crate) mod stop_all;
+mod task;
 mod volume_cleanup;
 pub(crate) mod wall_steps;
 
@@ -38,29 +40,21 @@ use std::{
     time::Duration,
 };
 
-use futures_util::StreamExt as _;
 use quorate_objects::{
     backstop::{self, Component},
     kinds::{NODES, PODS},
     snapshot::Snapshot,
 };
-use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     kv::txn::Revision,
-    limits::duty_cycle::DutyCycle,
     random::Random,
-    task_health::TaskHandle,
 };
-use quorate_runtime::{
-    Container, PodRef, RUNTIME_RETRY_DELAY, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo,
-};
-use tokio::{
-    sync::{Notify, mpsc, watch},
-    task::JoinHandle,
-};
+use quorate_runtime::{Container, PodRef, RUNTIME_RETRY_DELAY, ReplicatedMounts, Role, RuntimeError, RuntimeInfo};
+use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use self::task::{RuntimeEvents, SyncTask};
 use self::{
     engine_times::EngineTimes,
     execute::{ActionExecutor, Outcome, SyncMessage},
@@ -137,104 +131,6 @@ pub(crate) struct SyncLoop {
 }
 
 impl SyncLoop {
-    /// Runs until shutdown.
-    pub(crate) async fn run(
-        mut self,
-        mut snapshots: watch::Receiver<Arc<Snapshot>>,
-        mut inbox: mpsc::Receiver<SyncMessage>,
-        changed: Arc<Notify>,
-        task: TaskHandle,
-    ) {
-        let shutdown = self.shutdown.clone();
-        let mut wake_at = self.clock.now();
-        let (mut listed, mut info_refreshed) = (wake_at, wake_at);
-        let mut failing: Option<Instant> = None;
-        let mut duty = DutyCycle::default();
-        let mut replicated_mounts = self.executor.replicated_mounts.clone();
-        loop {
-            let sleep = wake_at.since(self.clock.now());
-            let needs_sync = tokio::select! {
-                () = shutdown.cancelled() => return,
-                update = snapshots.changed() => {
-                    if update.is_err() {
-                        return;
-                    }
-                    let snapshot = Arc::clone(&snapshots.borrow_and_update());
-                    self.plans.advance(&snapshot, &self.config.node)
-                }
-                () = changed.notified() => {
-                    self.stale = true;
-                    // Resources created by housekeeping may have been removed manually.
-                    self.schedule_housekeeping();
-                    true
-                }
-                message = inbox.recv() => {
-                    let Some(message) = message else { return };
-                    let mut needs_sync = self.handle_message(message);
-                    while let Ok(message) = inbox.try_recv() {
-                        needs_sync |= self.handle_message(message);
-                    }
-                    needs_sync
-                }
-                Ok(()) = replicated_mounts.changed() => true,
-                () = tokio::time::sleep(sleep) => true,
-                () = tokio::time::sleep(wall_steps::CHECK_INTERVAL) => false,
-            };
-            let has_stepped = self.wall_steps.observe(self.clock.now(), self.clock.wall());
-            if !needs_sync && !has_stepped {
-                continue;
-            }
-            let now = self.clock.now();
-            if now.since(listed) >= RESYNC_INTERVAL {
-                self.stale = true;
-                self.plans.invalidate_all();
-            }
-            let initialized = self.observed.is_some() && self.info.borrow().is_some();
-            if self.stale || !initialized {
-                let snapshot = Arc::clone(&snapshots.borrow());
-                let refreshed = tokio::select! {
-                    () = shutdown.cancelled() => return,
-                    refreshed = self.refresh(&snapshot) => refreshed,
-                };
-                if let Err(error) = refreshed {
-                    tracing::warn!(%error, "container runtime is unavailable; running containers are left untouched");
-                    task.failed(&error);
-                    let since = *failing.get_or_insert(now);
-                    if !initialized || self.clock.now().since(since) >= UNHEALTHY_AFTER {
-                        let problem =
-                            RuntimeHealth::from_error(&error, &*self.executor.runtime, self.observed.as_deref()).await;
-                        self.health.send_replace(Some(problem));
-                    }
-                    wake_at = self.clock.now() + RUNTIME_RETRY_DELAY;
-                    continue;
-                }
-                self.health.send_if_modified(|health| {
-                    let previous = std::mem::replace(health, self.sandbox_fault.clone());
-                    previous != *health
-                });
-                listed = self.clock.now();
-                // The engine may have been replaced, and device drivers may load after the agent
-                // starts.
-                if failing.take().is_some() || listed.since(info_refreshed) >= RESYNC_INTERVAL {
-                    info_refreshed = listed;
-                    self.spawn_background(self.executor.clone().refresh_info());
-                }
-                self.stale = false;
-            }
-            let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let next = offload(|| self.sync_pods(&snapshot));
-            task.succeeded();
-            wake_at = next.map_or(listed + RESYNC_INTERVAL, |next| next.min(listed + RESYNC_INTERVAL));
-            // Limit the duty cycle, so that the runtime is not listed after each of many starts and
-            // exits.
-            let resume_at = duty.record_work(now, self.clock.now());
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(resume_at.since(self.clock.now())) => {}
-            }
-        }
-    }
-
     /// Prepares the runtime if necessary and lists its containers.
     ///
     /// Containers left by a previous node may block preparation, so a sync pass runs to terminate
@@ -653,25 +549,5 @@ impl SyncLoop {
             }
         }
         true
-    }
-}
-
-/// Watches the runtime's events, reconnecting after failures, and notifies `changed`.
-pub(crate) async fn watch_runtime_events(runtime: Arc<dyn Runtime>, changed: Arc<Notify>, task: TaskHandle) {
-    loop {
-        let opened = runtime.events().await;
-        task.report(opened.as_ref());
-        if let Ok(mut events) = opened {
-            // Relist to pick up changes from before this stream was opened.
-            changed.notify_one();
-            while let Some(Ok(())) = events.next().await {
-                changed.notify_one();
-            }
-            // The runtime may be down. The next listing detects that.
-            changed.notify_one();
-        }
-        // No exponential backoff: without a stream, container exits are noticed only every
-        // `RESYNC_INTERVAL`.
-        tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
     }
 }

@@ -9,8 +9,11 @@ use quorate_objects::{
 use quorate_proto::clock::Instant;
 use quorate_runtime::PodRef;
 
-use super::{SyncLoop, pod_worker::PodWorker};
-use crate::{pod::BoundPod, status::event::Event};
+use super::{SyncLoop, pod_worker::PodWorker, skipped};
+use crate::{
+    pod::BoundPod,
+    status::{event::Event, reporter::StoredPod},
+};
 
 impl SyncLoop {
     /// Updates the workers from the pods bound to this node. Returns all their UIDs, including
@@ -46,7 +49,8 @@ impl SyncLoop {
         bound_here
     }
 
-    /// Leaves a pod that the backstop skips as it is, like one that cannot be decoded.
+    /// Leaves a pod that the backstop skips as it is, like one that cannot be decoded. Only its readiness
+    /// is withdrawn once its containers have ended, for which nothing of its spec is read.
     fn skip_pod(&mut self, stored: &Stored, now: Instant) {
         let namespace = stored.key.namespace().unwrap_or_default().to_owned();
         let pod = PodRef { namespace, name: stored.key.name().to_owned(), uid: stored.object.uid().to_owned() };
@@ -55,6 +59,13 @@ impl SyncLoop {
         let event = Event::warning("Skipped", backstop::SKIPPED);
         if worker.event_limiter.allows(&event, now) {
             self.outbox.push_event(&pod.namespace, event.to_update(&pod, &self.config.node));
+        }
+
+        let mut containers = self.observed.as_deref().unwrap_or_default().iter();
+        let is_running = containers.any(|container| container.pod.uid == pod.uid && container.is_running_workload());
+        let status = stored.object.as_pod().status().as_json();
+        if !is_running && let Some(patch) = skipped::withdraw_readiness(status, self.clock.wall()) {
+            self.outbox.set_status(StoredPod { reference: &pod, modified: stored.modified, status }, Arc::new(patch));
         }
     }
 }

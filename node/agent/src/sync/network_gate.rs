@@ -18,6 +18,6 @@ pub trait NetworkGate: Send + Sync + 'static {
     /// Checks that a pod can have its host paths.
     ///
     /// # Errors
-    /// Fails if the same service runs on them outside the cluster.
+    /// Fails if the same service runs on them outside the cluster, or if their disk is missing.
     async fn check_host_paths(&self, pod: &PodRef) -> Result<(), RuntimeError>;
 }

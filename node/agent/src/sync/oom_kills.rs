@@ -8,11 +8,12 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_objects::meta::quantity::Quantity;
-use quorate_proto::task_health::TaskHandle;
+use quorate_proto::limits::backoff::Backoff;
 use quorate_runtime::{Container, Role, RunState, Runtime, RuntimeError};
-use tokio::{sync::mpsc, time::sleep};
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
+use tokio::sync::mpsc;
 
-use super::execute::SyncMessage;
+use super::execute::{ActionExecutor, SyncMessage};
 use crate::status::event::Event;
 
 /// Interval between two reads of the machine's counter.
@@ -26,39 +27,47 @@ const KILLED_EXIT_CODE: i32 = 137;
 /// The number of kills in each container, by its ID.
 type KillCounts = BTreeMap<String, u64>;
 
-/// Reports the kills in the containers of `node`. Ends if the runtime cannot count kills.
-pub(crate) async fn run(
+/// Reports the kills in the containers of a node. Ends if the runtime cannot count kills.
+pub(crate) struct KillMonitor {
     runtime: Arc<dyn Runtime>,
     node: String,
     messages: mpsc::Sender<SyncMessage>,
-    task: TaskHandle,
-) {
-    task.succeeded();
-    let Some(mut total) = runtime.machine_oom_kills() else { return };
-    // The first measurement reports nothing, because the previous agent has reported those kills.
-    let mut known: Option<KillCounts> = None;
-    let mut due: u32 = 1;
-    loop {
-        if due > 0 {
-            match measure(&*runtime, &node, known.as_ref()).await {
-                Ok((counts, victims)) => {
-                    due -= 1;
-                    known = Some(counts);
-                    task.succeeded();
-                    for message in victims.into_iter().filter_map(event) {
-                        // The channel closes on shutdown.
-                        let _ = messages.send(message).await;
-                    }
-                }
-                Err(error) => task.failed(error),
+    machine_total: Option<u64>,
+    /// `None` before the first measurement, which reports nothing, because the previous agent has.
+    known: Option<KillCounts>,
+    measurements_due: u32,
+}
+
+impl KillMonitor {
+    pub(crate) fn new(executor: &ActionExecutor, node: &str) -> Self {
+        let (runtime, messages) = (Arc::clone(&executor.runtime), executor.messages.clone());
+        let machine_total = runtime.machine_oom_kills();
+        Self { runtime, node: node.to_owned(), messages, machine_total, known: None, measurements_due: 1 }
+    }
+}
+
+impl Task for KillMonitor {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Some(total) = &mut self.machine_total else { return Ok(Next::Done) };
+        let current = self.runtime.machine_oom_kills().unwrap_or(*total);
+        if std::mem::replace(total, current) != current {
+            self.measurements_due = MEASUREMENTS;
+        }
+        if self.measurements_due > 0 {
+            let (counts, victims) =
+                measure(&*self.runtime, &self.node, self.known.as_ref()).await.map_err(TaskError::new)?;
+            self.measurements_due -= 1;
+            self.known = Some(counts);
+            for message in victims.into_iter().filter_map(event) {
+                // The channel closes on shutdown.
+                let _ = self.messages.send(message).await;
             }
         }
-        sleep(POLL_INTERVAL).await;
-        let current = runtime.machine_oom_kills().unwrap_or(total);
-        if current != total {
-            total = current;
-            due = MEASUREMENTS;
-        }
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 

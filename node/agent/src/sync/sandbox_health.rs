@@ -5,13 +5,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_proto::task_health::TaskHandle;
 use quorate_runtime::{FailureCause, Runtime, RuntimeError};
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::sleep,
 };
 
+use super::execute::ActionExecutor;
 use crate::sync::execute::SyncMessage;
 
 /// Pause between checks.
@@ -59,36 +60,74 @@ impl SandboxCheck {
 }
 
 /// Checks the runtime on request, and reports faults to the sync loop.
-pub(crate) async fn run(
+pub(crate) struct SandboxMonitor {
     runtime: Arc<dyn Runtime>,
     check: Arc<SandboxCheck>,
     messages: mpsc::Sender<SyncMessage>,
-    task: TaskHandle,
-) {
-    loop {
-        task.succeeded();
-        check.requested.notified().await;
-        let mut failures: u32 = 0;
-        let mut is_reported = false;
-        while let Err(error) = check.run_once(&*runtime).await {
-            failures = failures.saturating_add(1);
-            // Later errors differ in their container IDs, and each would be a write to the store.
-            if !is_reported && is_fault(&error, failures) {
-                is_reported = true;
-                tracing::warn!(%error, "this node cannot start pod sandboxes");
-                let message = format!("this node cannot start pod sandboxes: {}", error.with_hint());
-                task.failed(&message);
-                // The channel closes on shutdown.
-                let _ = messages.send(SyncMessage::SandboxFault(Some(message))).await;
+    /// The number of checks in a row that have failed.
+    failures: u32,
+    is_reported: bool,
+    /// Whether a check has ever been requested. Until then, the task is healthy without one.
+    was_requested: bool,
+}
+
+impl SandboxMonitor {
+    pub(crate) fn new(executor: &ActionExecutor) -> Self {
+        let (runtime, check) = (Arc::clone(&executor.runtime), Arc::clone(&executor.sandbox_check));
+        Self {
+            runtime,
+            check,
+            messages: executor.messages.clone(),
+            failures: 0,
+            is_reported: false,
+            was_requested: false,
+        }
+    }
+
+    async fn report(&mut self, fault: Option<String>) {
+        self.is_reported = fault.is_some();
+        // The channel closes on shutdown.
+        let _ = self.messages.send(SyncMessage::SandboxFault(fault)).await;
+    }
+}
+
+impl Task for SandboxMonitor {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        if self.failures > 0 {
+            // Every pod that fails to start makes a request.
+            return std::future::pending().await;
+        }
+        if self.was_requested {
+            sleep(CHECK_INTERVAL).await;
+        }
+        self.check.requested.notified().await;
+        self.was_requested = true;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if !self.was_requested {
+            return Ok(Next::OnWork);
+        }
+        let Err(error) = self.check.run_once(&*self.runtime).await else {
+            self.failures = 0;
+            if self.is_reported {
+                tracing::info!("this node can start pod sandboxes again");
+                self.report(None).await;
             }
-            sleep(if is_reported { RECOVERY_INTERVAL } else { CHECK_INTERVAL }).await;
+            return Ok(Next::OnWork);
+        };
+        self.failures = self.failures.saturating_add(1);
+        pass.inconclusive();
+        // Later errors differ in their container IDs, and each would be a write to the store.
+        if !self.is_reported && is_fault(&error, self.failures) {
+            let message = format!("this node cannot start pod sandboxes: {}", error.with_hint());
+            pass.failed(&message);
+            self.report(Some(message)).await;
         }
-        if is_reported {
-            tracing::info!("this node can start pod sandboxes again");
-            task.succeeded();
-            let _ = messages.send(SyncMessage::SandboxFault(None)).await;
-        }
-        sleep(CHECK_INTERVAL).await;
+        Ok(Next::After(if self.is_reported { RECOVERY_INTERVAL } else { CHECK_INTERVAL }))
     }
 }
 
