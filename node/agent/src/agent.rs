@@ -20,11 +20,11 @@ use quorate_proto::{
         metrics::ContainerCounters,
         streaming::{Connect, StreamKind},
     },
-    task_health::TaskRegistry,
 };
 use quorate_runtime::{
     AvailableResources, Container, CopyRights, LogOptions, ReplicatedMounts, Role, Runtime, RuntimeError, RuntimeInfo,
 };
+use quorate_task::{Runner, TaskRegistry};
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -38,7 +38,7 @@ use crate::{
     },
     image::{
         ClusterHandles, ImageManager, ImagePeers, gc,
-        inventory::{Inventory, StoredImage},
+        inventory::{Inventory, InventoryRefresh, StoredImage},
         recovery,
     },
     pod::{BoundPod, observed},
@@ -46,7 +46,7 @@ use crate::{
     status::{
         self,
         local_endpoints::LocalEndpoint,
-        reporter::{Outbox, Reporter},
+        reporter::{Outbox, Reporter, StatusSender},
         runtime_health::RuntimeHealth,
     },
     sync::{
@@ -139,33 +139,11 @@ pub struct AgentDependencies {
 }
 
 /// Spawns the tasks that repair the runtime's images, check its sandboxes and report OOM kills.
-fn spawn_monitors(
-    executor: &ActionExecutor,
-    node: &str,
-    registry: &TaskRegistry,
-    tasks: &TaskTracker,
-    shutdown: &CancellationToken,
-) {
-    let images = recovery::run(Arc::clone(&executor.runtime), registry.register("image_recovery"));
-    let recovered = executor.paused.recovered.clone();
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
-        images.await;
-        recovered.cancel();
-    }));
-    let sandboxes = sandbox_health::run(
-        Arc::clone(&executor.runtime),
-        Arc::clone(&executor.sandbox_check),
-        executor.messages.clone(),
-        registry.register("sandbox_health"),
-    );
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(sandboxes));
-    let kills = sync::oom_kills::run(
-        Arc::clone(&executor.runtime),
-        node.to_owned(),
-        executor.messages.clone(),
-        registry.register("oom_events"),
-    );
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(kills));
+fn spawn_monitors(executor: &ActionExecutor, node: &str, runner: &Runner) {
+    let (runtime, recovered) = (Arc::clone(&executor.runtime), executor.paused.recovered.clone());
+    runner.spawn("image_recovery", recovery::ImageRecovery { runtime, recovered });
+    runner.spawn("sandbox_health", sandbox_health::SandboxMonitor::new(executor));
+    runner.spawn("oom_events", sync::oom_kills::KillMonitor::new(executor, node));
 }
 
 impl Agent {
@@ -173,8 +151,9 @@ impl Agent {
     /// containers keep running.
     #[must_use]
     pub fn start(parts: AgentDependencies, tasks: &TaskTracker, shutdown: &CancellationToken) -> Self {
+        let runner = Runner::new(tasks, &parts.task_registry, shutdown);
         let changed = Arc::new(Notify::new());
-        let Plugins { volumes, device_manager } = Plugins::start(&parts, &changed, tasks, shutdown);
+        let Plugins { volumes, device_manager } = Plugins::start(&parts, &changed, &runner);
         let AgentDependencies {
             config,
             runtime,
@@ -189,7 +168,7 @@ impl Agent {
             clock,
             random,
             verify_incremental,
-            task_registry,
+            task_registry: _,
         } = parts;
         let (health, health_receiver) = watch::channel(None);
         let (info, info_receiver) = watch::channel(None);
@@ -239,33 +218,27 @@ impl Agent {
             changed: Arc::clone(&changed),
             stopped: shutdown.clone(),
         };
-        let reports = Arc::clone(&outbox).run(reporter, task_registry.register("pod_status"));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(reports));
+        runner.spawn("pod_status", StatusSender::new(Arc::clone(&outbox), reporter));
         for resource in [Resource::Memory, Resource::Disk, Resource::Inodes] {
-            let task = task_registry.register(resource.task_name());
             let (node, runtime, reclaim_images) = (config.node.clone(), Arc::clone(&runtime), Arc::clone(&full));
-            let evictor = Evictor { resource, node, runtime, snapshots: snapshots.clone(), reclaim_images, task };
-            tasks.spawn(shutdown.clone().run_until_cancelled_owned(evictor.run(samples.subscribe(), messages.clone())));
+            let evictor = Evictor { resource, node, runtime, snapshots: snapshots.clone(), reclaim_images };
+            runner.spawn(resource.task_name(), evictor.into_task(samples.subscribe(), messages.clone()));
         }
-        let (disk, needs, time) = (Arc::clone(&runtime), snapshots.clone(), Arc::clone(&clock));
-        let collection = gc::run(disk, peers, needs, time, full, requested_space, task_registry.register("image_gc"));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(collection));
-        let refresh = inventory.run(Arc::clone(&runtime), task_registry.register("image_inventory"));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(refresh));
-        tasks.spawn(node_pressure::run(
-            Arc::clone(&runtime),
-            Arc::clone(&clock),
-            pressure,
-            samples,
-            task_registry.register("node_pressure"),
-            shutdown.clone(),
-        ));
-        let events = sync::watch_runtime_events(
-            Arc::clone(&runtime),
-            Arc::clone(&changed),
-            task_registry.register("runtime_events"),
-        );
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(events));
+        let collector = gc::Collector {
+            runtime: Arc::clone(&runtime),
+            peers,
+            snapshots: snapshots.clone(),
+            clock: Arc::clone(&clock),
+            disk_pressure: full,
+            space_requests: requested_space,
+            requested_bytes: None,
+            last_used: BTreeMap::new(),
+        };
+        runner.spawn("image_gc", collector);
+        runner.spawn("image_inventory", InventoryRefresh { inventory, runtime: Arc::clone(&runtime) });
+        runner.spawn("node_pressure", node_pressure::PressureMonitor::new(&runtime, &clock, pressure, samples));
+        let events = sync::RuntimeEvents { runtime: Arc::clone(&runtime), changed: Arc::clone(&changed) };
+        runner.spawn("runtime_events", events);
         let parallel_pulls = runtime.parallel_pulls();
         let executor = ActionExecutor {
             runtime,
@@ -284,7 +257,7 @@ impl Agent {
             paused: Arc::clone(&shared.paused),
             claims: ClaimLocks::default(),
         };
-        spawn_monitors(&executor, &config.node, &task_registry, tasks, shutdown);
+        spawn_monitors(&executor, &config.node, &runner);
         let now = clock.now();
         let sync_loop = SyncLoop {
             config,
@@ -311,7 +284,7 @@ impl Agent {
             // Schedule housekeeping, because a previous agent may have stopped before running it.
             started: Some((now, now)),
         };
-        tasks.spawn(sync_loop.run(snapshots, inbox, changed, task_registry.register("pod_sync")));
+        runner.spawn("pod_sync", sync::SyncTask::new(sync_loop, snapshots, inbox, changed));
         Self { shared: Arc::new(shared) }
     }
 

@@ -23,5 +23,5 @@ mod session;
 mod sockets;
 
 pub(crate) use allocation::DeviceAllocations;
-pub(crate) use dra::{ClaimFailure, DraRegistrar};
+pub(crate) use dra::{ClaimFailure, DraRegistrar, DriverMonitor};
 pub use ledger::{DeviceCount, DeviceReport};

@@ -17,6 +17,7 @@
 //! unmanaged containers are never touched.
 
 mod agent;
+mod boot;
 mod config;
 mod device;
 mod eviction;
@@ -32,25 +33,31 @@ mod sync;
 mod testing;
 mod volume;
 
-pub use agent::volume_users::{Frozen, VolumeUserError};
-pub use agent::{Agent, AgentDependencies};
+pub use agent::{
+    Agent, AgentDependencies,
+    volume_users::{Frozen, VolumeUserError},
+};
+pub use boot::boot_identity;
 pub use config::{Config, Ipv6Config};
 #[cfg(any(test, feature = "fuzz"))]
 pub use device::fuzz::{device_checkpoint_seeds, restore_device_checkpoint};
 pub use device::{DeviceCount, DeviceReport};
 pub use eviction::{allocatable::Allocatable, node_pressure::NodePressure};
-pub use image::inventory::StoredImage;
-pub use image::{ImageManager, ImageOffer, ImagePeers};
+pub use image::{ImageManager, ImageOffer, ImagePeers, inventory::StoredImage};
 pub use metrics::{register_metrics, register_probe_metrics};
 pub use pod_stats::{MeasuredContainer, PodStats};
-pub use status::local_endpoints::LocalEndpoint;
-pub use status::reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter};
-pub use status::runtime_health::RuntimeHealth;
+pub use status::{
+    local_endpoints::LocalEndpoint,
+    reporter::{MAX_REPORT_BYTES, MAX_UPDATES, ReportError, Reporter},
+    runtime_health::RuntimeHealth,
+};
 pub use streaming::{InputStream, client_disconnected};
-pub use sync::endpoint_drain::EndpointDrain;
-pub use sync::network_gate::NetworkGate;
-pub use sync::node_shutdown::NodeShutdown;
-pub use sync::stop_all::stop_all_containers;
-pub use volume::csi::ownership::apply_fs_group;
-pub use volume::stats::MeasuredVolume;
-pub use volume::token::{IssuedToken, LocalTokenSigner, TokenSource};
+pub use sync::{
+    endpoint_drain::EndpointDrain, network_gate::NetworkGate, node_shutdown::NodeShutdown,
+    stop_all::stop_all_containers,
+};
+pub use volume::{
+    csi::ownership::apply_fs_group,
+    stats::MeasuredVolume,
+    token::{IssuedToken, LocalTokenSigner, TokenSource},
+};

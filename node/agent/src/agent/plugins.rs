@@ -3,17 +3,14 @@
 use std::{collections::BTreeMap, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use quorate_plugins::registration::{self, CSI_PLUGIN, DEVICE_PLUGIN, DRA_PLUGIN, Handler};
-use quorate_proto::task_health::TaskHandle;
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use quorate_proto::limits::backoff::Backoff;
+use quorate_task::{Pass, PassResult, Runner, Task};
+use tokio::{sync::Notify, time::timeout};
 
 use super::AgentDependencies;
 use crate::{
     device::{
-        DraRegistrar,
+        DraRegistrar, DriverMonitor,
         registry::{DeviceInputs, DeviceManager},
     },
     volume::{
@@ -36,13 +33,8 @@ pub(super) struct Plugins {
 
 impl Plugins {
     /// Spawns the tasks of the plugins. `changed` wakes the sync loop.
-    pub(super) fn start(
-        parts: &AgentDependencies,
-        changed: &Arc<Notify>,
-        tasks: &TaskTracker,
-        shutdown: &CancellationToken,
-    ) -> Self {
-        let AgentDependencies { config, snapshots, clock, task_registry, .. } = parts;
+    pub(super) fn start(parts: &AgentDependencies, changed: &Arc<Notify>, runner: &Runner) -> Self {
+        let AgentDependencies { config, snapshots, clock, .. } = parts;
         let csi = CsiVolumes::new(CsiInputs {
             node: config.node.clone(),
             kubelet_dir: config.kubelet_dir.clone(),
@@ -52,17 +44,7 @@ impl Plugins {
             tokens: Arc::clone(&parts.tokens),
             clock: Arc::clone(clock),
         });
-        let csi_task = Arc::clone(&csi).run(task_registry.register("csi_volumes"));
-        let stopped = shutdown.clone().cancelled_owned();
-        tasks.spawn(async move {
-            // The task must start even if the agent has already stopped. It takes the reporter, which
-            // would otherwise outlive the agent and keep the store open.
-            tokio::select! {
-                biased;
-                () = csi_task => {}
-                () = stopped => {}
-            }
-        });
+        runner.spawn("csi_volumes", Arc::clone(&csi).into_task());
 
         let device_manager = DeviceManager::new(DeviceInputs {
             node: config.node.clone(),
@@ -71,8 +53,8 @@ impl Plugins {
             clock: Arc::clone(clock),
             changed: Arc::clone(changed),
         });
-        let device_task = Arc::clone(&device_manager).run(task_registry.register("device_plugins"));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(device_task));
+        let manager = Arc::clone(&device_manager);
+        runner.spawn_server("device_plugins", |pass| manager.run(pass));
 
         if let Some(kubelet_dir) = &config.kubelet_dir {
             let handlers = BTreeMap::from([
@@ -80,13 +62,11 @@ impl Plugins {
                 (DEVICE_PLUGIN, Arc::clone(&device_manager) as Arc<dyn Handler>),
                 (DRA_PLUGIN, Arc::new(DraRegistrar(Arc::clone(&device_manager))) as Arc<dyn Handler>),
             ]);
-            let task = task_registry.register("plugin_registration");
-            let watch = watch_registry(kubelet_dir.join("plugins_registry"), handlers, task);
-            tasks.spawn(shutdown.clone().run_until_cancelled_owned(watch));
-
-            let task = task_registry.register("dra_drivers");
-            let monitor = Arc::clone(&device_manager).monitor_dra_drivers(Arc::clone(&parts.reporter), task);
-            tasks.spawn(shutdown.clone().run_until_cancelled_owned(monitor));
+            runner.spawn(
+                "plugin_registration",
+                RegistryWatch { directory: kubelet_dir.join("plugins_registry"), handlers },
+            );
+            runner.spawn("dra_drivers", DriverMonitor::new(Arc::clone(&device_manager), Arc::clone(&parts.reporter)));
         }
         let volumes = Volumes::new(Arc::clone(&parts.runtime), config.kubelet_dir.clone(), csi);
         Self { volumes, device_manager }
@@ -94,18 +74,20 @@ impl Plugins {
 }
 
 /// Keeps the registry watched, for example after the machine has run out of inotify instances.
-async fn watch_registry(directory: PathBuf, handlers: BTreeMap<&'static str, Arc<dyn Handler>>, task: TaskHandle) {
-    loop {
-        let mut watch = pin!(registration::watch(directory.clone(), handlers.clone()));
+struct RegistryWatch {
+    directory: PathBuf,
+    handlers: BTreeMap<&'static str, Arc<dyn Handler>>,
+}
+
+impl Task for RegistryWatch {
+    const RETRY: Backoff = Backoff::fixed(WATCH_RETRY_DELAY);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let mut watch = pin!(registration::watch(self.directory.clone(), self.handlers.clone()));
         let error = match timeout(WATCH_START_TIME, &mut watch).await {
             Ok(error) => error,
-            Err(_) => {
-                task.succeeded();
-                watch.await
-            }
+            Err(_) => pass.serve(watch).await,
         };
-        tracing::warn!(%error, ?directory, "failed to watch for plugins");
-        task.failed(format!("failed to watch {} for plugins: {error}", directory.display()));
-        sleep(WATCH_RETRY_DELAY).await;
+        Err(format!("failed to watch {} for plugins: {error}", self.directory.display()).into())
     }
 }

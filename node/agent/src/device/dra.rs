@@ -13,4 +13,7 @@ pub(super) mod drivers;
 mod error;
 mod lifecycle;
 
-pub(crate) use self::{drivers::DraRegistrar, error::ClaimFailure};
+pub(crate) use self::{
+    drivers::{DraRegistrar, DriverMonitor},
+    error::ClaimFailure,
+};

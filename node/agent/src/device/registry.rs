@@ -7,8 +7,9 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::{clock::Clock, task_health::TaskHandle};
+use quorate_proto::clock::Clock;
 use quorate_runtime::{Container, KeyedLocks, RuntimeInfo, simulated};
+use quorate_task::Pass;
 use tokio::sync::{Notify, watch};
 
 use super::{
@@ -99,14 +100,13 @@ impl DeviceManager {
     }
 
     /// Serves the plugins until the future is dropped. Returns at once without a kubelet directory.
-    pub(crate) async fn run(self: Arc<Self>, task: TaskHandle) {
+    pub(crate) async fn run(self: Arc<Self>, pass: Pass) {
         let Some(kubelet_dir) = &self.inputs.kubelet_dir else { return };
         if let Some(error) = &self.load_error {
-            tracing::warn!(%error, "device allocations are recovered from the running containers");
-            task.failed(error);
+            pass.failed(format!("{error}; device allocations are recovered from the running containers"));
         }
-        let sockets = Box::pin(Arc::clone(&self).serve_sockets(kubelet_dir, &task));
-        tokio::join!(sockets, self.run_sessions(), self.save_changes(&task));
+        let sockets = Box::pin(Arc::clone(&self).serve_sockets(kubelet_dir, &pass));
+        tokio::join!(sockets, self.run_sessions(), self.save_changes(&pass));
     }
 
     /// Allocates devices to the containers of `pods`, and publishes the node's devices.
@@ -156,14 +156,14 @@ impl DeviceManager {
         checkpoint.save(|| self.state().ledger.records.clone()).await
     }
 
-    async fn save_changes(&self, task: &TaskHandle) {
+    async fn save_changes(&self, pass: &Pass) {
         loop {
             self.unsaved.notified().await;
             while let Err(error) = self.save().await {
-                task.failed(error);
+                pass.failed(error);
                 tokio::time::sleep(SAVE_RETRY_DELAY).await;
             }
-            task.succeeded();
+            pass.succeeded();
         }
     }
 }

@@ -18,7 +18,7 @@ use quorate_plugins::{
     device_plugin::{REGISTER, RegisterRequest},
     grpc::{self, Code, Reply, Service, Status},
 };
-use quorate_proto::task_health::TaskHandle;
+use quorate_task::Pass;
 use tokio::{fs, net::UnixListener, time::sleep};
 
 use super::{
@@ -36,18 +36,17 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
 impl DeviceManager {
     /// Serves both sockets, and never returns.
-    pub(super) async fn serve_sockets(self: Arc<Self>, kubelet_dir: &Path, task: &TaskHandle) {
+    pub(super) async fn serve_sockets(self: Arc<Self>, kubelet_dir: &Path, pass: &Pass) {
         let plugins = kubelet_dir.join(PLUGIN_DIRECTORY);
         // This comes first, or it could remove the socket of a plugin that has just registered.
         if let Err(error) = remove_plugin_sockets(&plugins).await {
-            tracing::warn!(directory = %plugins.display(), %error, "failed to remove the sockets of device plugins");
-            task.failed(format!("failed to remove the sockets in {}: {error}", plugins.display()));
+            pass.failed(format!("failed to remove the sockets in {}: {error}", plugins.display()));
         }
         let registration = Arc::new(Registration { manager: Arc::clone(&self), directory: plugins.clone() });
         let lister = Arc::new(PodResourcesLister { manager: self });
         let pod_resources = kubelet_dir.join(POD_RESOURCES_DIRECTORY);
-        let registration = Box::pin(serve(&plugins, registration, task));
-        let lister = Box::pin(serve(&pod_resources, lister, task));
+        let registration = Box::pin(serve(&plugins, registration, pass));
+        let lister = Box::pin(serve(&pod_resources, lister, pass));
         tokio::join!(registration, lister);
     }
 }
@@ -65,19 +64,19 @@ async fn remove_plugin_sockets(directory: &Path) -> io::Result<()> {
 }
 
 /// Serves the socket in a directory, and creates it again if it is removed. Never returns.
-async fn serve(directory: &Path, service: Arc<dyn Service>, task: &TaskHandle) {
+async fn serve(directory: &Path, service: Arc<dyn Service>, pass: &Pass) {
     let socket = directory.join(SOCKET_NAME);
     loop {
         match listen(directory, &socket).await {
             Ok(listener) => {
-                task.succeeded();
+                pass.succeeded();
                 tokio::select! {
                     _ = grpc::serve(listener, Arc::clone(&service)) => {}
                     () = until_removed(&socket) => {}
                 }
             }
             Err(error) => {
-                task.failed(format!("failed to listen on {}: {error}", socket.display()));
+                pass.failed(format!("failed to listen on {}: {error}", socket.display()));
                 sleep(REPAIR_INTERVAL).await;
             }
         }

@@ -10,12 +10,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use quorate_objects::{kinds::PODS, snapshot::Snapshot};
-use quorate_proto::task_health::TaskHandle;
+use quorate_runtime::{AvailableResources, Container, PodRef, Runtime, RuntimeError};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use tokio::sync::{Notify, mpsc, watch};
 
 pub(crate) use super::policy::{Eviction, Resource};
-use quorate_runtime::{AvailableResources, Container, PodRef, Runtime, RuntimeError};
-
 use super::policy::{Shortage, Thresholds, choose_victim};
 use crate::{metrics::record_evictions, pod::BoundPod};
 
@@ -34,70 +33,94 @@ pub(crate) struct Evictor {
     pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
     /// Starts image garbage collection.
     pub(crate) reclaim_images: Arc<Notify>,
-    /// Receives the outcome of each search for a pod to evict.
-    pub(crate) task: TaskHandle,
+}
+
+struct EvictionTask<Message> {
+    evictor: Evictor,
+    samples: watch::Receiver<AvailableResources>,
+    evictions: mpsc::Sender<Message>,
+    thresholds: Thresholds,
+    has_reclaimed: bool,
+}
+
+impl<Message: From<Eviction> + Send + 'static> Task for EvictionTask<Message> {
+    /// A pass measures the files of all pods, and waits for its victim.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(15);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.samples.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { evictor, samples, thresholds, .. } = self;
+        let sample = samples.borrow_and_update().clone();
+        let shortages = thresholds.observe(evictor.resource, &sample);
+        let holds_images = |shortage: &Shortage| sample.volume_disk.as_ref() != Some(&shortage.disk);
+        let may_reclaim = evictor.resource.is_on_disk() && shortages.iter().any(holds_images);
+        let is_onset = may_reclaim && !self.has_reclaimed;
+        self.has_reclaimed = may_reclaim;
+        if is_onset {
+            evictor.reclaim_images.notify_one();
+            return Ok(Next::OnWork);
+        }
+        let victim = evictor.find_victim(&shortages, &sample).await.map_err(TaskError::new)?;
+        // Measuring may take long, and the shortage may have ended meanwhile.
+        let Some(eviction) = victim.filter(|_| !thresholds.observe(evictor.resource, &samples.borrow()).is_empty())
+        else {
+            return Ok(Next::OnWork);
+        };
+        let uid = eviction.uid.clone();
+        if self.evictions.send(eviction.into()).await.is_err() {
+            return Ok(Next::Done);
+        }
+        record_evictions(evictor.signal(), 1);
+        if tokio::time::timeout(CLEANUP_TIMEOUT, evictor.wait_for_cleanup(&uid)).await.is_err() {
+            tracing::warn!(%uid, "evicted pod has not released its resources yet");
+        }
+        samples.mark_unchanged();
+        Ok(Next::OnWork)
+    }
 }
 
 impl Evictor {
-    /// Sends an eviction whenever a sample shows a shortage. Returns when either channel closes.
-    pub(crate) async fn run<M: From<Eviction>>(
+    /// Returns the task that sends an eviction whenever a sample shows a shortage.
+    pub(crate) fn into_task<Message: From<Eviction> + Send + 'static>(
         self,
-        mut samples: watch::Receiver<AvailableResources>,
-        evictions: mpsc::Sender<M>,
-    ) {
-        let (mut thresholds, mut has_reclaimed) = (Thresholds::default(), false);
-        let signal = match self.resource {
+        samples: watch::Receiver<AvailableResources>,
+        evictions: mpsc::Sender<Message>,
+    ) -> impl Task {
+        record_evictions(self.signal(), 0);
+        EvictionTask { evictor: self, samples, evictions, thresholds: Thresholds::default(), has_reclaimed: false }
+    }
+
+    const fn signal(&self) -> &'static str {
+        match self.resource {
             Resource::Memory => "memory.available",
             Resource::Disk => "nodefs.available",
             Resource::Inodes => "nodefs.inodesFree",
-        };
-        record_evictions(signal, 0);
-        while samples.changed().await.is_ok() {
-            let sample = samples.borrow_and_update().clone();
-            let shortages = thresholds.observe(self.resource, &sample);
-            let holds_images = |shortage: &Shortage| sample.volume_disk.as_ref() != Some(&shortage.disk);
-            let may_reclaim = self.resource.is_on_disk() && shortages.iter().any(holds_images);
-            let is_onset = may_reclaim && !has_reclaimed;
-            has_reclaimed = may_reclaim;
-            if is_onset {
-                self.reclaim_images.notify_one();
-                continue;
-            }
-            let Some(eviction) = self.find_victim(&shortages, &sample).await else { continue };
-            // Measuring may take long, and the shortage may have ended meanwhile.
-            if thresholds.observe(self.resource, &samples.borrow()).is_empty() {
-                continue;
-            }
-            let uid = eviction.uid.clone();
-            if evictions.send(eviction.into()).await.is_err() {
-                return;
-            }
-            record_evictions(signal, 1);
-            if tokio::time::timeout(CLEANUP_TIMEOUT, self.wait_for_cleanup(&uid)).await.is_err() {
-                tracing::warn!(%uid, "evicted pod has not released its resources yet");
-            }
-            samples.mark_unchanged();
         }
     }
 
-    async fn find_victim(&self, shortages: &[Shortage], sample: &AvailableResources) -> Option<Eviction> {
-        let mut outcome = Ok(());
+    /// Fails only if no victim was found and a shortage could not be examined.
+    async fn find_victim(
+        &self,
+        shortages: &[Shortage],
+        sample: &AvailableResources,
+    ) -> Result<Option<Eviction>, RuntimeError> {
+        let mut outcome = Ok(None);
         for shortage in shortages {
-            match self.measure_pods(shortage, sample).await {
-                Ok(pods) => {
-                    if let Some(eviction) = choose_victim(shortage, &pods) {
-                        self.task.succeeded();
-                        return Some(eviction);
-                    }
-                }
-                Err(error) => {
-                    tracing::debug!(%error, "failed to list the candidates for eviction");
-                    outcome = Err(error);
-                }
+            match self.measure_pods(shortage, sample).await.map(|pods| choose_victim(shortage, &pods)) {
+                Ok(None) => {}
+                Ok(eviction) => return Ok(eviction),
+                Err(error) => outcome = Err(error),
             }
         }
-        self.task.report(outcome);
-        None
+        outcome
     }
 
     /// Returns the running pods with their usage. A pod that cannot be measured is omitted.

@@ -15,11 +15,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quorate_proto::{
     clock::{Clock, Instant},
-    task_health::TaskHandle,
+    limits::backoff::Backoff,
 };
 use quorate_runtime::{AvailableResources, Runtime};
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 /// Available memory in bytes below which the node is under memory pressure.
 pub(super) const MEMORY_THRESHOLD: u64 = 100 << 20;
@@ -92,8 +92,8 @@ impl PressureTracker {
         let disks: Vec<String> = disks.chain(inodes).collect();
         let disk = (!disks.is_empty()).then(|| {
             format!(
-                "within the last 5 min, {} were free: delete unneeded data; on a Docker node, `docker system df` \
-                 shows the space used by images and containers",
+                "within the last 5 min, {} were free: delete unneeded data; volumes and host paths are never \
+                 evicted, and `du -x -d 4` shows what holds the space, or with `--inodes` the inodes",
                 disks.join(" and ")
             )
         });
@@ -116,52 +116,44 @@ pub(super) fn format_bytes(bytes: u64) -> String {
     if bytes < 10 << 30 { format!("{} MiB", bytes >> 20) } else { format!("{} GiB", bytes >> 30) }
 }
 
-/// Polls the machine and publishes its pressure conditions and its samples until shutdown.
-pub(crate) async fn run(
+/// Polls the machine, and publishes its pressure conditions and its samples.
+pub(crate) struct PressureMonitor {
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
     published: watch::Sender<Option<NodePressure>>,
     samples: watch::Sender<AvailableResources>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut tracker = PressureTracker::default();
-    while shutdown
-        .run_until_cancelled(poll_and_wait(&*runtime, &*clock, &mut tracker, &published, &samples, &task))
-        .await
-        .is_some()
-    {}
+    tracker: PressureTracker,
 }
 
-/// Polls once, then waits until the next poll is due.
-async fn poll_and_wait(
-    runtime: &dyn Runtime,
-    clock: &dyn Clock,
-    tracker: &mut PressureTracker,
-    published: &watch::Sender<Option<NodePressure>>,
-    samples: &watch::Sender<AvailableResources>,
-    task: &TaskHandle,
-) {
-    let pause = match runtime.available_resources().await {
-        Ok(available) => {
-            let now = Some(tracker.observe(&available, clock.now()));
-            published.send_if_modified(|published| {
-                let differs = *published != now;
-                *published = now;
-                differs
-            });
-            let is_low = available.memory.is_some_and(|memory| memory < LOW_MEMORY);
-            samples.send_replace(available);
-            task.succeeded();
-            if is_low { LOW_MEMORY_POLL_INTERVAL } else { POLL_INTERVAL }
+impl PressureMonitor {
+    pub(crate) fn new(
+        runtime: &Arc<dyn Runtime>,
+        clock: &Arc<dyn Clock>,
+        published: watch::Sender<Option<NodePressure>>,
+        samples: watch::Sender<AvailableResources>,
+    ) -> Self {
+        Self {
+            runtime: Arc::clone(runtime),
+            clock: Arc::clone(clock),
+            published,
+            samples,
+            tracker: PressureTracker::default(),
         }
-        Err(error) => {
-            tracing::debug!(%error, "failed to read available memory and disk space");
-            task.failed(error);
-            RETRY_DELAY
-        }
-    };
-    tokio::time::sleep(pause).await;
+    }
+}
+
+impl Task for PressureMonitor {
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let available = self.runtime.available_resources().await.map_err(TaskError::new)?;
+        let pressure = Some(self.tracker.observe(&available, self.clock.now()));
+        self.published.send_if_modified(|known| std::mem::replace(known, pressure) != *known);
+        let is_low = available.memory.is_some_and(|memory| memory < LOW_MEMORY);
+        self.samples.send_replace(available);
+        Ok(Next::After(if is_low { LOW_MEMORY_POLL_INTERVAL } else { POLL_INTERVAL }))
+    }
 }
 
 #[cfg(test)]

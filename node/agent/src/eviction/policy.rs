@@ -3,9 +3,9 @@
 //! The ranking is the kubelet's. Pods that exceed their request come first, then those with lower
 //! priority, then those with more usage above their request. Critical pods are never evicted.
 //!
-//! Two rules keep the agent from emptying a node whose disk is filled by something other than pods.
-//! The disk threshold is lower than that of the `DiskPressure` condition, and a pod that holds
-//! almost no data is not evicted for disk space.
+//! Three rules keep the agent from emptying a node whose disk is filled by something other than pods.
+//! The disk threshold is lower than that of the `DiskPressure` condition, a pod that holds almost no
+//! data is not evicted for disk space, and none is unless evicting all of them would end the shortage.
 //!
 //! Invariant: a shortage that precedes the agent's start causes no eviction until the remainder
 //! halves or falls below a tenth of the threshold. An upgrade therefore leaves running pods alone.
@@ -136,6 +136,11 @@ pub(super) fn choose_victim(shortage: &Shortage, pods: &[(BoundPod, u64)]) -> Op
     let candidates = pods
         .iter()
         .filter(|(pod, usage)| priority(pod) <= MAX_USER_PRIORITY && *usage >= shortage.resource.min_usage());
+    // Volumes, host paths and other programs may hold the rest, and then every eviction would be in vain.
+    let evictable: u64 = candidates.clone().map(|(_, usage)| usage).sum();
+    if shortage.resource.is_on_disk() && shortage.available.saturating_add(evictable) < shortage.threshold {
+        return None;
+    }
     let (pod, usage) = candidates.min_by_key(|(pod, usage)| {
         let excess = i128::from(*usage) - i128::from(request(pod));
         (excess <= 0, priority(pod), Reverse(excess))
@@ -227,6 +232,9 @@ mod tests {
         assert_eq!(eviction.uid, pods[1].0.reference.uid);
         assert!(eviction.message.contains("inodes. Threshold quantity: 1500, available: 1499."), "{eviction:?}");
         assert_eq!(choose_victim(&shortage, &pods[..1]), None);
+        let caused_by_a_claim = observe(30_000, 1050).unwrap();
+        assert_eq!(choose_victim(&caused_by_a_claim, &[pod("cache", 449)]), None, "the shortage would remain");
+        assert!(choose_victim(&caused_by_a_claim, &[pod("cache", 300), pod("other", 300)]).is_some());
     }
 
     #[test]

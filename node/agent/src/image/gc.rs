@@ -31,10 +31,11 @@ use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant},
     kv::txn::Revision,
+    limits::backoff::Backoff,
     rpc::image::ImageName,
-    task_health::TaskHandle,
 };
 use quorate_runtime::{Container, DiskSpace, LocalImage, RunState, Runtime, RuntimeError};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -219,33 +220,42 @@ fn removable<'a>(
     images
 }
 
-/// Runs garbage collection periodically, whenever `disk_pressure` is notified, and for each request
-/// for free bytes.
-pub(crate) async fn run(
-    runtime: Arc<dyn Runtime>,
-    peers: Arc<dyn ImagePeers>,
-    snapshots: watch::Receiver<Arc<Snapshot>>,
-    clock: Arc<dyn Clock>,
-    disk_pressure: Arc<Notify>,
-    mut requested_space: mpsc::Receiver<u64>,
-    task: TaskHandle,
-) {
-    // When each image was last seen in use, or else first seen.
-    let mut last_used = BTreeMap::new();
-    loop {
-        let requested = tokio::select! {
-            Some(bytes) = requested_space.recv() => Some(bytes),
-            () = disk_pressure.notified() => None,
-            () = tokio::time::sleep(GC_INTERVAL) => None,
-        };
-        let snapshot = Arc::clone(&snapshots.borrow());
-        match collect_garbage(&*runtime, &*peers, &snapshot, &mut last_used, &*clock, requested).await {
-            Ok(()) => task.succeeded(),
-            Err(error) => {
-                tracing::warn!(%error, "image garbage collection failed");
-                task.failed(error);
-            }
+/// Collects garbage periodically, whenever `disk_pressure` is notified, and for each request for free bytes.
+pub(crate) struct Collector {
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) peers: Arc<dyn ImagePeers>,
+    pub(crate) snapshots: watch::Receiver<Arc<Snapshot>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) disk_pressure: Arc<Notify>,
+    pub(crate) space_requests: mpsc::Receiver<u64>,
+    /// The request that has caused the next pass.
+    pub(crate) requested_bytes: Option<u64>,
+    /// When each image was last seen in use, or else first seen.
+    pub(crate) last_used: BTreeMap<String, Instant>,
+}
+
+impl Task for Collector {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+    const RETRY: Backoff = Backoff::fixed(GC_INTERVAL);
+
+    async fn start(&mut self) -> Next {
+        Next::After(GC_INTERVAL)
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::select! {
+            Some(bytes) = self.space_requests.recv() => self.requested_bytes = Some(bytes),
+            () = self.disk_pressure.notified() => {}
         }
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (snapshot, requested) = (Arc::clone(&self.snapshots.borrow()), self.requested_bytes.take());
+        collect_garbage(&*self.runtime, &*self.peers, &snapshot, &mut self.last_used, &*self.clock, requested)
+            .await
+            .map_err(TaskError::new)?;
+        Ok(Next::After(GC_INTERVAL))
     }
 }
 

@@ -8,8 +8,9 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use quorate_proto::{rpc::image::ImageName, task_health::TaskHandle};
+use quorate_proto::{limits::backoff::Backoff, rpc::image::ImageName};
 use quorate_runtime::{LocalImage, OWNERSHIP_TAG_REPOSITORY, RUNTIME_RETRY_DELAY, Runtime};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use tokio::sync::{Notify, watch};
 
 /// Interval of the periodic refresh.
@@ -38,6 +39,30 @@ pub(crate) struct Inventory {
     outdated: Arc<Notify>,
 }
 
+/// Keeps the inventory up to date.
+pub(crate) struct InventoryRefresh {
+    pub(crate) inventory: Inventory,
+    pub(crate) runtime: Arc<dyn Runtime>,
+}
+
+impl Task for InventoryRefresh {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const RETRY: Backoff = Backoff::fixed(RUNTIME_RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.inventory.outdated.notified().await;
+        tokio::time::sleep(COALESCE_DELAY).await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let images = Some(to_inventory(&self.runtime.images().await.map_err(TaskError::new)?));
+        self.inventory.known.send_if_modified(|known| std::mem::replace(known, images) != *known);
+        Ok(Next::After(REFRESH_INTERVAL))
+    }
+}
+
 impl Inventory {
     pub(crate) fn new() -> Self {
         Self { known: watch::Sender::new(None), outdated: Arc::default() }
@@ -52,38 +77,6 @@ impl Inventory {
         let is_known = self.known.borrow().as_ref().is_some_and(|known| known.iter().any(|image| image.id == id));
         if !is_known {
             self.outdated.notify_one();
-        }
-    }
-
-    /// Keeps the inventory up to date.
-    pub(crate) async fn run(self, runtime: Arc<dyn Runtime>, task: TaskHandle) {
-        loop {
-            self.refresh_and_wait(&*runtime, &task).await;
-        }
-    }
-
-    /// Lists the images, then waits until the next refresh is due.
-    async fn refresh_and_wait(&self, runtime: &dyn Runtime, task: &TaskHandle) {
-        let pause = match runtime.images().await {
-            Ok(local) => {
-                let now = Some(to_inventory(&local));
-                self.known.send_if_modified(|known| {
-                    let differs = *known != now;
-                    *known = now;
-                    differs
-                });
-                task.succeeded();
-                REFRESH_INTERVAL
-            }
-            Err(error) => {
-                tracing::debug!(%error, "failed to list images");
-                task.failed(error);
-                RUNTIME_RETRY_DELAY
-            }
-        };
-        tokio::select! {
-            () = self.outdated.notified() => tokio::time::sleep(COALESCE_DELAY).await,
-            () = tokio::time::sleep(pause) => {}
         }
     }
 }

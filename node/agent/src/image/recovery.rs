@@ -3,16 +3,28 @@
 //! It runs in the background, because verifying images can take minutes. Pods need not wait for it:
 //! the runtime checks an image itself before it reports the image as present.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use quorate_proto::task_health::TaskHandle;
+use quorate_proto::limits::backoff::Backoff;
 use quorate_runtime::{RUNTIME_RETRY_DELAY, Runtime};
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
+use tokio_util::sync::CancellationToken;
 
-/// Retries the recovery until it succeeds.
-pub(crate) async fn run(runtime: Arc<dyn Runtime>, task: TaskHandle) {
-    while let Err(error) = runtime.recover().await {
-        task.failed(error);
-        tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
+/// Retries the recovery until it succeeds, and then cancels `recovered`.
+pub(crate) struct ImageRecovery {
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) recovered: CancellationToken,
+}
+
+impl Task for ImageRecovery {
+    /// After a power cut, it may read whole images.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+    const RETRY: Backoff = Backoff::fixed(RUNTIME_RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        self.runtime.recover().await.map_err(TaskError::new)?;
+        self.recovered.cancel();
+        Ok(Next::Done)
     }
-    task.succeeded();
 }

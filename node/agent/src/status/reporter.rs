@@ -20,14 +20,28 @@ use quorate_proto::{
         fair_queue::{FairQueue, in_turns},
     },
     rpc::StatusUpdate,
-    task_health::TaskHandle,
 };
 use quorate_runtime::PodRef;
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use serde_json::Value;
 use thiserror::Error;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::pod::BoundPod;
+
+/// The stored pod from which a report was computed.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredPod<'a> {
+    pub(crate) reference: &'a PodRef,
+    pub(crate) modified: Revision,
+    pub(crate) status: &'a Value,
+}
+
+impl<'a> From<&'a BoundPod> for StoredPod<'a> {
+    fn from(bound: &'a BoundPod) -> Self {
+        Self { reference: &bound.reference, modified: bound.modified, status: &bound.status }
+    }
+}
 
 /// Maximum number of updates in one report.
 pub const MAX_UPDATES: usize = 64;
@@ -128,32 +142,82 @@ fn is_noop_patch(status: &Value, patch: &Value) -> bool {
     }
 }
 
+/// Sends pending updates as they become due.
+pub(crate) struct StatusSender {
+    outbox: Arc<Outbox>,
+    reporter: Arc<dyn Reporter>,
+    /// The time for which updates that can wait are collected.
+    batch_delay: Duration,
+    is_failing: bool,
+}
+
+impl StatusSender {
+    pub(crate) const fn new(outbox: Arc<Outbox>, reporter: Arc<dyn Reporter>) -> Self {
+        Self { outbox, reporter, batch_delay: Duration::ZERO, is_failing: false }
+    }
+}
+
+impl Task for StatusSender {
+    const RETRY: Backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        if self.is_failing {
+            // The failed batch is still due, and must not end the delay.
+            return std::future::pending().await;
+        }
+        self.outbox.wait_for(Urgency::CanWait).await;
+        tokio::time::timeout(self.batch_delay, self.outbox.wait_for(Urgency::Immediate)).await.unwrap_or_default();
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        self.is_failing = false;
+        let (batch, sent_at) = (self.outbox.next_batch(), Instant::now());
+        if batch.updates.is_empty() {
+            return Ok(Next::OnWork);
+        }
+        let error = match tokio::time::timeout(REPORT_TIMEOUT, self.reporter.report(batch.updates.clone())).await {
+            Ok(Ok(())) => {
+                self.outbox.mark_acknowledged(batch);
+                self.batch_delay = MAX_BATCH_DELAY.min(sent_at.elapsed() * BATCH_DELAY_FACTOR);
+                return Ok(Next::OnWork);
+            }
+            Ok(Err(ReportError(because))) => TaskError::new(because),
+            Err(elapsed) => TaskError::new(elapsed),
+        };
+        self.outbox.requeue_events(batch);
+        self.is_failing = true;
+        Err(error)
+    }
+}
+
 impl Outbox {
     /// Sets the pod's current status.
-    pub(crate) fn set_status(&self, bound: &BoundPod, status: Arc<Value>) {
-        self.set_latest(bound, PodReport::Status(status));
+    pub(crate) fn set_status<'a>(&self, pod: impl Into<StoredPod<'a>>, status: Arc<Value>) {
+        self.set_latest(pod.into(), PodReport::Status(status));
     }
 
     /// Records that nothing of the pod remains on this node.
     pub(crate) fn set_gone(&self, bound: &BoundPod) {
-        self.set_latest(bound, PodReport::Gone);
+        self.set_latest(bound.into(), PodReport::Gone);
     }
 
-    fn set_latest(&self, bound: &BoundPod, latest: PodReport) {
+    fn set_latest(&self, pod: StoredPod<'_>, latest: PodReport) {
         let mut state = self.state.lock();
-        let entry = state.pods.entry(bound.reference.uid.clone()).or_insert_with(|| Entry {
-            pod: bound.reference.clone(),
-            stored: (bound.modified, bound.status.clone()),
+        let entry = state.pods.entry(pod.reference.uid.clone()).or_insert_with(|| Entry {
+            pod: pod.reference.clone(),
+            stored: (pod.modified, pod.status.clone()),
             latest: None,
             last_acked: None,
             is_pending: false,
         });
-        let is_newer = entry.stored.0 != bound.modified;
+        let is_newer = entry.stored.0 != pod.modified;
         if !is_newer && entry.latest.as_ref() == Some(&latest) {
             return;
         }
         if is_newer {
-            entry.stored = (bound.modified, bound.status.clone());
+            entry.stored = (pod.modified, pod.status.clone());
         }
         entry.latest = Some(latest);
         entry.update_pending();
@@ -250,37 +314,6 @@ impl Outbox {
         }
         state.events.shed(MAX_EVENTS);
     }
-
-    /// Sends pending updates as they become due.
-    pub(crate) async fn run(self: Arc<Self>, reporter: Arc<dyn Reporter>, task: TaskHandle) {
-        let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
-        let mut batch_delay = Duration::ZERO;
-        loop {
-            self.wait_for(Urgency::CanWait).await;
-            tokio::time::timeout(batch_delay, self.wait_for(Urgency::Immediate)).await.unwrap_or_default();
-            let (batch, sent_at) = (self.next_batch(), Instant::now());
-            if batch.updates.is_empty() {
-                task.succeeded();
-                continue;
-            }
-            let result = tokio::time::timeout(REPORT_TIMEOUT, reporter.report(batch.updates.clone())).await;
-            let because: Box<dyn std::error::Error + Send + Sync> = match result {
-                Ok(Ok(())) => {
-                    self.mark_acknowledged(batch);
-                    task.succeeded();
-                    backoff.reset();
-                    batch_delay = MAX_BATCH_DELAY.min(sent_at.elapsed() * BATCH_DELAY_FACTOR);
-                    continue;
-                }
-                Ok(Err(ReportError(because))) => because,
-                Err(elapsed) => elapsed.into(),
-            };
-            tracing::debug!(%because, facts = batch.updates.len(), "failed to report status updates; retrying");
-            task.failed(because);
-            self.requeue_events(batch);
-            tokio::time::sleep(backoff.next_delay()).await;
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -323,9 +356,9 @@ fn size(update: &StatusUpdate) -> usize {
 #[cfg(test)]
 mod tests {
     use quorate_objects::kinds::PODS;
+    use quorate_task::Runner;
     use serde_json::json;
     use tokio::{sync::mpsc, time::sleep};
-    use tokio_util::task::TaskTracker;
 
     use super::*;
     use crate::testing::FakeStore;
@@ -350,7 +383,7 @@ mod tests {
         store.pod("web", json!({"containers": [{"name": "c", "image": "web"}]}));
         let pod = BoundPod::from_stored(store.watch().borrow().list(&PODS).next().unwrap(), "n1").unwrap();
         let (outbox, (sender, mut reports)) = (Arc::new(Outbox::default()), mpsc::unbounded_channel());
-        TaskTracker::new().spawn(Arc::clone(&outbox).run(Arc::new(SlowReporter(sender)), TaskHandle::default()));
+        Runner::default().spawn("pod_status", StatusSender::new(Arc::clone(&outbox), Arc::new(SlowReporter(sender))));
         let set_status = |status| outbox.set_status(&pod, Arc::new(status));
         set_status(json!({"phase": "Pending"}));
         assert_eq!(reports.recv().await, Some(1));

@@ -36,20 +36,22 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use quorate_objects::{flex_volume, kinds::NODES, snapshot::Snapshot};
 use quorate_plugins::registration::{Handler, Plugin, Refusal};
 use quorate_proto::{
     clock::{Clock, Instant},
-    task_health::TaskHandle,
+    limits::backoff::Backoff,
 };
 use quorate_runtime::{PodRef, Runtime, RuntimeError, Volume, VolumeSource};
 use quorate_storage::csi::unique_name;
+use quorate_task::{Next, Pass, PassResult, TaskError};
 use tokio::{
     sync::{OnceCell, watch},
-    time::{sleep, timeout},
+    time::timeout,
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::{
     context::Context,
@@ -106,6 +108,47 @@ struct ClusterHandles {
     tokens: Arc<dyn TokenSource>,
 }
 
+struct CsiTask {
+    volumes: Arc<CsiVolumes>,
+    cluster: Option<ClusterHandles>,
+    _stop_guard: DropGuard,
+}
+
+impl quorate_task::Task for CsiTask {
+    const RETRY: Backoff = Backoff::fixed(MAX_RETRY_DELAY);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let volumes = &self.volumes;
+        let Some(layout) = volumes.layout.clone() else { return Ok(Next::Done) };
+        let boot = volumes.load(&layout).await.map_err(TaskError::new)?;
+        let Some(cluster) = self.cluster.take() else { return Ok(Next::Done) };
+        for error in volumes.state.borrow().damaged.values() {
+            pass.failed_permanently(error);
+        }
+        let context = Context {
+            node: volumes.node.clone(),
+            layout,
+            boot,
+            state: volumes.state.clone(),
+            snapshots: volumes.snapshots.clone(),
+            clock: Arc::clone(&volumes.clock),
+            runtime: cluster.runtime,
+            reporter: cluster.reporter,
+            tokens: cluster.tokens,
+            fs_group_command: volumes.fs_group_command,
+            pass: pass.clone(),
+            failing: Mutex::default(),
+        };
+        let activities = join3(
+            operation::run_operations(&context),
+            report::report_volumes_in_use(&context),
+            report::report_drivers(&context),
+        );
+        pass.serve(activities).await;
+        Ok(Next::Done)
+    }
+}
+
 impl CsiVolumes {
     pub(crate) fn new(inputs: CsiInputs) -> Arc<Self> {
         let CsiInputs { node, kubelet_dir, snapshots, runtime, reporter, tokens, clock } = inputs;
@@ -128,46 +171,12 @@ impl CsiVolumes {
         })
     }
 
-    /// Calls the drivers and reports to the cluster until the future is dropped. The mounts stay.
-    /// On a node without a kubelet directory, the future ends at once, and its `volumesInUse` stays.
-    pub(crate) fn run(self: Arc<Self>, task: TaskHandle) -> impl Future<Output = ()> + Send {
-        // These are taken now, because the future may be dropped before it is polled.
+    /// Returns the task that calls the drivers and reports to the cluster. The mounts stay when it ends.
+    /// On a node without a kubelet directory, it ends at once, and the node's `volumesInUse` stays.
+    pub(crate) fn into_task(self: Arc<Self>) -> impl quorate_task::Task {
+        // The reporter must not outlive the task, or it would keep the store open.
         let cluster = self.cluster.lock().take();
-        let stop_guard = self.stopped.clone().drop_guard();
-        async move {
-            let _stop_guard = stop_guard;
-            let (Some(cluster), Some(layout)) = (cluster, self.layout.clone()) else { return };
-            let boot = loop {
-                match self.load(&layout).await {
-                    Ok(boot) => break boot,
-                    Err(error) => task.failed(error),
-                }
-                sleep(MAX_RETRY_DELAY).await;
-            };
-            task.succeeded();
-            for error in self.state.borrow().damaged.values() {
-                task.failed_permanently(error);
-            }
-            let context = Context {
-                node: self.node.clone(),
-                layout,
-                boot,
-                state: self.state.clone(),
-                snapshots: self.snapshots.clone(),
-                clock: Arc::clone(&self.clock),
-                runtime: cluster.runtime,
-                reporter: cluster.reporter,
-                tokens: cluster.tokens,
-                fs_group_command: self.fs_group_command,
-                task,
-                failing: Mutex::default(),
-            };
-            tokio::join!(
-                operation::run_operations(&context),
-                report::report_volumes_in_use(&context),
-                report::report_drivers(&context),
-            );
-        }
+        CsiTask { _stop_guard: self.stopped.clone().drop_guard(), volumes: self, cluster }
     }
 
     /// Loads the records, unless that has been done. Returns the identity of this boot.

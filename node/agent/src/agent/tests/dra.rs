@@ -6,7 +6,7 @@ use quorate_plugins::{
     pod_resources::{LIST, ListPodResourcesResponse},
     registration::{Handler as _, Plugin},
 };
-use quorate_proto::task_health::TaskHandle;
+use quorate_task::Runner;
 
 use self::driver::{DRIVER, Mode, TestDriver};
 use super::{device_plugins::Machine, *};
@@ -240,7 +240,7 @@ async fn slices_of_a_driver_are_removed_once_after_30_seconds_of_absence() {
     registrar.register(&plugin).await.unwrap();
 
     let reporter: Arc<dyn crate::Reporter> = Arc::new(Arc::clone(&machine.store));
-    let mut monitor = Box::pin(manager.monitor_dra_drivers(reporter, TaskHandle::default()));
+    let mut monitor = Runner::default().run("dra", crate::device::DriverMonitor::new(manager, reporter));
     let removed = StatusUpdate::DraDriverRemoved { driver: DRIVER.to_owned() };
     for (seconds, is_partitioned, expected) in [(29, false, vec![]), (60, true, vec![]), (600, false, vec![removed])] {
         *machine.store.partitioned.lock() = is_partitioned;

@@ -17,9 +17,13 @@ use quorate_plugins::{
     grpc::{Code, Status},
     registration::{Handler, Plugin, Refusal},
 };
-use quorate_proto::{rpc::StatusUpdate, task_health::TaskHandle};
+use quorate_proto::{limits::backoff::Backoff, rpc::StatusUpdate};
 use quorate_storage::csi::is_driver_name;
-use tokio::time::{Instant, sleep, timeout};
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout},
+};
 
 use crate::{
     device::registry::DeviceManager,
@@ -115,44 +119,57 @@ impl Handler for DraRegistrar {
     }
 }
 
-impl DeviceManager {
-    /// Has the ResourceSlices of absent drivers deleted, so that no more pods are scheduled to their
-    /// devices. A driver that returns publishes them again. Never returns.
-    pub(crate) async fn monitor_dra_drivers(self: Arc<Self>, reporter: Arc<dyn Reporter>, task: TaskHandle) {
-        let mut changes = self.dra_changed.subscribe();
-        let mut absent_since: BTreeMap<String, Instant> = BTreeMap::new();
-        loop {
-            let registered = self.state().dra_drivers.clone();
-            for (name, driver) in &registered {
-                if driver.client().await.is_some() {
-                    absent_since.remove(name);
-                    self.set_slice_owner(name, true);
-                } else {
-                    absent_since.entry(name.clone()).or_insert_with(Instant::now);
-                }
-            }
-            let owners: BTreeSet<String> = self.state().ledger.records.slice_owners.clone();
-            absent_since.retain(|name, _| owners.contains(name));
-            let mut outcome: Result<(), ReportError> = Ok(());
-            for name in &owners {
-                if !registered.contains_key(name) {
-                    absent_since.entry(name.clone()).or_insert_with(Instant::now);
-                }
-                if absent_since.get(name).is_some_and(|since| since.elapsed() >= REMOVAL_DELAY) {
-                    let removed = self.remove_slices(name, &*reporter).await;
-                    outcome = outcome.and(removed);
-                }
-            }
-            task.report(outcome.map_err(|ReportError(cause)| format!("failed to delete ResourceSlices: {cause}")));
-            if registered.is_empty() && owners.is_empty() {
-                // The sender is part of `self`, so the channel stays open.
-                let _ = changes.changed().await;
-            } else {
-                sleep(CHECK_INTERVAL).await;
-            }
-        }
+/// Has the ResourceSlices of absent drivers deleted, so that no more pods are scheduled to their devices.
+/// A driver that returns publishes them again.
+pub(crate) struct DriverMonitor {
+    manager: Arc<DeviceManager>,
+    reporter: Arc<dyn Reporter>,
+    changes: watch::Receiver<()>,
+    absent_since: BTreeMap<String, Instant>,
+}
+
+impl DriverMonitor {
+    pub(crate) fn new(manager: Arc<DeviceManager>, reporter: Arc<dyn Reporter>) -> Self {
+        Self { changes: manager.dra_changed.subscribe(), manager, reporter, absent_since: BTreeMap::new() }
+    }
+}
+
+impl Task for DriverMonitor {
+    const RETRY: Backoff = Backoff::fixed(CHECK_INTERVAL);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.changes.changed().await?)
     }
 
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { manager, reporter, absent_since, .. } = self;
+        let registered = manager.state().dra_drivers.clone();
+        for (name, driver) in &registered {
+            if driver.client().await.is_some() {
+                absent_since.remove(name);
+                manager.set_slice_owner(name, true);
+            } else {
+                absent_since.entry(name.clone()).or_insert_with(Instant::now);
+            }
+        }
+        let owners: BTreeSet<String> = manager.state().ledger.records.slice_owners.clone();
+        absent_since.retain(|name, _| owners.contains(name));
+        let mut outcome: Result<(), ReportError> = Ok(());
+        for name in &owners {
+            if !registered.contains_key(name) {
+                absent_since.entry(name.clone()).or_insert_with(Instant::now);
+            }
+            if absent_since.get(name).is_some_and(|since| since.elapsed() >= REMOVAL_DELAY) {
+                let removed = manager.remove_slices(name, &**reporter).await;
+                outcome = outcome.and(removed);
+            }
+        }
+        outcome.map_err(|ReportError(cause)| format!("failed to delete ResourceSlices: {cause}"))?;
+        Ok(if registered.is_empty() && owners.is_empty() { Next::OnWork } else { Next::After(CHECK_INTERVAL) })
+    }
+}
+
+impl DeviceManager {
     async fn remove_slices(&self, driver: &str, reporter: &dyn Reporter) -> Result<(), ReportError> {
         // An older member cannot decode the report, and does not allocate devices either.
         if feature_gate::member_without(&self.snapshot(), Capability::DynamicResourceAllocation).is_some() {

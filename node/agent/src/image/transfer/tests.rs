@@ -106,7 +106,7 @@ async fn sends_only_missing_layers(test: &str, sender: &dyn Runtime, receiver: &
     // The repeated layer is present at its first position, and missing at its second.
     let old = image(test, &["base", "repeated", "old"]);
     let new = image(test, &["base", "repeated", "new", "repeated"]);
-    let mut peer = RecordedPeer::record(sender, &new).await;
+    let peer = RecordedPeer::record(sender, &new).await;
 
     let whole = fetch_and_delete(receiver, &peer, &new).await;
     load(receiver, &old).await;
@@ -114,19 +114,31 @@ async fn sends_only_missing_layers(test: &str, sender: &dyn Runtime, receiver: &
     assert_eq!(peer.take_selections(), [0, 2]);
     assert!(partial < whole / 10, "{partial} of {whole} bytes");
     eprintln!("{test}: {partial} of {whole} bytes");
+    delete(receiver, &old).await;
+}
 
-    // The archive lacks a layer that the receiver does not have, as after a collection.
+/// The sender must not be the receiver's engine: Docker 26 keeps the layers of an image that it has exported.
+async fn falls_back_to_the_whole_image(test: &str, sender: &dyn Runtime, receiver: &dyn Runtime) {
+    let old = image(test, &["base", "repeated", "old"]);
+    let new = image(test, &["base", "repeated", "new", "repeated"]);
+    let mut peer = RecordedPeer::record(sender, &new).await;
+    load(receiver, &old).await;
+
+    // Both archives lack a layer that the receiver does not have, so nothing of the image is left.
     peer.archives[2] = peer.archives[3].clone();
-    assert!(fetch_and_delete(receiver, &peer, &new).await > whole);
-    assert_eq!(peer.take_selections(), [2, 0]);
-
-    // Neither attempt succeeds, and nothing of the image is left.
+    let whole = peer.archives[0].clone();
     peer.archives[0] = peer.archives[3].clone();
     let error = fetch(receiver, &peer, &new.id, &Arc::default()).await.unwrap_err();
     assert!(matches!(error, RuntimeError::Rejected(_)), "{error:?}");
     assert_eq!(peer.take_selections(), [2, 0]);
     assert_eq!(receiver.image(&new.id).await.unwrap(), None);
     assert!(receiver.image(&old.id).await.unwrap().is_some());
+
+    // Only the first archive lacks it, as after a collection.
+    let whole_size = whole.concat().len() as u64;
+    peer.archives[0] = whole;
+    assert!(fetch_and_delete(receiver, &peer, &new).await > whole_size);
+    assert_eq!(peer.take_selections(), [2, 0]);
     delete(receiver, &old).await;
 }
 
@@ -140,12 +152,14 @@ async fn docker_node_sends_missing_layers_to_docker_node() {
 async fn docker_node_sends_missing_layers_to_native_node() {
     let (engine, node) = (TestEngine::start().await, TestNode::start(oci_runtimes()[0], 44).await);
     sends_only_missing_layers("docker-native", &*engine.runtime, &node.runtime).await;
+    falls_back_to_the_whole_image("docker-native-whole", &*engine.runtime, &node.runtime).await;
 }
 
 #[tokio::test]
 async fn docker_node_receives_missing_layers_from_native_node() {
     let (engine, node) = (TestEngine::start().await, TestNode::start(oci_runtimes()[0], 45).await);
     sends_only_missing_layers("native-docker", &node.runtime, &*engine.runtime).await;
+    falls_back_to_the_whole_image("native-docker-whole", &node.runtime, &*engine.runtime).await;
 }
 
 #[tokio::test]
@@ -153,4 +167,5 @@ async fn root_native_node_sends_missing_layers_to_native_node() {
     let sender = TestNode::start(oci_runtimes()[0], 46).await;
     let receiver = TestNode::start(oci_runtimes()[0], 47).await;
     sends_only_missing_layers("native-native", &sender.runtime, &receiver.runtime).await;
+    falls_back_to_the_whole_image("native-native-whole", &sender.runtime, &receiver.runtime).await;
 }

@@ -8,9 +8,9 @@ use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
     rpc::StatusUpdate,
-    task_health::TaskHandle,
 };
 use quorate_runtime::{PodRef, Runtime};
+use quorate_task::Pass;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -38,7 +38,7 @@ pub(super) struct Context {
     pub(super) reporter: Arc<dyn Reporter>,
     pub(super) tokens: Arc<dyn TokenSource>,
     pub(super) fs_group_command: ChildCommand,
-    pub(super) task: TaskHandle,
+    pub(super) pass: Pass,
     /// The activities whose last attempt has failed, and that have no pod to show it.
     pub(super) failing: Mutex<BTreeSet<String>>,
 }
@@ -69,12 +69,12 @@ impl Context {
         let mut failing = self.failing.lock();
         if let Some(error) = error {
             failing.insert(activity.to_owned());
-            self.task.failed(format!("{activity}: {error}"));
+            self.pass.failed(format!("{activity}: {error}"));
             return;
         }
         failing.remove(activity);
         if failing.is_empty() {
-            self.task.succeeded();
+            self.pass.succeeded();
         }
     }
 }

@@ -230,14 +230,8 @@ pub(super) async fn check_mounted(path: &str) -> Result<bool, CsiError> {
     blocking(move || is_mounted(&path)).await
 }
 
-/// Returns a text that changes whenever the host starts. It includes the start time of the first
-/// process, because a host in a container or in namespaces restarts without its kernel.
 pub(super) fn boot_identity() -> Result<String, CsiError> {
-    let path = Path::new("/proc/sys/kernel/random/boot_id");
-    let kernel = fs::read_to_string(path).map_err(|error| CsiError::io("read", path, &error))?;
-    let init = procfs::process::Process::new(1).and_then(|process| process.stat());
-    let init = init.map_err(|error| CsiError::io("read", Path::new("/proc/1/stat"), &io::Error::other(error)))?;
-    Ok(format!("{}/{}", kernel.trim(), init.starttime))
+    crate::boot_identity().map_err(|error| CsiError::io("read", Path::new("/proc"), &error))
 }
 
 /// Runs [`host::blocking`] for work that fails with a [`CsiError`].

@@ -20,7 +20,6 @@ use quorate_plugins::{
 use quorate_process::Program;
 use quorate_proto::{
     rpc::StatusUpdate,
-    task_health::TaskHandle,
     testing::{CountingRandom, FakeClock},
 };
 use quorate_runtime::{
@@ -32,6 +31,7 @@ use quorate_storage::{
     csi::{attachment_name, is_in_use, unique_name},
     single_writer::{OBSERVED_GENERATION, apply_in_use_report},
 };
+use quorate_task::Runner;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
@@ -180,7 +180,7 @@ impl TestNode {
         let simulated = Arc::new(Simulated::new(config, Arc::new(TestClock::new())));
         let runtime: Arc<dyn Runtime> = Arc::new(simulated);
         let csi = create(dir.path(), &store, &runtime);
-        let daemon = TaskTracker::new().spawn(Arc::clone(&csi).run(TaskHandle::default()));
+        let daemon = TaskTracker::new().spawn(Runner::default().run("csi", Arc::clone(&csi).into_task()));
         let node = Self { dir, store, driver, runtime, csi, daemon };
         node.set_grant(true);
         node.register().await;
@@ -225,7 +225,7 @@ impl TestNode {
 
     fn resume(&mut self) {
         self.csi = create(self.dir.path(), &self.store, &self.runtime);
-        self.daemon = TaskTracker::new().spawn(Arc::clone(&self.csi).run(TaskHandle::default()));
+        self.daemon = TaskTracker::new().spawn(Runner::default().run("csi", Arc::clone(&self.csi).into_task()));
     }
 
     pub(super) fn records(&self) -> Vec<PathBuf> {
