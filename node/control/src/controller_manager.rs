@@ -21,14 +21,13 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::backstop::{self, Component};
-use quorate_objects::snapshot::{DependencyTracker, Difference, Snapshot, Stored};
+use quorate_objects::{
+    backstop::{self, Component},
+    snapshot::{DependencyTracker, Difference, Snapshot, Stored},
+};
 use quorate_proto::{
     clock::{Instant, Timestamp, distance},
-    kv::{
-        key::Key,
-        txn::{MAX_OPERATIONS, MAX_TXN, Txn},
-    },
+    kv::{key::Key, txn::Txn},
 };
 
 use self::admission_holds::AdmissionHolds;
@@ -36,7 +35,7 @@ pub use self::admission_holds::{HeldProposal, Ticket};
 use crate::{
     admission,
     controllers::{CONTROLLERS, Controller},
-    decision::{Decision, Reasons, ReconcileContext},
+    decision::{Decision, Reasons, ReconcileContext, excess},
     scheduler::simulation,
     state::ClusterState,
     work_queue::WorkQueue,
@@ -241,11 +240,7 @@ impl Task {
 /// Removes the transactions that the store would refuse, and gives the reason to the reconciled object.
 fn reject_oversized(decision: &mut Decision, reconciled: Option<&Key>) {
     for txn in mem::take(&mut decision.operations) {
-        let reason = if txn.operations() > MAX_OPERATIONS {
-            format!("a change of {} operations exceeds the limit of {MAX_OPERATIONS}", txn.operations())
-        } else if txn.size() > MAX_TXN {
-            format!("a change of {} bytes exceeds the limit of {MAX_TXN}", txn.size())
-        } else {
+        let Some(reason) = excess(&txn) else {
             decision.operations.push(txn);
             continue;
         };

@@ -93,3 +93,14 @@ pub(crate) fn add_step(txn: &mut Txn, step: Txn, bytes: usize) -> bool {
     }
     fits
 }
+
+/// Returns why the store would refuse a transaction, if it is too large.
+pub(crate) fn excess(txn: &Txn) -> Option<String> {
+    if txn.operations() > MAX_OPERATIONS {
+        Some(format!("a change of {} operations exceeds the limit of {MAX_OPERATIONS}", txn.operations()))
+    } else if txn.size() > MAX_TXN {
+        Some(format!("a change of {} bytes exceeds the limit of {MAX_TXN}", txn.size()))
+    } else {
+        None
+    }
+}

@@ -1,48 +1,46 @@
 //! Prediction of what the loss of a node would cost, for `quorate status` and `quorate explain loss`.
 //!
-//! In a private copy of the snapshot, the node becomes unreachable. The scheduler then places the
-//! replacements of its pods one by one, so that they compete for room as they would in the cluster.
-//! `replacement` says which pods get no replacement, and `stranded_data` which data stays behind.
+//! A `rehearsal` shows what the cluster would do. This module compares its pods with the real ones,
+//! `setback` explains the differences, and `stranded_data` says which data stays behind.
 
-mod replacement;
+mod rehearsal;
+mod setback;
 mod stranded_data;
 mod summary;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet, VecDeque},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    image::{Variants, pod_images},
-    kinds::{DAEMONSETS, PODS, REPLICASETS},
+    kinds::{
+        CRONJOBS, DAEMONSETS, EVENTS, JOBS, MUTATINGWEBHOOKCONFIGURATIONS, PODS, REPLICASETS,
+        VALIDATINGADMISSIONPOLICYBINDINGS, VALIDATINGWEBHOOKCONFIGURATIONS,
+    },
     object::Object,
     pod::run_state,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    clock::Timestamp,
+    kv::txn::Txn,
     rpc::{
         cluster_status::{ClusterHealth, Role},
-        image::ImageName,
-        node_loss::{NodeLoss, PodOutcome, WorkloadLoss},
+        node_loss::{NodeLoss, PodOutcome, VolumeLoss, WorkloadLoss},
         problem::Subject,
     },
 };
 use quorate_storage::volume_backup::coverage;
+use serde_json::Value;
 
-use self::replacement::Setback;
 pub use self::summary::summarize;
-use crate::{
-    object::{
-        edit::{Condition, set_condition},
-        taint::{self, NO_EXECUTE, NO_SCHEDULE, UNREACHABLE},
-    },
-    scheduler::simulation::SimulatedScheduler,
+use self::{
+    rehearsal::{Rehearsal, is_newly_bound},
+    setback::Setback,
 };
+use crate::{ReconcileContext, controllers::cronjob};
 
 /// Maximum number of workloads, and of volumes, in a prediction, which must fit in one frame.
 const MAX_LISTED: usize = 200;
+
+const UNASKED_ADMISSION: &str = "admission webhooks and policies were not asked, and may refuse its new pod";
 
 /// Returns whether the cluster would accept writes without a node.
 #[must_use]
@@ -56,147 +54,204 @@ pub fn keeps_quorum(health: &ClusterHealth, node: &str) -> bool {
 
 /// Predicts the loss of one node.
 #[must_use]
-pub fn predict(objects: &Snapshot, node: &Stored, keeps_quorum: bool, now: Timestamp) -> NodeLoss {
-    let mut loss = simulate(&mut SimulatedScheduler::default(), objects, node, keeps_quorum, now);
+pub fn predict(objects: &Snapshot, node: &Stored, keeps_quorum: bool, context: &ReconcileContext<'_>) -> NodeLoss {
+    let mut loss = simulate(&Stage::new(objects), node, keeps_quorum, context);
     loss.omitted = loss.workloads.len().saturating_sub(MAX_LISTED) + loss.volumes.len().saturating_sub(MAX_LISTED);
     loss.workloads.truncate(MAX_LISTED);
     loss.volumes.truncate(MAX_LISTED);
     loss
 }
 
-/// A cluster that has lost a node.
-struct Outage<'a> {
-    scheduler: &'a mut SimulatedScheduler,
+/// The cluster as rehearsals start from it.
+struct Stage {
+    /// It has no events, which only cost time. Its CronJobs are suspended, so that the hour does not matter.
     objects: Snapshot,
-    lost: &'a Object,
-    /// The pods whose replacements are still to be placed. They are not in `objects`.
-    unplaced: VecDeque<Stored>,
-    affected: BTreeMap<Subject, AffectedWorkload>,
+    /// Those that are not really suspended.
+    cron_jobs: Vec<Object>,
 }
 
-struct AffectedWorkload {
-    /// Any of its pods, by which the others are found.
-    pod: Object,
-    outcomes: BTreeMap<PodOutcome, WorkloadLoss>,
+impl Stage {
+    fn new(real: &Snapshot) -> Self {
+        let (mut objects, mut cron_jobs) = (real.clone(), Vec::new());
+        for event in real.list(&EVENTS) {
+            objects.replace(&event.key, None);
+        }
+        for stored in real.list(&CRONJOBS).filter(|stored| stored.object.as_cron_job().suspend() != Some(true)) {
+            let mut suspended = stored.object.unparsed();
+            cron_jobs.push(suspended.clone());
+            suspended.set(&["spec", "suspend"], true);
+            objects.replace(&stored.key, Some(stored.with_object(suspended)));
+        }
+        Self { objects, cron_jobs }
+    }
 }
 
-fn simulate(
-    scheduler: &mut SimulatedScheduler,
-    objects: &Snapshot,
-    node: &Stored,
-    keeps_quorum: bool,
-    now: Timestamp,
-) -> NodeLoss {
-    let lost = &node.object;
-    let volumes = stranded_data::find(objects, lost, now);
-    let mut outage =
-        Outage { scheduler, objects: objects.clone(), lost, unplaced: VecDeque::new(), affected: BTreeMap::new() };
-    outage.objects.replace(&node.key, Some(node.with_object(as_unreachable(lost, now))));
+/// The comparison of a cluster with its rehearsal.
+struct Outage<'a> {
+    before: &'a Snapshot,
+    lost: &'a str,
+    stranded: &'a [VolumeLoss],
+    workloads: Vec<WorkloadLoss>,
+}
 
+fn simulate(stage: &Stage, node: &Stored, keeps_quorum: bool, context: &ReconcileContext<'_>) -> NodeLoss {
+    let (before, lost) = (&stage.objects, node.object.name());
+    let volumes = stranded_data::find(before, &node.object, context.wall);
+    let mut outage = Outage { before, lost, stranded: &volumes, workloads: Vec::new() };
     // Read copies, so that the snapshot does not keep the parsed form of the pods.
-    let mut pods: Vec<Stored> = objects.pods_on_node(lost.name()).map(|pod| pod.unparsed()).collect();
-    pods.retain(|pod| is_in_service(&pod.object));
-    pods.sort_by_key(|pod| (Reverse(pod.object.as_pod().spec().priority().unwrap_or(0)), pod.created));
-    for pod in pods {
+    let mut pods: Vec<Stored> = before.pods_on_node(lost).map(|pod| pod.unparsed()).collect();
+    pods.retain(|pod| {
         // The other nodes have their own pods of a DaemonSet, so nothing is missing there.
         let is_daemon_pod = pod.object.controller().is_some_and(|owner| owner.kind == DAEMONSETS.kind);
-        if is_daemon_pod && runs_elsewhere(objects, &pod.object, lost) {
-            continue;
+        is_in_service(&pod.object) && !(is_daemon_pod && runs_elsewhere(before, &pod.object, lost))
+    });
+    if !keeps_quorum {
+        let setback =
+            Setback::new(PodOutcome::NoQuorum, "nothing is replaced without a quorum", "keep three healthy voters");
+        for pod in &pods {
+            outage.record_setback(workload_of(before, &pod.object), &pod.object, setback.clone(), before);
         }
-        match replacement::check_after_loss(objects, &pod.object, lost, &volumes, keeps_quorum) {
-            Ok(()) => {
-                outage.objects.replace(&pod.key, None);
-                outage.unplaced.push_back(pod);
-            }
-            Err(setback) => outage.record(&pod.object, None, Some(setback)),
-        }
+    } else if !pods.is_empty() || !stage.cron_jobs.is_empty() {
+        let mut rehearsal = Rehearsal::run(before, Some(lost), context);
+        outage.compare(pods, &rehearsal);
+        outage.compare_cron_jobs(&stage.cron_jobs, &mut rehearsal, context);
     }
-    // This ends, because a pod preempts only pods of a lower priority.
-    while let Some(pod) = outage.unplaced.pop_front() {
-        match outage.place_replacement(&pod) {
-            Ok(target) => outage.record(&pod.object, Some(target), host_path_setback(&pod.object)),
-            Err(setback) => outage.record(&pod.object, None, Some(setback)),
-        }
-    }
-    NodeLoss { node: lost.name().to_owned(), keeps_quorum, workloads: outage.into_workloads(), volumes, omitted: 0 }
+    let mut workloads = outage.workloads;
+    workloads.sort_by(|one, other| {
+        (!one.stops, one.outcome, &one.object).cmp(&(!other.stops, other.outcome, &other.object))
+    });
+    NodeLoss { node: lost.to_owned(), keeps_quorum, workloads, volumes, omitted: 0 }
 }
 
 impl Outage<'_> {
-    /// Binds the replacement of a pod, and returns its node.
-    fn place_replacement(&mut self, pod: &Stored) -> Result<String, Setback> {
-        let mut replacement = replacement::build(&pod.object)?;
-        let placed = self.scheduler.place(&self.objects, pod.with_object(replacement.clone()));
-        let placement = placed.map_err(|reason| {
-            let hint = "add a node that can run it, or lower its requests or relax its constraints";
-            Setback::new(PodOutcome::NoRoom, reason, hint)
-        })?;
-        for victim in placement.victims {
-            self.objects.replace(&victim.key, None);
-            match replacement::check_controller(&self.objects, &victim.object) {
-                Ok(()) => self.unplaced.push_back(victim),
-                Err(mut setback) => {
-                    setback.cause = format!("pod {} would preempt it, and {}", pod.object.name(), setback.cause);
-                    self.record(&victim.object, None, Some(setback));
-                }
+    /// Matches each lost or preempted pod with a new pod of its workload.
+    fn compare(&mut self, mut missing: Vec<Stored>, rehearsal: &Rehearsal<'_>) {
+        let (before, after) = (self.before, &rehearsal.objects);
+        let mut new_pods = BTreeMap::<Subject, Vec<Stored>>::new();
+        for change in after.changes_since(before).filter(|change| PODS.matches_key(change.key)) {
+            let new = change.after.map(|pod| pod.unparsed());
+            let old = change.before.map(|pod| pod.unparsed());
+            let is_gone = |old: &Stored| new.as_ref().is_none_or(|new| new.object.uid() != old.object.uid());
+            let was_serving = |old: &Stored| {
+                let pod = old.object.as_pod();
+                is_in_service(&old.object) && pod.is_ready() && pod.node_name() != Some(self.lost)
+            };
+            missing.extend(old.filter(|old| was_serving(old) && is_gone(old)));
+            if let Some(new) = new.filter(|new| is_newly_bound(new, before) && new.object.as_pod().is_active()) {
+                new_pods.entry(workload_of(after, &new.object)).or_default().push(new);
             }
         }
-        if let Some(image) = self.missing_image(&pod.object) {
-            let cause = format!("no other node has the loaded image {image}");
-            return Err(Setback::new(PodOutcome::NoImage, cause, "push the image to a registry, or load it again"));
+        // The running ones are last, and so are taken first.
+        new_pods.values_mut().for_each(|pods| pods.sort_by_key(|pod| pod.object.as_pod().is_ready()));
+        for pod in missing {
+            let workload = workload_of(before, &pod.object);
+            let setback = match new_pods.get_mut(&workload).and_then(Vec::pop) {
+                _ if !rehearsal.has_settled => Setback::new(
+                    PodOutcome::Unknown,
+                    "the simulated cluster does not come to rest",
+                    "run `quorate problems`",
+                ),
+                Some(new) if new.object.as_pod().is_ready() => {
+                    self.record_move(workload, &new.object);
+                    continue;
+                }
+                Some(new) => setback::of_waiting_pod(rehearsal, &new),
+                None => setback::of_missing_pod(rehearsal, &pod),
+            };
+            self.record_setback(workload, &pod.object, setback, after);
         }
-        replacement.set(&["spec", "nodeName"], placement.node.as_str());
-        self.objects.replace(&pod.key, Some(pod.with_object(replacement)));
-        Ok(placement.node)
     }
 
-    /// Returns a loaded image of a pod that only the lost node has. Other images are assumed to be in their registries.
-    fn missing_image<'p>(&self, pod: &'p Object) -> Option<&'p str> {
-        let architecture = self.lost.as_node().architecture()?;
-        let is_missing = |reference: &&str| {
-            let name = reference.parse::<ImageName>().ok();
-            let variants = name.and_then(|name| Variants::find(&name, &self.objects));
-            let Some(id) = variants.as_ref().and_then(|variants| variants.id_for(architecture)) else { return false };
-            let mut ready_nodes = self.objects.nodes().filter(|node| node.object.as_node().is_ready());
-            // A node lists only its largest images, so the absence from all lists means nothing.
-            lists_image(self.lost, id) && !ready_nodes.any(|node| lists_image(&node.object, id))
+    /// Records the CronJobs whose next Job runs in the real cluster, and would not run after the loss.
+    fn compare_cron_jobs(
+        &mut self,
+        cron_jobs: &[Object],
+        rehearsal: &mut Rehearsal<'_>,
+        context: &ReconcileContext<'_>,
+    ) {
+        let mut intact = None;
+        for cron_job in cron_jobs {
+            let Some(pod) = run_job(rehearsal, cron_job, context).filter(|pod| !pod.object.as_pod().is_ready()) else {
+                continue;
+            };
+            let setback = setback::of_waiting_pod(rehearsal, &pod);
+            let intact = intact.get_or_insert_with(|| Rehearsal::run(self.before, None, context));
+            if run_job(intact, cron_job, context).is_some_and(|pod| pod.object.as_pod().is_ready()) {
+                let (kind, namespace) = (CRONJOBS.kind.to_string(), cron_job.namespace().map(str::to_owned));
+                let workload = Subject { kind, namespace, name: cron_job.name().to_owned() };
+                self.record_setback(workload, &pod.object, setback, &rehearsal.objects);
+            }
+        }
+    }
+
+    fn record_move(&mut self, workload: Subject, pod: &Object) {
+        let entry = match host_path_setback(pod) {
+            Some(Setback { outcome, cause, hint }) => self.entry(workload, outcome, Some(cause), Some(hint)),
+            None => {
+                let caveat = has_admission_rules(self.before).then(|| UNASKED_ADMISSION.to_owned());
+                self.entry(workload, PodOutcome::Moves, caveat, None)
+            }
         };
-        pod_images(pod.as_pod().spec()).map(|image| image.reference).find(is_missing)
+        entry.destinations.extend(pod.as_pod().node_name().map(str::to_owned));
     }
 
-    fn record(&mut self, pod: &Object, destination: Option<String>, setback: Option<Setback>) {
-        let object = workload_of(&self.objects, pod);
-        let outcome = setback.as_ref().map_or(PodOutcome::Moves, |setback| setback.outcome);
-        let (cause, hint) = setback.map(|setback| (setback.cause, setback.hint.to_owned())).unzip();
-        let first = WorkloadLoss { object, outcome, pods: 0, stops: false, destinations: BTreeSet::new(), cause, hint };
-        let workload = self.affected.entry(first.object.clone());
-        let workload = workload.or_insert_with(|| AffectedWorkload { pod: pod.clone(), outcomes: BTreeMap::new() });
-        let entry = workload.outcomes.entry(outcome).or_insert(first);
-        entry.pods += 1;
-        entry.destinations.extend(destination);
+    /// `after` is the cluster without the node. Data that stays behind explains more than any other setback.
+    fn record_setback(&mut self, workload: Subject, pod: &Object, setback: Setback, after: &Snapshot) {
+        let Setback { outcome, cause, hint } =
+            setback::of_data(self.before, pod, self.stranded, self.lost).unwrap_or(setback);
+        let stops = !runs_elsewhere(after, pod, self.lost);
+        self.entry(workload, outcome, Some(cause), Some(hint)).stops = stops;
     }
 
-    fn into_workloads(self) -> Vec<WorkloadLoss> {
-        let mut workloads = Vec::new();
-        for AffectedWorkload { pod, outcomes } in self.affected.into_values() {
-            let has_replacement = outcomes.values().any(|entry| !entry.destinations.is_empty());
-            let stops = !has_replacement && !runs_elsewhere(&self.objects, &pod, self.lost);
-            workloads.extend(outcomes.into_values().map(|entry| WorkloadLoss { stops, ..entry }));
-        }
-        workloads.sort_by_key(|entry| (!entry.stops, entry.outcome));
-        workloads
+    /// Counts one more pod of a workload with an outcome.
+    fn entry(
+        &mut self,
+        object: Subject,
+        outcome: PodOutcome,
+        cause: Option<String>,
+        hint: Option<&str>,
+    ) -> &mut WorkloadLoss {
+        let known = self.workloads.iter().position(|entry| entry.object == object && entry.outcome == outcome);
+        let index = known.unwrap_or_else(|| {
+            let (hint, destinations) = (hint.map(str::to_owned), BTreeSet::new());
+            self.workloads.push(WorkloadLoss { object, outcome, pods: 0, stops: false, destinations, cause, hint });
+            self.workloads.len() - 1
+        });
+        self.workloads[index].pods += 1;
+        &mut self.workloads[index]
     }
 }
 
-/// Returns a node as the lifecycle controller leaves it once its heartbeats have stopped. It stays in the
-/// snapshot, because it still counts as a topology domain.
-fn as_unreachable(node: &Object, now: Timestamp) -> Object {
-    let mut node = node.clone();
-    set_condition(&mut node, Condition { kind: "Ready", status: "Unknown", reason: "", message: "" }, now);
-    taint::add(&mut node, UNREACHABLE, NO_SCHEDULE, now);
-    taint::add(&mut node, UNREACHABLE, NO_EXECUTE, now);
-    // A pod that tolerates the taints would not run there either.
-    node.set(&["status", "allocatable", "pods"], "0");
-    node
+/// Runs a Job of a CronJob in a rehearsal, and returns its first pod. The Job is then removed, so that CronJobs
+/// do not compete for room.
+fn run_job(rehearsal: &mut Rehearsal<'_>, cron_job: &Object, context: &ReconcileContext<'_>) -> Option<Stored> {
+    let name = format!("rehearsal-{}", context.random.number());
+    let mut job = cronjob::new_job(cron_job, &name, "", &ReconcileContext { wall: rehearsal.wall(), ..*context })?;
+    // One pod answers the question, and a template may ask for any number.
+    if job.at(&["spec", "parallelism"]).and_then(Value::as_u64).is_some_and(|pods| pods > 1) {
+        job.set(&["spec", "parallelism"], 1);
+    }
+    let key = JOBS.key(cron_job.namespace(), &name).ok()?;
+    rehearsal.write(&Txn::new().put(key.clone(), job.to_document()));
+    rehearsal.settle();
+    let pods: Vec<Stored> = rehearsal.objects.controlled_by(&PODS, &job).into_iter().map(Stored::unparsed).collect();
+    let removal = pods.iter().fold(Txn::new().delete(key), |txn, pod| txn.delete(pod.key.clone()));
+    rehearsal.write(&removal);
+    pods.into_iter().next()
+}
+
+/// Returns whether a webhook or a policy may review new pods.
+fn has_admission_rules(objects: &Snapshot) -> bool {
+    let covers_pods = |rule: &Value| {
+        rule["resources"].as_array().is_some_and(|resources| resources.iter().any(|name| name == "pods" || name == "*"))
+    };
+    let configurations =
+        objects.list(&MUTATINGWEBHOOKCONFIGURATIONS).chain(objects.list(&VALIDATINGWEBHOOKCONFIGURATIONS));
+    let mut rules = configurations
+        .flat_map(|stored| stored.object.items(&["webhooks"]))
+        .filter_map(|hook| hook["rules"].as_array());
+    rules.any(|rules| rules.iter().any(covers_pods))
+        || objects.list(&VALIDATINGADMISSIONPOLICYBINDINGS).next().is_some()
 }
 
 /// Returns whether a pod is meant to run, and has no replacement yet.
@@ -205,15 +260,11 @@ fn is_in_service(pod: &Object) -> bool {
 }
 
 /// Returns whether a pod's controller has a ready pod on another node than `lost`.
-fn runs_elsewhere(objects: &Snapshot, pod: &Object, lost: &Object) -> bool {
+fn runs_elsewhere(objects: &Snapshot, pod: &Object, lost: &str) -> bool {
     objects.siblings(&PODS, pod).iter().any(|sibling| {
         let sibling = sibling.object.as_pod();
-        sibling.is_active() && sibling.is_ready() && sibling.node_name() != Some(lost.name())
+        sibling.is_active() && sibling.is_ready() && sibling.node_name() != Some(lost)
     })
-}
-
-fn lists_image(node: &Object, id: &str) -> bool {
-    node.as_node().status().images().any(|image| image.names().iter().any(|name| name.as_str() == Some(id)))
 }
 
 fn host_path_setback(pod: &Object) -> Option<Setback> {

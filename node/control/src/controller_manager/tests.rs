@@ -4,6 +4,7 @@ use quorate_objects::{
     kinds::{EVENTS, PODS},
     object::Object,
 };
+use quorate_proto::kv::txn::{MAX_OPERATIONS, MAX_TXN};
 use serde_json::json;
 
 use super::*;

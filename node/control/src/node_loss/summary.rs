@@ -2,21 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use quorate_objects::{
-    kinds::{PERSISTENTVOLUMES, PODS},
-    snapshot::Snapshot,
-};
-use quorate_proto::{
-    clock::Timestamp,
-    rpc::node_loss::{LossSummary, NodeLoss, PodOutcome, WorkloadLoss},
-};
+use quorate_objects::snapshot::Snapshot;
+use quorate_proto::rpc::node_loss::{LossSummary, NodeLoss, PodOutcome, WorkloadLoss};
 
-use super::simulate;
-use crate::scheduler::simulation::SimulatedScheduler;
+use super::{Stage, simulate};
+use crate::ReconcileContext;
 
-/// Maximum number of nodes, unfinished pods and volumes in a cluster that gets a verdict. It takes about as long
-/// as scheduling every pod once.
-const MAX_OBJECTS: usize = 1500;
+/// Maximum product of the nodes and the objects in a cluster that gets a verdict. For each node, the controllers
+/// pass over all objects.
+const MAX_WORK: usize = 20_000;
 
 /// What the loss of a node costs. Higher is worse, and fields are compared in order.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,19 +23,20 @@ struct Cost {
 
 /// Predicts the loss of each node, and describes the worst. `keeps_quorum` is asked with each node's name.
 #[must_use]
-pub fn summarize(objects: &Snapshot, keeps_quorum: impl Fn(&str) -> bool, now: Timestamp) -> LossSummary {
-    let pods = objects.list(&PODS).filter(|pod| !pod.object.as_pod().is_finished());
-    if objects.nodes().chain(objects.list(&PERSISTENTVOLUMES)).chain(pods).nth(MAX_OBJECTS).is_some() {
-        let message = format!(
-            "not predicted for more than {MAX_OBJECTS} nodes, pods and volumes: run `quorate explain loss node/NAME`"
-        );
+pub fn summarize(
+    objects: &Snapshot,
+    keeps_quorum: impl Fn(&str) -> bool,
+    context: &ReconcileContext<'_>,
+) -> LossSummary {
+    let stage = Stage::new(objects);
+    if stage.objects.all().nth(MAX_WORK / objects.nodes().count().max(1)).is_some() {
+        let message = "not predicted for a cluster of this size: run `quorate explain loss node/NAME`".to_owned();
         return LossSummary { survives: None, message };
     }
-    let mut scheduler = SimulatedScheduler::default();
     let mut costly = Vec::new();
     for node in objects.nodes() {
         let name = node.object.name();
-        let cost = Cost::from_loss(&simulate(&mut scheduler, objects, node, keeps_quorum(name), now));
+        let cost = Cost::from_loss(&simulate(&stage, node, keeps_quorum(name), context));
         if cost != Cost::default() {
             costly.push((name, cost));
         }

@@ -9,7 +9,7 @@ use super::*;
 use crate::testing::{Cluster, deployment, job, statefulset};
 
 fn predict_n1(cluster: &Cluster, keeps_quorum: bool) -> NodeLoss {
-    predict(&cluster.objects, cluster.objects.find(&NODES, None, "n1").unwrap(), keeps_quorum, cluster.context().wall)
+    predict(&cluster.objects, cluster.objects.find(&NODES, None, "n1").unwrap(), keeps_quorum, &cluster.context())
 }
 
 fn outcomes(loss: &NodeLoss) -> Vec<(&str, PodOutcome, bool)> {
@@ -17,7 +17,7 @@ fn outcomes(loss: &NodeLoss) -> Vec<(&str, PodOutcome, bool)> {
 }
 
 fn summary(cluster: &Cluster) -> LossSummary {
-    summarize(&cluster.objects, |_| true, cluster.context().wall)
+    summarize(&cluster.objects, |_| true, &cluster.context())
 }
 
 #[test]
@@ -74,4 +74,64 @@ fn job_moves_only_if_it_replaces_a_lost_pod() {
         cluster.run();
         assert_eq!(predict_n1(&cluster, true).workloads[0].outcome, expected, "{spec}");
     }
+}
+
+/// Returns the prediction for a cluster whose only pod runs on `n1`, after `change`.
+fn predict_after(workload: serde_json::Value, change: impl FnOnce(&mut Cluster)) -> WorkloadLoss {
+    let mut cluster = Cluster::with_nodes(2);
+    cluster.apply(workload);
+    cluster.run();
+    change(&mut cluster);
+    cluster.run();
+    let mut loss = predict_n1(&cluster, true);
+    assert_eq!(loss.workloads.len(), 1, "{loss:?}");
+    loss.workloads.remove(0)
+}
+
+#[test]
+fn replacement_that_admission_refuses_does_not_move() {
+    let loss = predict_after(deployment("web", 1, "web:1"), |cluster| {
+        let labels = json!({"pod-security.kubernetes.io/enforce": "restricted"});
+        cluster
+            .apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default", "labels": labels}}));
+    });
+    assert_eq!((loss.outcome, loss.stops), (PodOutcome::NotReplaced, true), "{loss:?}");
+    assert!(loss.cause.as_ref().is_some_and(|cause| cause.contains("PodSecurity")), "{loss:?}");
+}
+
+#[test]
+fn long_toleration_keeps_a_pod_from_moving() {
+    for (seconds, expected) in [(120, PodOutcome::Moves), (3600, PodOutcome::NotReplaced)] {
+        let mut web = deployment("web", 1, "web:1");
+        web["spec"]["template"]["spec"]["tolerations"] = json!([{"key": "node.kubernetes.io/unreachable",
+            "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds}]);
+        assert_eq!(predict_after(web, |_| {}).outcome, expected, "{seconds}");
+    }
+}
+
+#[test]
+fn device_of_the_host_makes_the_outcome_unknown() {
+    for (path, expected) in [("/dev/ttyUSB0", PodOutcome::Unknown), ("/dev/net/tun", PodOutcome::Moves)] {
+        let mut web = deployment("web", 1, "web:1");
+        web["spec"]["template"]["spec"]["volumes"] = json!([{"name": "device", "hostPath": {"path": path}}]);
+        assert_eq!(predict_after(web, |_| {}).outcome, expected, "{path}");
+    }
+}
+
+#[test]
+fn cron_job_stops_only_if_the_loss_keeps_it_from_running() {
+    let mut cluster = Cluster::with_nodes(2);
+    for (name, node) in [("pinned", "n1"), ("elsewhere", "n2"), ("never-runs", "n9")] {
+        let mut template = job(name, &json!({}))["spec"].take();
+        template["template"]["spec"]["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution":
+            {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]}}});
+        template["template"]["metadata"] = json!({});
+        template.as_object_mut().unwrap().remove("selector");
+        cluster.apply(
+            json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": name, "namespace": "default"},
+            "spec": {"schedule": "@yearly", "jobTemplate": {"spec": template}}}),
+        );
+    }
+    cluster.run();
+    assert_eq!(outcomes(&predict_n1(&cluster, true)), [("pinned", PodOutcome::NoRoom, true)]);
 }

@@ -1,68 +1,16 @@
 //! Simulated scheduling, which binds nothing.
 //!
 //! [`fit_nodes`] is for pods that must share a node, because their volumes will be there. It applies all
-//! filters except those for volumes and devices, and preempts nothing. [`SimulatedScheduler`] places one
-//! pod at a time, and leaves out only devices.
+//! filters except those for volumes and devices, and preempts nothing.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_objects::{
-    backstop::{self, Component},
     kinds::{NODES, PODS},
     snapshot::{Snapshot, Stored},
 };
 
-use super::{
-    cache::SchedulerCache,
-    device_allocation::PodDevices,
-    equivalence_class::Presence,
-    filter::pod_affinity::Rank,
-    pod_info::PodInfo,
-    preemption::{PreemptedPods, find_preemption},
-    select_node::select_node_for_volumes,
-    volume_binding::PodVolumes,
-};
-
-/// Places pods in hypothetical snapshots. Each call costs only as much as its snapshot differs from the last.
-#[derive(Default)]
-pub(crate) struct SimulatedScheduler {
-    cache: SchedulerCache,
-}
-
-/// The node that the scheduler would choose for a pod.
-pub(crate) struct SimulatedPlacement {
-    pub(crate) node: String,
-    /// The pods that it would preempt there.
-    pub(crate) victims: Vec<Stored>,
-}
-
-impl SimulatedScheduler {
-    /// Returns the node for a pending pod that is not in `objects`, or the reason why it would stay pending.
-    pub(crate) fn place(&mut self, objects: &Snapshot, pod: Stored) -> Result<SimulatedPlacement, String> {
-        self.cache.apply_changes(objects);
-        let pod = Arc::new(pod);
-        let placed = backstop::run_on(Component::Scheduler, &pod, || self.select(objects, &pod));
-        placed.unwrap_or_else(|| Err(backstop::SKIPPED.to_owned()))
-    }
-
-    fn select(&mut self, objects: &Snapshot, stored: &Stored) -> Result<SimulatedPlacement, String> {
-        let cache = &mut self.cache;
-        let pod = Arc::new(cache.parse_pod(stored));
-        let mut volumes = PodVolumes::from_pod(objects, &stored.object).map_err(|error| error.to_string())?;
-        let devices = PodDevices::default();
-        let (slot, victims) = match select_node_for_volumes(cache, &pod, &mut volumes, &devices) {
-            Ok(slot) => (slot, Vec::new()),
-            Err(fit_errors) => {
-                let preemption = find_preemption(cache, &pod, &volumes, &devices, &PreemptedPods::default());
-                let preemption = preemption.ok_or_else(|| fit_errors.to_string())?;
-                (preemption.slot, preemption.victims)
-            }
-        };
-        let node = cache.nodes[slot].registered.as_ref().map(|node| node.name.to_string());
-        let node = node.ok_or_else(|| "its node does not exist".to_owned())?;
-        Ok(SimulatedPlacement { node, victims: victims.iter().map(|victim| victim.stored.unparsed()).collect() })
-    }
-}
+use super::{cache::SchedulerCache, equivalence_class::Presence, filter::pod_affinity::Rank, pod_info::PodInfo};
 
 /// The scheduler's order of the nodes that fit. Lower is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
