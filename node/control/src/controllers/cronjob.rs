@@ -238,7 +238,7 @@ fn delete_replaced(txn: Txn, history: &mut JobHistory<'_>, context: &ReconcileCo
     history.running.drain(..replaced).fold(txn, |txn, job| delete(txn, job, context.wall))
 }
 
-fn new_job(cron: &Object, name: &str, when: &str, context: &ReconcileContext<'_>) -> Option<Object> {
+pub(crate) fn new_job(cron: &Object, name: &str, when: &str, context: &ReconcileContext<'_>) -> Option<Object> {
     let mut created = Object::from_value(job::from_cron_job(cron, name)).ok()?;
     inventory::remove_protected(&JOBS, &mut created);
     created.merge(&json!({"metadata": owned_metadata(cron, name, context)}));

@@ -3,7 +3,7 @@
 //!
 //! Invariant: nothing is created while a node runs a release without RBAC and tokens.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::{
     dual_stack::DualStack,
@@ -107,7 +107,16 @@ pub(crate) fn reconcile_api_service(state: &ClusterState<'_>, context: &Reconcil
     };
     let address = identity::api_service_address(network);
     let mut nodes_by_port = BTreeMap::<_, Vec<_>>::new();
-    for endpoint in identity::api_endpoints(objects) {
+    let lost = objects.nodes().filter(|node| node.object.as_node().ready_status() == Some("Unknown"));
+    let lost_addresses: Vec<IpAddr> = lost
+        .flat_map(|node| node.object.items(&["status", "addresses"]))
+        .filter_map(|address| address["address"].as_str()?.parse().ok())
+        .collect();
+    let mut endpoints = Vec::from_iter(identity::api_endpoints(objects));
+    if endpoints.iter().any(|endpoint| !lost_addresses.contains(&endpoint.ip())) {
+        endpoints.retain(|endpoint| !lost_addresses.contains(&endpoint.ip()));
+    }
+    for endpoint in endpoints {
         nodes_by_port.entry(endpoint.port()).or_default().push(json!({"ip": endpoint.ip()}));
     }
     let Some(target_port) = nodes_by_port.keys().next() else { return decision };

@@ -38,6 +38,7 @@ use crate::{
 
 mod backoff;
 mod completion;
+mod evidence;
 mod failure_policy;
 mod indexes;
 mod new_pod;
@@ -85,11 +86,6 @@ pub(crate) fn is_tracked_pod(stored: &Stored) -> bool {
 /// Returns whether a pod belongs to a Job that another controller manages.
 pub(crate) fn is_external_pod(objects: &Snapshot, pod: &Object) -> bool {
     objects.controller_of(&JOBS, pod).is_some_and(|job| is_managed_externally(&job.object))
-}
-
-/// Returns whether a Job starts another pod while that of an unreachable node has not ended.
-pub(crate) fn replaces_lost_pods(job: &Object) -> bool {
-    Spec::parse(job).is_ok_and(|spec| spec.replaces_lost_pods())
 }
 
 /// Removes the tracking finalizer of a pod that no Job will count.
@@ -230,7 +226,10 @@ fn reconcile_job(
         terminating: pods.terminating + deleted.iter().filter(|pod| pod.object.as_pod().node_name().is_some()).count(),
         all_counted,
     };
-    let changed = status::updated(job, &spec, outcome.as_ref(), &counts, &written, context.wall);
+    let mut changed = status::updated(job, &spec, outcome.as_ref(), &counts, &written, context.wall);
+    if outcome.as_ref().is_some_and(|outcome| !outcome.is_success()) {
+        evidence::record(&mut changed, owned);
+    }
     if !decision.reasons.contains_key(&job.key)
         && let Some(reason) = status::pending_reason(&changed, &spec, outcome.as_ref(), &counts, &written)
     {

@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, mem};
 
-use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
+use quorate_objects::{
+    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS},
+    object::Object,
+};
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     backup_target::BackupTarget,
     volume_backup::{
-        self, claim_metadata, coverage, restores,
+        self, claim_metadata, coverage, namespace_identity, restores,
         verification::{Verdict, Verification},
     },
     volume_operation::{Sample, StepOutcome, create::CreateError},
@@ -29,6 +32,8 @@ pub(super) fn prepare(change: &mut Change<'_>) -> Result<(), Obstacle> {
     let target = require_target(change)?;
     let claims = change.required_claims()?;
     change.operation.revision = Some(change.requested_revision());
+    let namespace = change.operation.namespace.as_deref().and_then(|name| change.objects.find(&NAMESPACES, None, name));
+    change.operation.namespace_identity = namespace.map(|stored| namespace_identity::of(&stored.object).to_owned());
     for (volume, claim) in change.operation.volumes.iter_mut().zip(&claims) {
         volume.metadata = Some(claim_metadata::describe(&claim.object));
         volume.is_restored = restores::is_restored(&claim.object);

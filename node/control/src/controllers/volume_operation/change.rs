@@ -28,7 +28,7 @@ use quorate_storage::{
 
 use crate::{
     controllers::{FitNodes, persistent_volume::provision},
-    decision::{Decision, ReconcileContext, add_step},
+    decision::{Decision, ReconcileContext, add_step, excess},
     object::{
         edit::condition_field,
         event::{self, Event},
@@ -337,6 +337,16 @@ impl<'a> Change<'a> {
             return self.operation;
         }
         txn = txn.update(self.stored.key.clone(), self.stored.modified, self.operation.to_document());
+        if let Some(excess) = excess(&txn) {
+            // Nothing of the change takes effect, so the record keeps its phase.
+            let waiting = Some(format!("{excess}; shorten the annotations of the claims and of their volumes"));
+            let stalled = Operation { waiting, ..before.clone() };
+            if stalled != *before {
+                let key = self.stored.key.clone();
+                decision.propose(Txn::new().update(key, self.stored.modified, stalled.to_document()));
+            }
+            return stalled;
+        }
         for deletion in mem::take(&mut self.deletions) {
             add_step(&mut txn, deletion, MAX_TXN);
         }

@@ -1,13 +1,14 @@
 //! The checks of volumes in place, whose data an operation reads and writes at a path of the node.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use quorate_objects::{host_paths::written_paths, kinds::PERSISTENTVOLUMECLAIMS, object::Object};
+use quorate_objects::{compose, kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_policy::{admission::PlaceError, security_settings};
 use quorate_storage::{
     in_place::InPlace,
     persistent_volume,
     volume_operation::{Action, Origin, create},
+    writers,
 };
 
 use super::change::{Change, Obstacle};
@@ -20,6 +21,10 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
     let place = InPlace::of(claim).map_err(|error| Obstacle::Fail(format!("claim {}: {error}", claim.name())))?;
     let Some(place) = place else { return Ok(None) };
     if !security_settings::allows_host_paths(change.objects, claim) {
+        // It holds no data, so the project's volumes go on without its files, as if `up` had run on another machine.
+        if compose::is_home_claim(claim) {
+            return Ok(None);
+        }
         return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
     }
     create::check_in_place(change.objects, &[claim], node)?;
@@ -28,12 +33,39 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
         create::check_in_place(change.objects, &[claim], target)?;
         check_vacant(change, &place, target)?;
     }
-    // The claims of a site have shared whatever paths they share, and the first restore must not block the second.
-    let is_restore = matches!(change.operation.action, Action::Restore { .. });
-    if is_restore && change.operation.origin != Origin::SiteRestore && !is_on(change, claim, node) {
+    if is_requested_restore(change) && !is_on(change, claim, node) {
         check_vacant(change, &place, node)?;
     }
+    check_writers(change, &place, node)?;
     Ok(Some(place))
+}
+
+/// Checks again that the operation stops all writers, since one may have started during the copy.
+///
+/// # Errors
+/// Fails if there is another.
+pub(super) fn check_all_writers(change: &Change<'_>) -> Result<(), Obstacle> {
+    let node = &change.node(change.operation.node.as_ref())?.object;
+    let mut places = change.operation.volumes.iter().filter_map(|volume| volume.in_place.as_ref());
+    places.try_for_each(|place| check_writers(change, place, node))
+}
+
+/// The claims of a site have shared whatever paths they share, and the first restore must not block the second.
+fn is_requested_restore(change: &Change<'_>) -> bool {
+    matches!(change.operation.action, Action::Restore { .. }) && change.operation.origin != Origin::SiteRestore
+}
+
+fn check_writers(change: &Change<'_>, place: &InPlace, node: &Object) -> Result<(), Obstacle> {
+    let replaces_data = is_requested_restore(change) || change.operation.target().is_some();
+    let Some((pod, path)) = find_other_writer(change, place, node).filter(|_| replaces_data) else { return Ok(()) };
+    let user = match pod.label(compose::PROJECT_LABEL) {
+        Some(project) => format!("project {project}"),
+        None => format!("pod {} in namespace {}", pod.name(), pod.namespace().unwrap_or_default()),
+    };
+    let (path, node) = (path.display(), node.name());
+    Err(Obstacle::Fail(format!(
+        "{user} also writes to {path} on node {node}, and its writes would be lost: stop it first"
+    )))
 }
 
 fn is_on(change: &Change<'_>, claim: &Object, node: &Object) -> bool {
@@ -52,14 +84,10 @@ fn check_vacant(change: &Change<'_>, place: &InPlace, node: &Object) -> Result<(
             node.name()
         ))
     };
-    let is_own = |namespace: Option<&str>, claim: &str| {
-        let mut volumes = change.operation.volumes.iter();
-        namespace == change.operation.namespace.as_deref() && volumes.any(|volume| volume.claim == claim)
-    };
     for other in change.objects.list(&PERSISTENTVOLUMECLAIMS).map(|stored| &stored.object) {
         // A claim with an invalid place has no data there.
         let Ok(Some(other_place)) = InPlace::of(other) else { continue };
-        if is_own(other.namespace(), other.name()) || !is_on(change, other, node) {
+        if is_own(change, other.namespace(), other.name()) || !is_on(change, other, node) {
             continue;
         }
         let overlaps = |path: &&Path| own_paths.iter().any(|own| own.starts_with(path) || path.starts_with(own));
@@ -67,16 +95,24 @@ fn check_vacant(change: &Change<'_>, place: &InPlace, node: &Object) -> Result<(
             return Err(taken(path, "claim", other));
         }
     }
-    for stored in change.objects.pods_on_node(node.name()).filter(|pod| pod.object.as_pod().is_active()) {
-        let pod = stored.object.unparsed();
-        if pod.as_pod().named_claims().any(|claim| is_own(pod.namespace(), claim)) {
-            continue;
-        }
-        // A pod that mounts a parent, such as a file browser, expects its contents to change.
-        let written = written_paths(pod.as_pod().spec());
-        if let Some(written) = written.iter().find(|it| own_paths.iter().any(|own| it.path.starts_with(own))) {
-            return Err(taken(&written.path, "pod", &pod));
-        }
+    match find_other_writer(change, place, node) {
+        Some((pod, path)) => Err(taken(&path, "pod", &pod)),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns a pod that writes to a place and that the operation would not stop, with the path.
+fn find_other_writer(change: &Change<'_>, place: &InPlace, node: &Object) -> Option<(Object, PathBuf)> {
+    let own_paths = place.paths();
+    writers::on_node(change.objects, node.name()).into_iter().find_map(|(stored, writer)| {
+        let pod = stored.object.unparsed();
+        let is_stopped = pod.as_pod().named_claims().any(|claim| is_own(change, pod.namespace(), claim));
+        let is_other = !is_stopped && own_paths.iter().any(|own| writer.writes_within(own));
+        is_other.then_some((pod, writer.path))
+    })
+}
+
+fn is_own(change: &Change<'_>, namespace: Option<&str>, claim: &str) -> bool {
+    let mut volumes = change.operation.volumes.iter();
+    namespace == change.operation.namespace.as_deref() && volumes.any(|volume| volume.claim == claim)
 }

@@ -20,7 +20,7 @@ use quorate_storage::{
 
 use super::{
     change::{Change, Obstacle, objects_of},
-    placement, replicas,
+    paths, placement, replicas,
 };
 use crate::object::{
     edit::update,
@@ -35,6 +35,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// # Errors
 /// Waits for a disruption budget, and for the copy that a move switches to. Fails if a pod could not be replaced.
 pub(super) fn begin(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
+    paths::check_all_writers(change)?;
     let claims = change.claims_with_data();
     create::check_replaceable_pods(change.objects, &claims, is_forced(&change.operation))?;
     let pods = bound_pods(change, &claims);
@@ -108,6 +109,7 @@ pub(super) fn supervise(change: &mut Change<'_>) -> Result<(), Obstacle> {
 /// # Errors
 /// Fails if the node or a claim is being deleted.
 pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    paths::check_all_writers(change)?;
     if matches!(change.operation.action, Action::Restore { .. }) {
         let node = change.node(change.operation.node.as_ref())?;
         for claim in change.claims() {

@@ -110,3 +110,57 @@ fn node_that_returns_during_the_download_keeps_its_data() {
     assert_eq!(cluster.volume_node(DATA), "n1");
     assert!(cluster.is_released(DATA));
 }
+
+#[test]
+fn operation_that_is_too_large_for_a_transaction_says_so_until_it_fits() {
+    let mut cluster = project(8);
+    let set_notes = |cluster: &mut Cluster, note: &str| {
+        for number in 0..8 {
+            let mut claim = cluster.stored_claim(&format!("bind-{number}")).clone();
+            claim.set(&["metadata", "annotations", "note"], note);
+            cluster.apply(claim.into_value());
+        }
+        cluster.run();
+    };
+    set_notes(&mut cluster, &"x".repeat(200_000));
+    let id = cluster.start_operation(cluster.plan_backup("bind-0", false));
+    let stalled = cluster.operation(&id);
+    assert_eq!(stalled.phase, Phase::Pending);
+    assert!(stalled.waiting.unwrap().contains("exceeds the limit"));
+
+    set_notes(&mut cluster, "short");
+    assert_eq!(cluster.operation(&id).phase, Phase::Opening);
+}
+
+#[test]
+fn project_without_bind_mounts_is_backed_up_once_its_namespace_forbids_host_paths() {
+    let mut cluster = project(0);
+    let metadata = json!({"name": "default", "labels": {ENFORCE: "baseline"}});
+    cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}));
+    let id = cluster.start_operation(cluster.plan_backup(HOME_CLAIM, false));
+    let backup = cluster.operation(&id);
+    assert_eq!((backup.phase, &backup.volumes[0].in_place), (Phase::Opening, &None));
+}
+
+#[test]
+fn restore_and_move_refuse_while_another_project_writes_to_the_directory() {
+    for (path, is_refused) in
+        [("/srv/bind-0", true), ("/srv/bind-0/logs", true), ("/srv", false), ("/srv/other", false)]
+    {
+        for is_move in [false, true] {
+            let mut cluster = project(1);
+            let container =
+                json!({"name": "app", "image": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+            cluster.apply(json!({
+                "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer", "labels": {PROJECT_LABEL: "blog"}},
+                "spec": {"nodeName": "n1", "containers": [container], "volumes": [{"name": "data", "hostPath": {"path": path}}]},
+            }));
+            cluster.run();
+            let planned =
+                if is_move { cluster.plan_move("bind-0", Some("n2")) } else { cluster.plan_restore("bind-0") };
+            let id = cluster.start_operation(planned);
+            let error = cluster.operation(&id).error;
+            assert_eq!(error.is_some_and(|error| error.contains("project blog also writes")), is_refused, "{path}");
+        }
+    }
+}
