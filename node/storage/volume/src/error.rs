@@ -7,6 +7,7 @@ use std::{
 };
 
 use quorate_process::ProgramError;
+use quorate_storage::in_place::ACCEPTED_DISK;
 use thiserror::Error;
 
 /// A failure on the data path. Its text appears in the status of an operation.
@@ -34,6 +35,24 @@ pub enum VolumeError {
     /// A volume that has been created on this node is not there.
     #[error("{} is missing: mount its disk, or create the directory to go on without its data", .0.display())]
     Missing(PathBuf),
+    /// A volume in place is on another file system than before, which lacks its data.
+    #[error(
+        "the data of {} is missing, and was on the file system at {}; mount that disk, or to go on without the data, run \
+         `quorate annotate pvc {claim} {ACCEPTED_DISK}={token} --overwrite -n {namespace}`",
+        directory.display(), mount_point.display()
+    )]
+    DiskChanged {
+        /// The volume's directory.
+        directory: PathBuf,
+        /// The mount point of the earlier file system.
+        mount_point: PathBuf,
+        /// The claim's namespace.
+        namespace: Box<str>,
+        /// The claim's name.
+        claim: Box<str>,
+        /// The value that accepts the new file system.
+        token: Box<str>,
+    },
     /// A copy would leave less free space than the reserve.
     #[error(
         "the node's disk is too full: {} MiB are free, the copy needs {} MiB more, and {} MiB must stay free; \
@@ -74,6 +93,20 @@ pub enum VolumeError {
         /// The free bytes.
         free: u64,
         /// The bytes by which the new data exceeds the old.
+        needed: u64,
+    },
+    /// A copy does not fit on the disk of a volume in place, beside the old data.
+    #[error(
+        "the file system at {} is too full: {} MiB are free, and the copy needs {} MiB more beside the old data; free \
+         some space",
+        directory.display(), free >> 20, needed.div_ceil(1 << 20)
+    )]
+    NoRoomBeside {
+        /// The mount point.
+        directory: PathBuf,
+        /// The free bytes.
+        free: u64,
+        /// The bytes that remain to be written, if known.
         needed: u64,
     },
     /// A volume in place contains the node's data directory, or is inside it.

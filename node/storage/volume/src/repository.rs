@@ -18,6 +18,7 @@ mod sample;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod version;
 mod write;
 
 use std::{
@@ -28,29 +29,29 @@ use std::{
 use quorate_proto::rpc::volume::{BackupSnapshot, TargetCredentials};
 use quorate_storage::backup_target::location::Location;
 use serde::Deserialize;
+use tokio::sync::OnceCell;
 use zeroize::Zeroizing;
 
-use self::{cache::Cache, command::Limit};
+use self::cache::Cache;
 pub use self::{
     error::RepositoryError,
     key::own_password,
     snapshot::{
-        COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, next_sequence, operation_tag, parse_list, to_backups,
+        COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, namespace_identity_tag, next_sequence, operation_tag,
+        parse_list, to_backups, used_tag,
     },
+    version::Version,
     write::{Source, WrittenSnapshot},
 };
 
-/// Deadline for opening a repository. A user may be waiting for it.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Time for which restic may be idle while it opens a repository. A user may be waiting for that.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Deadline for a call that reads or writes only small files.
+/// The same for a call that reads or writes only small files.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A transfer fails when it has made no progress for this long.
+/// The same for a transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Deadline for a program whose output shows no progress.
-const UNOBSERVED_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// A repository, which need not exist yet.
 #[derive(Debug, Clone)]
@@ -60,6 +61,7 @@ pub struct Repository {
     cache: Cache,
     program: String,
     process_lock: Option<PathBuf>,
+    version: OnceCell<Version>,
 }
 
 /// An entry of `restic key list`.
@@ -75,7 +77,14 @@ impl Repository {
     #[must_use]
     pub fn new(location: Location, credentials: TargetCredentials, cache: &Path) -> Self {
         let cache = Cache::new(cache, &location);
-        Self { location, credentials, cache, program: "restic".to_owned(), process_lock: None }
+        Self {
+            location,
+            credentials,
+            cache,
+            program: "restic".to_owned(),
+            process_lock: None,
+            version: OnceCell::new(),
+        }
     }
 
     /// Makes restic hold a shared `flock` on `file`. See [`quorate_process::Program::shared_lock`].
@@ -90,42 +99,41 @@ impl Repository {
         &self.location
     }
 
-    /// Checks that the repository exists and accepts the password.
+    /// Finds out which key has the password, unless this machine knows. Later calls try it first, which saves a
+    /// derivation for each other key.
+    ///
+    /// Only a writer may call it, because restic 0.14 takes a lock for this despite `--no-lock`.
     ///
     /// # Errors
-    /// Fails if it does not, or does not answer within 20 s.
-    pub async fn open(&self) -> Result<(), RepositoryError> {
-        let output = self.run(&["key", "list", "--no-lock", "--json"], Limit::Total(OPEN_TIMEOUT)).await?;
-        let keys: Vec<ListedKey> = serde_json::from_str(&output)?;
-        // Later calls try this key first, which saves a derivation for each other key.
+    /// Fails if the repository cannot be opened. A lock is no failure.
+    pub async fn find_own_key(&self) -> Result<(), RepositoryError> {
+        if self.cache.key_hint().await?.is_some() {
+            return Ok(());
+        }
+        let keys: Vec<ListedKey> = match self.run(&["key", "list", "--no-lock", "--json"], OPEN_TIMEOUT).await {
+            Err(RepositoryError::Locked { .. }) => return Ok(()),
+            listed => serde_json::from_str(&listed?)?,
+        };
         if let Some(key) = keys.iter().find(|key| key.current) {
             self.cache.set_key_hint(&key.id).await?;
         }
         Ok(())
     }
 
-    /// Like [`Self::open`], but does nothing if this machine has opened the repository before.
-    ///
-    /// # Errors
-    /// Fails like [`Self::open`].
-    pub async fn open_once(&self) -> Result<(), RepositoryError> {
-        if self.cache.key_hint().await?.is_some() { Ok(()) } else { self.open().await }
-    }
-
     /// Returns the digest of the master key, which identifies the repository.
     ///
     /// # Errors
-    /// Fails like [`Self::open`].
+    /// Fails unless the repository exists, answers, and accepts the password.
     pub async fn fingerprint(&self) -> Result<String, RepositoryError> {
         let arguments = ["cat", "masterkey", "--no-lock", "--quiet"];
-        let output = Zeroizing::new(self.run(&arguments, Limit::Total(OPEN_TIMEOUT)).await?);
+        let output = Zeroizing::new(self.run(&arguments, OPEN_TIMEOUT).await?);
         key::fingerprint(&output)
     }
 
     /// Checks that this is the repository that had `fingerprint`.
     ///
     /// # Errors
-    /// Fails if it is missing or has been replaced, or like [`Self::open`].
+    /// Fails if it is missing or has been replaced, or like [`Self::fingerprint`].
     pub async fn check_identity(&self, fingerprint: &str) -> Result<(), RepositoryError> {
         let location = self.location.to_string();
         match self.fingerprint().await {
@@ -141,7 +149,7 @@ impl Repository {
     /// # Errors
     /// Fails if one exists, or the target cannot be reached or written.
     pub async fn create(&self) -> Result<(), RepositoryError> {
-        self.run(&["init"], Limit::Total(METADATA_TIMEOUT)).await.map(drop)
+        self.run(&["init"], METADATA_TIMEOUT).await.map(drop)
     }
 
     /// Lets another password open the repository.
@@ -151,7 +159,7 @@ impl Repository {
     pub async fn add_key(&self, password: &str) -> Result<(), RepositoryError> {
         let mut call = self.call(&["key", "add", "--user", "node", "--host", "quorate"]).await?;
         call.add_secret_option("--new-password-file", password)?;
-        call.run(Limit::Total(METADATA_TIMEOUT)).await.map(drop)
+        call.run(METADATA_TIMEOUT).await.map(drop)
     }
 
     /// Lists all snapshots by their time, including those that are not complete.
@@ -159,7 +167,7 @@ impl Repository {
     /// # Errors
     /// Fails if the repository cannot be opened or read.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>, RepositoryError> {
-        let output = self.run(&["snapshots", "--no-lock", "--json"], Limit::Total(METADATA_TIMEOUT)).await?;
+        let output = self.run(&["snapshots", "--no-lock", "--json"], METADATA_TIMEOUT).await?;
         Ok(parse_list(&output)?)
     }
 
@@ -181,7 +189,7 @@ impl Repository {
         for batch in ids.chunks(BATCH) {
             let mut arguments = vec!["forget", "--"];
             arguments.extend(batch.iter().map(SnapshotId::as_str));
-            self.run(&arguments, Limit::Total(STALL_TIMEOUT)).await?;
+            self.run(&arguments, STALL_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -193,10 +201,10 @@ impl Repository {
     pub async fn prune(&self) -> Result<(), RepositoryError> {
         // Repacking writes before it deletes. The limit bounds that space, and the time for which the
         // namespace's backups wait.
-        self.call(&["prune", "--max-repack-size", "1G"]).await?.run_while_progressing().await
+        self.call(&["prune", "--max-repack-size", "1G"]).await?.run_quietly().await
     }
 
-    async fn run(&self, arguments: &[&str], limit: Limit) -> Result<String, RepositoryError> {
+    async fn run(&self, arguments: &[&str], limit: Duration) -> Result<String, RepositoryError> {
         self.call(arguments).await?.run(limit).await
     }
 }

@@ -28,7 +28,13 @@ use tokio::{
     net::{UnixListener, UnixStream},
 };
 
-use crate::{error::VolumeError, files, layout::WorkDir, manifest::Activity};
+use crate::{
+    error::VolumeError,
+    files,
+    files::WORKSPACE,
+    layout::WorkDir,
+    manifest::{Activity, still::StillDirectory},
+};
 
 /// The options of every copy. They keep all metadata, and compare times to the nanosecond.
 const OPTIONS: &[&str] = &[
@@ -106,6 +112,8 @@ pub(crate) enum Selection {
 
 /// One copy into the staged directory of a volume.
 pub(crate) struct Pull<'a> {
+    /// The directories whose contents are left out.
+    pub skipped: &'a [StillDirectory],
     pub work: &'a WorkDir,
     pub name: &'a str,
     pub selection: Selection,
@@ -176,6 +184,10 @@ impl Pull<'_> {
 
     fn receiver(&self, remote_shell: &str, destination: &Path) -> Program {
         let mut rsync = self.work.program("rsync", OPTIONS).args(["--rsh", remote_shell]);
+        rsync = rsync.arg(format!("--exclude=/{WORKSPACE}"));
+        for directory in self.skipped {
+            rsync = rsync.arg(format!("--exclude={}", Path::new("/").join(&directory.path).join("*").display()));
+        }
         let only_small_files = format!("--max-size={SMALL_FILE}");
         match &self.selection {
             Selection::Initial => rsync = rsync.args(["--inplace", "--whole-file"]).arg(only_small_files),

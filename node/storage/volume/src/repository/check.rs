@@ -24,6 +24,6 @@ impl Repository {
         // restic starts with an empty cache, which it leaves behind when it is killed.
         let own_cache = tempfile::tempdir_in(self.cache.temporary_directory())?;
         call.program = call.program.env("RESTIC_CACHE_DIR", own_cache.path());
-        call.run_while_progressing().await
+        call.run_quietly().await
     }
 }

@@ -15,7 +15,7 @@ use quorate_process::{Exit, Program, ProgramError, is_installed};
 use quorate_storage::backup_target::location::Backend;
 use tempfile::TempDir;
 
-use super::{Repository, RepositoryError, STALL_TIMEOUT};
+use super::{Repository, RepositoryError, STALL_TIMEOUT, Version, error::TIMED_OUT};
 
 /// The time that an interrupted restic gets to remove its lock.
 const GRACE: Duration = Duration::from_secs(5);
@@ -26,8 +26,8 @@ const MAX_OUTPUT: usize = 32 << 20;
 /// Maximum size of one line of a transfer's output.
 const MAX_LINE: usize = 64 << 10;
 
-/// The exit codes of restic and `timeout`, which [`RepositoryError::from_exit`] classifies.
-const EXIT_CODES: &[i32] = &[1, 2, 3, 10, 11, 12, 124, 130];
+/// The exit codes of restic, which [`RepositoryError::from_exit`] classifies.
+const EXIT_CODES: &[i32] = &[1, 2, 3, 10, 11, 12, 130];
 
 /// The variables that describe the machine's network.
 const INHERITED: [&str; 8] =
@@ -38,29 +38,6 @@ const SSH_OPTIONS: &str = "-F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes -
     -o GlobalKnownHostsFile=/dev/null -o UpdateHostKeys=no -o ConnectTimeout=15 -o ServerAliveInterval=15 \
     -o ServerAliveCountMax=8";
 
-/// The deadline of a call.
-#[derive(Clone, Copy)]
-pub(super) enum Limit {
-    /// For the whole call.
-    Total(Duration),
-    /// For the time between two lines that show progress.
-    Stall(Duration),
-}
-
-impl Limit {
-    fn apply(self, mut program: Program) -> Program {
-        match self {
-            Self::Stall(limit) => program.timeout(limit),
-            Self::Total(limit) => {
-                // Since 0.17, restic retries even a wrong S3 key for 15 minutes. When `timeout`
-                // interrupts it, its messages still reach the error.
-                program.wrap("timeout", &["-s", "INT", &limit.as_secs().to_string()]);
-                program.timeout(limit + GRACE)
-            }
-        }
-    }
-}
-
 /// A prepared call.
 pub(super) struct Call<'a> {
     repository: &'a Repository,
@@ -69,11 +46,23 @@ pub(super) struct Call<'a> {
 }
 
 impl Repository {
-    /// Prepares a call of restic.
-    pub(super) async fn call(&self, arguments: &[&str]) -> Result<Call<'_>, RepositoryError> {
+    /// Returns the release of restic.
+    ///
+    /// # Errors
+    /// Fails if it is missing or too old.
+    pub async fn version(&self) -> Result<Version, RepositoryError> {
         if !is_installed(&self.program) {
             return Err(RepositoryError::NotInstalled { program: "restic", package: "restic" });
         }
+        let ask =
+            async || Program::new(&self.program).arg("version").run().await.map(|exit| Version::parse(&exit.stdout));
+        let version = *self.version.get_or_try_init(ask).await?;
+        if version < Version::OLDEST { Err(RepositoryError::TooOld(version)) } else { Ok(version) }
+    }
+
+    /// Prepares a call of restic.
+    pub(super) async fn call(&self, arguments: &[&str]) -> Result<Call<'_>, RepositoryError> {
+        let version = self.version().await?;
         self.cache.create().await?;
         let mut program = Program::new(&self.program)
             .args(arguments)
@@ -107,6 +96,9 @@ impl Repository {
         }
         if self.location.backend() == Backend::Sftp {
             call.add_ssh_command()?;
+            if version.detects_layout() {
+                call.program.prepend_args(&["--option", "sftp.layout=default"]);
+            }
         }
         Ok(call)
     }
@@ -147,33 +139,21 @@ impl Call<'_> {
         Ok(path)
     }
 
-    /// Runs restic, and returns its standard output.
-    pub(super) async fn run(self, limit: Limit) -> Result<String, RepositoryError> {
-        let outcome = limit.apply(self.program).max_output(MAX_OUTPUT).run().await;
+    /// Runs restic until it ends or has been idle for `limit`, and returns its standard output.
+    pub(super) async fn run(self, limit: Duration) -> Result<String, RepositoryError> {
+        let outcome = self.program.idle_timeout(limit).max_output(MAX_OUTPUT).run().await;
         classify(self.repository, outcome)
     }
 
     /// Runs restic, and passes each line to `on_line`, which returns whether it shows progress.
-    pub(super) async fn run_lines(
-        self,
-        limit: Limit,
-        on_line: impl FnMut(&str) -> bool + Send,
-    ) -> Result<(), RepositoryError> {
-        let outcome = limit.apply(self.program).max_output(MAX_LINE).run_lines(on_line).await;
+    pub(super) async fn run_lines(self, on_line: impl FnMut(&str) -> bool + Send) -> Result<(), RepositoryError> {
+        let outcome = self.program.idle_timeout(STALL_TIMEOUT).max_output(MAX_LINE).run_lines(on_line).await;
         classify(self.repository, outcome).map(drop)
     }
 
-    /// Runs a command of restic that shows its progress as text.
-    pub(super) async fn run_while_progressing(self) -> Result<(), RepositoryError> {
-        let mut previous = String::new();
-        let on_line = |line: &str| {
-            // A progress line starts with the elapsed time, which also advances while restic hangs.
-            let state = line.split_once("] ").map_or(line, |(_elapsed, state)| state);
-            let has_changed = state != previous;
-            state.clone_into(&mut previous);
-            has_changed
-        };
-        self.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
+    /// Runs a long command of restic whose output is of no use.
+    pub(super) async fn run_quietly(self) -> Result<(), RepositoryError> {
+        self.run_lines(|_| false).await
     }
 }
 
@@ -181,7 +161,10 @@ fn classify(repository: &Repository, outcome: Result<Exit, ProgramError>) -> Res
     match outcome {
         Ok(exit) if exit.code == 0 => Ok(exit.stdout),
         Ok(exit) => Err(RepositoryError::from_exit(repository.location.as_str(), exit.code, &exit.stderr)),
-        Err(ProgramError::Timeout { seconds, .. }) => Err(RepositoryError::stalled(seconds)),
+        // Since 0.17, restic retries even a wrong S3 key for 15 minutes, and only its messages tell why.
+        Err(ProgramError::Timeout { stderr, .. }) => {
+            Err(RepositoryError::from_exit(repository.location.as_str(), TIMED_OUT, &stderr))
+        }
         Err(error) => Err(error.into()),
     }
 }

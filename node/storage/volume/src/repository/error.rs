@@ -9,24 +9,31 @@ use quorate_process::{ProgramError, one_line};
 use serde::Deserialize;
 use thiserror::Error;
 
+use super::Version;
+
 /// Maximum length of restic's messages in an error, in bytes.
 const MAX_DETAIL: usize = 600;
 
-/// The exit code of `timeout` when the deadline has passed.
-const TIMED_OUT: i32 = 124;
+/// Stands for the exit code of a restic that was ended because it was idle.
+pub(super) const TIMED_OUT: i32 = 124;
 
 /// Messages that mean that the target has no repository, after "unable to open config file".
 const ABSENT: [&str; 4] =
     ["no such file or directory", "file does not exist", "key does not exist", "bucket does not exist"];
 
 /// Messages about contents that differ from what was written.
-const CORRUPT: [&str; 5] = [
+const CORRUPT: [&str; 6] = [
+    "unexpected pack id",
+    "pack header size does not match",
     "ciphertext verification failed",
     "id does not match",
     "invalid data returned",
-    "not found in index",
-    "not found in repository",
+    "unexpected file size",
 ];
+
+/// Messages about data that is missing. They also follow from an index that the server has not delivered.
+const MISSING: [&str; 5] =
+    ["not found in index", "not found in repository", "could not be found", "does not exist", "not found in any pack"];
 
 /// The terminal code with which restic starts some lines, even in a pipe.
 const CLEAR_LINE: &str = "\x1b[2K";
@@ -74,6 +81,12 @@ pub enum RepositoryError {
         /// Its Debian package.
         package: &'static str,
     },
+    /// restic is older than [`Version::OLDEST`].
+    #[error(
+        "restic {0} is too old; install {oldest} or later, for example with `restic self-update` or from restic.net",
+        oldest = Version::OLDEST
+    )]
+    TooOld(Version),
     /// No key of the repository has this password.
     #[error("the password does not open the backup repository {location}; use the one that it was created with")]
     WrongPassword {
@@ -131,6 +144,20 @@ pub enum RepositoryError {
         /// restic's messages.
         detail: String,
     },
+    /// The target answers, but does not deliver a file. That says nothing about the data.
+    #[error(
+        "the backup target refuses to deliver data: {detail}; check its limits, such as a download cap, and its bill"
+    )]
+    Refused {
+        /// restic's messages.
+        detail: String,
+    },
+    /// The target accepts no more data.
+    #[error("the backup target is full, or its quota is used up: {detail}; free some space on it")]
+    TargetFull {
+        /// restic's messages.
+        detail: String,
+    },
     /// The target or this machine has no free space.
     #[error("the backup target or the local disk is full: {detail}; free some space")]
     DiskFull {
@@ -184,10 +211,6 @@ impl RepositoryError {
         matches!(self, Self::Unreachable { .. } | Self::Locked { .. })
     }
 
-    pub(super) fn stalled(seconds: u64) -> Self {
-        Self::Unreachable { detail: format!("restic made no progress for {seconds} s") }
-    }
-
     /// Classifies a failed call of restic.
     #[must_use]
     pub fn from_exit(location: &str, code: i32, stderr: &str) -> Self {
@@ -214,16 +237,23 @@ impl RepositoryError {
             _ if has(&["unable to open config file"]) && has(&ABSENT) => Self::NoRepository { location },
             _ if is_missing_snapshot => Self::NoSnapshot { detail },
             _ if has(&CORRUPT) => Self::Damaged { detail },
+            // The protocol's version 3 has no other code for a full disk or an exceeded quota.
+            _ if has(&["save(<"]) && (has(&FULL) || has(&["ssh_fx_failure"])) => Self::TargetFull { detail },
             _ if has(&FULL) => Self::DiskFull { detail },
             _ if has(&DENIED) => Self::Denied { detail },
             TIMED_OUT => Self::Unreachable { detail: format!("restic got no answer in time: {detail}") },
             _ if has(&UNREACHABLE) => Self::Unreachable { detail },
-            // A check also says this after a network failure, so it comes last.
-            _ if has(&["repository contains errors"]) => Self::Damaged { detail },
-            _ if has(&["<data/"]) && has(&ABSENT) => Self::Damaged { detail },
+            _ if lowercase.split("load(<").skip(1).any(is_refusal) => Self::Refused { detail },
+            _ if has(&MISSING) || (has(&["<data/"]) && has(&ABSENT)) => Self::Damaged { detail },
             _ => Self::Failed { code, detail },
         }
     }
+}
+
+/// Returns whether a read has failed although its file may exist. `message` starts with the file's name.
+fn is_refusal(message: &str) -> bool {
+    (message.contains("returned error") || message.contains(") failed:"))
+        && !ABSENT.iter().any(|phrase| message.contains(phrase))
 }
 
 /// Returns restic's messages on one line, without JSON framing and control characters.
@@ -267,6 +297,21 @@ mod tests {
             (12, "signal terminated received, cleaning up\nFatal: wrong password or no key found", "Unreachable"),
             (124, "Fatal: failed to load snapshot 888d4f75: context canceled", "Unreachable"),
             (1, "Fatal: /timeout is damaged", "Failed"),
+            (
+                1,
+                "Load(<data/9f>, 0, 0) returned error, retrying: cap exceeded\nFatal: repository contains errors",
+                "Refused",
+            ),
+            (
+                1,
+                "Load(<index/9f>, 0, 0) returned error, retrying: Slow Down\nerror: tree 1a not found in index",
+                "Refused",
+            ),
+            (1, "Load(<data/9f>, 0, 0) returned error, retrying: file does not exist", "Damaged"),
+            (1, "pack 9f: does not exist\nFatal: repository contains errors", "Damaged"),
+            (1, "pack 9f: unexpected file size: got 1, expected 9\nFatal: repository contains errors", "Damaged"),
+            (1, "Fatal: repository contains errors", "Failed"),
+            (1, r#"Save(<data/9f>) returned error, retrying: Write: sftp: "Failure" (SSH_FX_FAILURE)"#, "TargetFull"),
         ];
         for (code, stderr, expected) in cases {
             let error = format!("{:?}", RepositoryError::from_exit("/timeout", code, stderr));

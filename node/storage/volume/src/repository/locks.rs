@@ -9,7 +9,7 @@ use std::io;
 use quorate_fs::if_exists;
 use serde::Deserialize;
 
-use super::{METADATA_TIMEOUT, Repository, RepositoryError, command::Limit};
+use super::{METADATA_TIMEOUT, Repository, RepositoryError};
 
 /// Maximum number of locks that are read. Each takes a call of restic.
 const MAX_LOCKS: usize = 64;
@@ -55,7 +55,7 @@ impl Repository {
     /// # Errors
     /// Fails if the repository cannot be opened or written.
     pub async fn remove_stale_locks(&self) -> Result<(), RepositoryError> {
-        let limit = Limit::Total(METADATA_TIMEOUT);
+        let limit = METADATA_TIMEOUT;
         let ids = self.run(&["list", "locks", "--no-lock", "--quiet"], limit).await?;
         let ids: Vec<&str> = ids.lines().take(MAX_LOCKS).collect();
         let mut holders = Vec::new();

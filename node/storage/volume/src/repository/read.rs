@@ -8,14 +8,12 @@ use quorate_proto::rpc::volume::Progress;
 use quorate_storage::volume_operation::Sample;
 use serde::Deserialize;
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncWrite, AsyncWriteExt as _},
     net::unix::pipe,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
-use super::{
-    Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, UNOBSERVED_TIMEOUT, command::Limit, sample::Sampler,
-};
+use super::{Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, sample::Sampler};
 
 /// The shortest time between two measurements of a running restore.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,9 +23,6 @@ const FILES_PER_SECOND: u64 = 10_000;
 
 /// The largest number of files that a scheduled test restores all of. Each costs the node a write.
 const MAX_WHOLE_FILES: u64 = 10_000;
-
-/// The bytes per second that even a slow disk reads.
-const MIN_READ_RATE: u64 = 5 << 20;
 
 /// A line of `restic ls --json` about a regular file. The others have no size.
 #[derive(Deserialize)]
@@ -43,12 +38,10 @@ struct Statistics {
 }
 
 /// The state of a directory that is being restored.
-#[derive(Default, PartialEq, Eq)]
+#[derive(Default)]
 struct Measurement {
     files: u64,
     bytes: u64,
-    /// The latest ctime. restic allocates a file's blocks before it fills them.
-    changed: u64,
 }
 
 impl Repository {
@@ -77,13 +70,13 @@ impl Repository {
             }
             true
         };
-        call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await
+        call.run_lines(on_line).await
     }
 
     /// Returns the size that `restic stats` reports with these arguments.
     pub(super) async fn total_size(&self, arguments: &[&str]) -> Result<u64, RepositoryError> {
         let arguments = [&["stats", "--no-lock", "--json"][..], arguments].concat();
-        Ok(parse_statistics(&self.run(&arguments, Limit::Total(STALL_TIMEOUT)).await?)?.total_size)
+        Ok(parse_statistics(&self.run(&arguments, STALL_TIMEOUT).await?)?.total_size)
     }
 
     /// Restores directories of a snapshot into the empty, private directory `target`, and compares the restored
@@ -121,7 +114,7 @@ impl Repository {
                 return Ok(None);
             }
             let on_bytes = |bytes: u64| on_progress(Progress { done_bytes: bytes.min(total_bytes), total_bytes });
-            self.restore_paths(id, &paths, Some(total_bytes), target, &on_bytes).await?;
+            self.restore_paths(id, &paths, true, target, &on_bytes).await?;
             // restic reports success for a path that matches nothing.
             for path in paths {
                 let restored = target.join(path.trim_start_matches('/'));
@@ -133,41 +126,30 @@ impl Repository {
         })
     }
 
-    /// Runs `restic restore` for the absolute paths in a snapshot. With `verified_bytes`, which is their size, it then
-    /// reads them back. Returns whether it has kept holes.
+    /// Runs `restic restore` for the absolute paths in a snapshot. With `verifies`, it then reads them back.
+    /// Returns whether it has kept holes.
     async fn restore_paths(
         &self,
         id: &SnapshotId,
         paths: &[String],
-        verified_bytes: Option<u64>,
+        verifies: bool,
         target: &Path,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<bool, RepositoryError> {
         self.cache.trim().await?;
-        let restores_holes = self.restores_holes().await?;
+        let restores_holes = self.version().await?.restores_holes();
         let mut call = self.call(&["restore", "--no-lock", id.as_str(), "--target"]).await?;
         call.program = call.program.arg(target).args(restores_holes.then_some("--sparse"));
-        call.program = call.program.args(verified_bytes.map(|_| "--verify"));
-        // Reading the files back changes none of them, which must not count as a stall.
-        let stall_limit = STALL_TIMEOUT + Duration::from_secs(verified_bytes.unwrap_or(0) / MIN_READ_RATE);
+        call.program = call.program.args(verifies.then_some("--verify"));
         call.program = call.program.args(paths.iter().map(|path| format!("--include={path}")));
         tokio::select! {
-            restored = call.run_lines(Limit::Stall(UNOBSERVED_TIMEOUT), |_| true) => restored.map(|()| restores_holes),
-            stalled = watch_restore(target, stall_limit, on_progress) => Err(stalled),
+            restored = call.run_quietly() => restored.map(|()| restores_holes),
+            failure = watch_restore(target, on_progress) => Err(failure),
         }
     }
 
-    /// Returns whether restic restores holes, which it does since 0.15. Otherwise a restore needs the
-    /// whole [`Self::restore_size`] until its end.
-    ///
-    /// # Errors
-    /// Fails if restic cannot be run.
-    pub async fn restores_holes(&self) -> Result<bool, RepositoryError> {
-        Ok(self.run(&["restore", "--help"], Limit::Total(STALL_TIMEOUT)).await?.contains("--sparse"))
-    }
-
-    /// Restores top-level directories of a snapshot into the empty, private directory `target`, without
-    /// syncing them. `on_progress` gets the number of bytes that are written.
+    /// Restores top-level directories of a snapshot into the private directory `target`, without syncing them. It
+    /// must be empty unless restic [resumes](super::Version::resumes_restores). `on_progress` gets the number of bytes that are written.
     ///
     /// # Errors
     /// Fails if the snapshot cannot be read, lacks a directory, or a file cannot be written.
@@ -180,7 +162,7 @@ impl Repository {
     ) -> BoxFuture<'a, Result<(), RepositoryError>> {
         Box::pin(async move {
             let paths: Vec<String> = directories.iter().map(|name| format!("/{name}")).collect();
-            let restores_holes = self.restore_paths(id, &paths, None, target, on_progress).await?;
+            let restores_holes = self.restore_paths(id, &paths, false, target, on_progress).await?;
             for name in directories {
                 // A symbolic link in its place would become a pod's mount of any path on the node.
                 let metadata = quorate_fs::if_exists(tokio::fs::symlink_metadata(target.join(name)).await)?;
@@ -204,7 +186,7 @@ impl Repository {
             .args([";", "-exec", "fallocate", "--dig-holes", "{}", ";", "-exec", "touch", "-r"])
             .arg(times.path())
             .args(["{}", ";"]);
-        let exit = find.timeout(UNOBSERVED_TIMEOUT).low_priority().shared_lock(self.process_lock.clone()).run().await?;
+        let exit = find.idle_timeout(STALL_TIMEOUT).low_priority().shared_lock(self.process_lock.clone()).run().await?;
         if !exit.stderr.is_empty() {
             tracing::warn!(error = %one_line(&exit.stderr), "some restored files keep their zeros instead of holes");
         }
@@ -226,16 +208,10 @@ impl Repository {
         let mut call = self.call(&["dump", "--no-lock", "--quiet", id.as_str(), &path]).await?;
         call.program = call.program.stdout(sender.into_blocking_fd()?);
         let copy = async {
-            let mut buffer = vec![0; 64 << 10];
-            loop {
-                let read = timeout(STALL_TIMEOUT, receiver.read(&mut buffer)).await;
-                match read.map_err(|_| RepositoryError::stalled(STALL_TIMEOUT.as_secs()))?? {
-                    0 => return Ok::<(), RepositoryError>(output.flush().await?),
-                    length => output.write_all(&buffer[..length]).await?,
-                }
-            }
+            tokio::io::copy(&mut receiver, &mut output).await?;
+            Ok::<(), RepositoryError>(output.flush().await?)
         };
-        tokio::try_join!(call.run(Limit::Stall(UNOBSERVED_TIMEOUT)), copy).map(drop)
+        tokio::try_join!(call.run(STALL_TIMEOUT), copy).map(drop)
     }
 }
 
@@ -245,32 +221,25 @@ fn parse_statistics(output: &str) -> serde_json::Result<Statistics> {
     Statistics::deserialize(&mut serde_json::Deserializer::from_str(&output[start..]))
 }
 
-/// Reports the progress of a restore, which restic 0.14 does not print. Returns when it has stalled.
-async fn watch_restore(target: &Path, stall_limit: Duration, on_progress: &(dyn Fn(u64) + Sync)) -> RepositoryError {
-    let mut previous = Measurement::default();
-    let mut unchanged_for = Duration::ZERO;
-    while unchanged_for < stall_limit {
-        let delay = MEASURE_INTERVAL + Duration::from_secs(previous.files / FILES_PER_SECOND);
-        sleep(delay).await;
-        let current = match measure(target).await {
+/// Reports the progress of a restore, which restic 0.14 does not print. Returns only if that fails.
+async fn watch_restore(target: &Path, on_progress: &(dyn Fn(u64) + Sync)) -> RepositoryError {
+    let mut latest = Measurement::default();
+    loop {
+        sleep(MEASURE_INTERVAL + Duration::from_secs(latest.files / FILES_PER_SECOND)).await;
+        latest = match measure(target).await {
             Ok(current) => current,
             Err(error) => return error,
         };
-        unchanged_for = if current == previous { unchanged_for + delay } else { Duration::ZERO };
-        on_progress(current.bytes);
-        previous = current;
+        on_progress(latest.bytes);
     }
-    RepositoryError::stalled(stall_limit.as_secs())
 }
 
 async fn measure(target: &Path) -> Result<Measurement, RepositoryError> {
-    let find = Program::new("find").arg(target).args(["-printf", "%b %Cs\\n"]);
+    let find = Program::new("find").arg(target).args(["-printf", "%b\\n"]);
     let mut measurement = Measurement::default();
-    let add = |line: &str| {
-        let (blocks, changed) = line.split_once(' ').unwrap_or_default();
+    let add = |blocks: &str| {
         measurement.files += 1;
         measurement.bytes += blocks.parse::<u64>().unwrap_or(0) * 512;
-        measurement.changed = measurement.changed.max(changed.parse().unwrap_or(0));
         true
     };
     // restic replaces some files while `find` lists them.

@@ -33,8 +33,14 @@ const RESTORED: &str = "restored=";
 const CLUSTER: &str = "cluster=";
 const SEQUENCE: &str = "sequence=";
 const REVISION: &str = "revision=";
+/// The start of the tag with the identity of the namespace.
+const NAMESPACE_IDENTITY: &str = "namespace-identity=";
+
 /// The start of the tag with the size of a snapshot's files.
 const SIZE: &str = "size=";
+
+/// The start of the tag `used=CLAIM:BYTES`, with the size of one volume's files.
+const USED: &str = "used=";
 
 /// Maximum length of an object's name.
 const MAX_NAME: usize = 253;
@@ -197,9 +203,14 @@ impl Snapshot {
         self.tags.iter().filter_map(move |tag| tag.strip_prefix(prefix))
     }
 
+    /// Returns the rest of the tag that starts with `prefix` and a claim's name.
+    fn of_claim<'a>(&'a self, prefix: &'a str, claim: &str) -> Option<&'a str> {
+        self.values(prefix).find_map(|tag| tag.strip_prefix(claim)?.strip_prefix(':'))
+    }
+
     /// Returns what was recorded of a claim. An invalid tag must not hide the backup's data, so it counts as none.
     fn metadata(&self, claim: &str) -> Option<ClaimMetadata> {
-        let encoded = self.values(METADATA).find_map(|tag| tag.strip_prefix(claim)?.strip_prefix(':'))?;
+        let encoded = self.of_claim(METADATA, claim)?;
         serde_json::from_slice(&BASE64URL_NOPAD.decode(encoded.as_bytes()).ok()?).ok()
     }
 
@@ -217,6 +228,7 @@ impl Snapshot {
         for volume in &mut volumes {
             volume.is_restored = self.values(RESTORED).any(|claim| claim == volume.claim);
             volume.metadata = self.metadata(&volume.claim);
+            volume.used_bytes = self.of_claim(USED, &volume.claim).and_then(|bytes| bytes.parse().ok());
         }
         Some(BackupSnapshot {
             id: self.id.to_string(),
@@ -228,6 +240,8 @@ impl Snapshot {
             sequence: self.sequence(),
             revision: self.revision(),
             bytes: self.bytes(),
+            namespace_identity: self.values(NAMESPACE_IDENTITY).find(|id| is_object_name(id)).map(str::to_owned),
+            is_of_earlier_namespace: false,
         })
     }
 }
@@ -261,6 +275,18 @@ pub fn operation_tag(operation: &str) -> String {
     format!("{OPERATION}{operation}")
 }
 
+/// Returns the tag with the identity of a backup's namespace.
+#[must_use]
+pub fn namespace_identity_tag(identity: &str) -> String {
+    format!("{NAMESPACE_IDENTITY}{identity}")
+}
+
+/// Returns the tag with the size of the files of one claim.
+#[must_use]
+pub fn used_tag(claim: &str, bytes: u64) -> String {
+    format!("{USED}{claim}:{bytes}")
+}
+
 pub(super) fn size_tag(bytes: u64) -> String {
     format!("{SIZE}{bytes}")
 }
@@ -278,7 +304,7 @@ pub fn backup_tags(
     if is_scheduled {
         tags.push(SCHEDULED.to_owned());
     }
-    for BackedUpVolume { claim, directory, requested_bytes, class, is_restored, metadata } in volumes {
+    for BackedUpVolume { claim, directory, requested_bytes, class, is_restored, metadata, .. } in volumes {
         // restic selects snapshots only by whole tags.
         tags.push(format!("claim={claim}"));
         let bytes = (*requested_bytes).min(i64::MAX.cast_unsigned());

@@ -23,13 +23,13 @@ async fn keys_open_the_repository_and_failures_are_typed() {
     let root = tempfile::tempdir().unwrap();
     let (administrator, node) = (repository(&root, "secret"), repository(&root, "derived"));
     let without_restic = Repository { program: "restic-absent".to_owned(), ..node.clone() };
-    assert!(matches!(without_restic.open().await, Err(RepositoryError::NotInstalled { .. })));
-    assert!(matches!(node.open().await, Err(RepositoryError::NoRepository { .. })));
+    assert!(matches!(without_restic.find_own_key().await, Err(RepositoryError::NotInstalled { .. })));
+    assert!(matches!(node.find_own_key().await, Err(RepositoryError::NoRepository { .. })));
     assert!(matches!(node.check_identity("any").await, Err(RepositoryError::Missing { .. })));
     administrator.create().await.unwrap();
-    assert!(matches!(node.open().await, Err(RepositoryError::WrongPassword { .. })));
+    assert!(matches!(node.find_own_key().await, Err(RepositoryError::WrongPassword { .. })));
     administrator.add_key("derived").await.unwrap();
-    node.open().await.unwrap();
+    node.find_own_key().await.unwrap();
     node.check_identity(&administrator.fingerprint().await.unwrap()).await.unwrap();
     assert!(matches!(node.check_identity("other").await, Err(RepositoryError::Replaced { .. })));
 
@@ -68,15 +68,22 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
             annotations: [("note".to_owned(), "a, \"b\"\né".to_owned())].into(),
             ..ClaimMetadata::default()
         }),
+        used_bytes: None,
     };
     let provenance = Provenance { cluster: "c1".to_owned(), sequence: 3, revision: Some(9) };
     let tags = backup_tags("op1", true, &provenance, slice::from_ref(&described));
     let directories = ["pvc-1".to_owned(), "pvc-2".to_owned()];
     let deleted_parent = SnapshotId::parse("deadbeef");
-    let source = Source { root: root.path(), directories: &directories, tags: &tags, parent: deleted_parent.as_ref() };
+    let source = Source {
+        root: root.path(),
+        directories: &directories,
+        tags: &tags,
+        parent: deleted_parent.as_ref(),
+        includes_mounts: false,
+    };
     let written = repository.back_up(source, &|_| {}).await.unwrap();
     assert_eq!(repository.backups("c2").await.unwrap(), []);
-    let id = repository.mark_complete(&written).await.unwrap();
+    let id = repository.mark_complete(&written, &[]).await.unwrap();
     let backups = repository.backups("c2").await.unwrap();
     assert_eq!(backups.len(), 1);
     assert_eq!(backups[0].id, id.as_str());
@@ -112,7 +119,8 @@ async fn six_corrupt_bytes_fail_the_check_and_the_test_restore() {
     fs::write(volume.join("photo"), noise.flat_map(|block| block.as_ref().to_vec()).collect::<Vec<u8>>()).unwrap();
     fs::write(volume.join("a, $b \"c\" "), "small").unwrap();
     let directories = ["pvc-1".to_owned()];
-    let source = Source { root: root.path(), directories: &directories, tags: &[], parent: None };
+    let source =
+        Source { root: root.path(), directories: &directories, tags: &[], parent: None, includes_mounts: false };
     let id = repository.back_up(source, &|_| {}).await.unwrap().id;
     let test = async |sample_bytes: Option<u64>| {
         let sample = sample_bytes.map(|bytes| Sample { bytes, seed: 0 });
@@ -133,4 +141,23 @@ async fn six_corrupt_bytes_fail_the_check_and_the_test_restore() {
     fs::write(&pack, contents).unwrap();
     assert!(matches!(repository.check(Share::ALL).await, Err(RepositoryError::Damaged { .. })));
     assert!(matches!(test(None).await, Err(RepositoryError::Damaged { .. })));
+}
+
+#[tokio::test]
+async fn reading_needs_no_lock() {
+    let root = tempfile::tempdir().unwrap();
+    let writer = repository(&root, "secret");
+    writer.create().await.unwrap();
+    let id = writer.back_up_stream("objects", &[], &b"contents"[..], &|_| {}).await.unwrap();
+    // No lock can be written now, even by root.
+    let locks = root.path().join("repository/locks");
+    fs::remove_dir(&locks).unwrap();
+    fs::write(&locks, "").unwrap();
+
+    let reader = Repository::new(writer.location.clone(), writer.credentials.clone(), &root.path().join("new-cache"));
+    reader.fingerprint().await.unwrap();
+    assert_eq!(reader.snapshots().await.unwrap().len(), 1);
+    reader.dump(&id, "objects", Vec::new()).await.unwrap();
+    reader.restore_size(&id, &[]).await.unwrap();
+    reader.check(Share::ALL).await.unwrap();
 }

@@ -8,11 +8,9 @@ use serde::Deserialize;
 use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
 
 use super::{
-    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, STALL_TIMEOUT, SnapshotId, cache,
-    command::{Call, Limit},
-    snapshot::size_tag,
+    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, SnapshotId, cache, command::Call, snapshot::size_tag,
 };
-use crate::{error::VolumeError, space::Space};
+use crate::{error::VolumeError, files::WORKSPACE, space::Space};
 
 /// The free space that the cache must leave. It is less than the reserve of copies, so that a node
 /// whose disk is nearly full can still be backed up.
@@ -31,6 +29,8 @@ pub struct Source<'a> {
     pub tags: &'a [String],
     /// restic does not read a file whose inode, size, mtime and ctime are as in this snapshot.
     pub parent: Option<&'a SnapshotId>,
+    /// Whether the mounts inside the directories belong to the snapshot.
+    pub includes_mounts: bool,
 }
 
 /// A snapshot that restic has saved, and that is not yet marked as complete.
@@ -85,7 +85,9 @@ impl Repository {
         // `--ignore-inode`: it also ignores ctime, and so misses changes that keep size and mtime.
         let parent = source.parent.map_or_else(|| "--force".to_owned(), |id| format!("--parent={id}"));
         let mut call = self.backup_call(source.tags).await?;
-        call.program = call.program.args(["--one-file-system", parent.as_str(), "--"]).args(source.directories);
+        call.program = call.program.args(source.directories.iter().map(|name| format!("--exclude={name}/{WORKSPACE}")));
+        call.program = call.program.args((!source.includes_mounts).then_some("--one-file-system"));
+        call.program = call.program.args([parent.as_str(), "--"]).args(source.directories);
         call.program = call.program.current_dir(source.root);
         self.run_backup(call, on_progress).await
     }
@@ -98,9 +100,29 @@ impl Repository {
         &self,
         name: &str,
         tags: &[String],
-        mut input: impl AsyncRead + Unpin + Send,
+        input: impl AsyncRead + Unpin + Send,
         on_progress: &(dyn Fn(Progress) + Sync),
     ) -> Result<SnapshotId, RepositoryError> {
+        let written = self.write_stream(name, tags, input, on_progress).await?;
+        self.mark_complete(&written, &[]).await
+    }
+
+    /// Writes a snapshot that exists only for its tag. Unlike a complete one, it needs no exclusive lock.
+    ///
+    /// # Errors
+    /// Fails if restic does.
+    pub async fn write_marker(&self, tag: &str) -> Result<(), RepositoryError> {
+        // restic refuses empty input.
+        self.write_stream("marker", &[tag.to_owned()], tag.as_bytes(), &|_| {}).await.map(drop)
+    }
+
+    async fn write_stream(
+        &self,
+        name: &str,
+        tags: &[String],
+        mut input: impl AsyncRead + Unpin + Send,
+        on_progress: &(dyn Fn(Progress) + Sync),
+    ) -> Result<WrittenSnapshot, RepositoryError> {
         let (mut sender, receiver) = pipe::pipe()?;
         let mut call = self.backup_call(tags).await?;
         call.program = call.program.arg("--stdin").arg(format!("--stdin-filename={name}"));
@@ -112,12 +134,11 @@ impl Repository {
         };
         // If the stream fails, restic sees its end and saves a snapshot, which is never marked.
         let (fed, written) = tokio::join!(feed, self.run_backup(call, on_progress));
-        let written = match (fed, written) {
-            (Ok(_), written) => written?,
-            (Err(error), Err(cause)) if error.kind() == std::io::ErrorKind::BrokenPipe => return Err(cause),
-            (Err(error), _) => return Err(error.into()),
-        };
-        self.mark_complete(&written).await
+        match (fed, written) {
+            (Ok(_), written) => written,
+            (Err(error), Err(cause)) if error.kind() == std::io::ErrorKind::BrokenPipe => Err(cause),
+            (Err(error), _) => Err(error.into()),
+        }
     }
 
     async fn backup_call(&self, tags: &[String]) -> Result<Call<'_>, RepositoryError> {
@@ -161,19 +182,24 @@ impl Repository {
         }
     }
 
-    /// Adds the tag [`COMPLETE`] and its size to a snapshot. That changes its ID, so this returns the new, full one.
+    /// Adds [`COMPLETE`], its size and `tags` to a snapshot. That changes its ID, so this returns the new, full one.
     ///
     /// # Errors
     /// Fails if the snapshot does not exist, or the repository cannot be written. Current releases of
     /// restic also fail while another one holds any lock.
-    pub async fn mark_complete(&self, written: &WrittenSnapshot) -> Result<SnapshotId, RepositoryError> {
+    pub async fn mark_complete(
+        &self,
+        written: &WrittenSnapshot,
+        tags: &[String],
+    ) -> Result<SnapshotId, RepositoryError> {
         let (id, size) = (&written.id, size_tag(written.bytes));
         // The change touches no data, so it needs no lock in the releases that can do without.
         let arguments = ["tag", "--no-lock", "--json", "--add", COMPLETE, "--add", &size, id.as_str()];
         let mut call = self.call(&arguments).await?;
+        call.program = call.program.args(tags.iter().map(|tag| format!("--add={tag}")));
         let own_cache = tempfile::tempdir_in(self.cache.temporary_directory())?;
         call.program = call.program.env("RESTIC_CACHE_DIR", own_cache.path());
-        let output = call.run(Limit::Total(METADATA_TIMEOUT)).await?;
+        let output = call.run(METADATA_TIMEOUT).await?;
         if let Some(marked) = output.lines().find_map(|line| parse_message(line)?.new_snapshot_id) {
             return Ok(marked);
         }
@@ -227,7 +253,7 @@ async fn follow_backup(
         latest = message;
         true
     };
-    call.run_lines(Limit::Stall(STALL_TIMEOUT), on_line).await?;
+    call.run_lines(on_line).await?;
     written.ok_or_else(|| RepositoryError::Failed { code: 0, detail: "it has reported no snapshot".to_owned() })
 }
 
