@@ -6,6 +6,7 @@
 
 use std::{
     fs, mem,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -19,7 +20,7 @@ use crate::{
     error::VolumeError,
     files,
     layout::{WorkDir, in_place},
-    manifest::{self, Activity},
+    manifest::{self, Activity, still::StillDirectory},
     mirror::{self, Mirror, OnProgress, Source},
     rsync::{self, Route},
     space,
@@ -27,6 +28,9 @@ use crate::{
 
 /// Cloning more files than this takes longer than comparing them with a live copy.
 const MAX_REFLINKED_FILES: u64 = 20_000;
+
+/// The exit code of `mount` if the kernel refuses.
+const MOUNT_FAILED: i32 = 32;
 
 /// A volume on this node that is captured.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,13 +43,15 @@ pub struct Original {
     pub is_replicated: bool,
     /// The place of its data, if it is a volume in place.
     pub in_place: Option<InPlace>,
+    /// The directories whose contents a capture leaves out. See [`Capture::attach_still`].
+    pub still: Vec<StillDirectory>,
 }
 
 impl Original {
     /// Describes a volume in the node's own directory for volumes.
     #[must_use]
     pub fn local(name: &str, path: PathBuf) -> Self {
-        Self { name: name.to_owned(), path, is_replicated: false, in_place: None }
+        Self { name: name.to_owned(), path, is_replicated: false, in_place: None, still: Vec::new() }
     }
 
     /// Brings the directory up to date, if it is the copy of a list of files. Each scan does that too.
@@ -64,11 +70,15 @@ impl Original {
 impl Source for Original {
     async fn scan(&self, work: &WorkDir, activity: Activity, file: &Path) -> Result<(), VolumeError> {
         self.refresh(work).await?;
-        manifest::scan(work, &self.path, activity, file).await
+        manifest::scan_around(work, &self.path, &self.still, activity, file).await
     }
 
     async fn route(&self) -> Result<Route, VolumeError> {
         Ok(Route::Local(self.path.clone()))
+    }
+
+    fn skipped(&self) -> &[StillDirectory] {
+        &self.still
     }
 }
 
@@ -86,11 +96,14 @@ impl<'a> Capture<'a> {
     ///
     /// # Errors
     /// Fails if a volume cannot be read, rsync is needed and missing, or the copy does not fit.
-    pub fn prepare(
+    pub fn prepare<'p>(
         work: &'a WorkDir,
         originals: &'a [Original],
-        on_progress: OnProgress<'a>,
-    ) -> BoxFuture<'a, Result<Self, VolumeError>> {
+        on_progress: OnProgress<'p>,
+    ) -> BoxFuture<'p, Result<Self, VolumeError>>
+    where
+        'a: 'p,
+    {
         Box::pin(async move {
             let mut capture = Self { work, originals, uses_reflinks: false, is_repeated: false };
             capture.reset().await?;
@@ -158,6 +171,33 @@ impl<'a> Capture<'a> {
             }
             Ok(())
         })
+    }
+
+    /// Mounts each still directory of the volumes at its place in their copies. Returns `false` if one has been moved or
+    /// replaced. The caller must check afterwards that they have not changed.
+    ///
+    /// # Errors
+    /// Fails if a path cannot be inspected.
+    pub async fn attach_still(&self) -> Result<bool, VolumeError> {
+        for original in self.originals {
+            let copy = files::blocking("inspect", &self.work.staged(&original.name)?, Path::canonicalize).await?;
+            for StillDirectory { path, inode } in &original.still {
+                // A pod can put a symbolic link in the place of any directory, and the copy then has one too.
+                let mount_point = copy.join(path);
+                let resolved = files::blocking("inspect", &mount_point, |path| Ok(path.canonicalize().ok())).await?;
+                if resolved.as_ref() != Some(&mount_point) {
+                    return Ok(false);
+                }
+                let mount = self.work.program("mount", &["--bind", "--read-only"]).accept(&[MOUNT_FAILED]);
+                let exit = mount.arg(original.path.join(path)).arg(&mount_point).run().await?;
+                let mounted = files::blocking("inspect", &mount_point, |path| fs::metadata(path)).await?;
+                let expected = (in_place::device(&original.path).await?, *inode);
+                if exit.code != 0 || (mounted.dev(), mounted.ino()) != expected {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     async fn reset(&self) -> Result<(), VolumeError> {

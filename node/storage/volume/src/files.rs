@@ -8,6 +8,9 @@ use quorate_process::Program;
 
 use crate::error::VolumeError;
 
+/// The name of the directory at the top of a disk in which its volumes in place are staged.
+pub(crate) const WORKSPACE: &str = ".quorate-volumes";
+
 /// Writes all data of the file system that has `path` to its disk.
 ///
 /// # Errors
@@ -63,9 +66,10 @@ pub(crate) async fn count(path: &Path) -> Result<u64, VolumeError> {
 }
 
 async fn disk_usage(path: &Path, unit: &str) -> Result<u64, VolumeError> {
-    let program = Program::new("du").args(["--summarize", "--one-file-system", unit, "--"]).arg(path);
+    let program =
+        Program::new("du").args(["--summarize", "--one-file-system", "--exclude", WORKSPACE, unit, "--"]).arg(path);
     // du exits with 1 if a file vanishes, and still prints the sum.
-    let exit = program.accept(&[1]).timeout(WALK_LIMIT).low_priority().run().await?;
+    let exit = program.accept(&[1]).idle_timeout(WALK_LIMIT).low_priority().run().await?;
     let sum = exit.stdout.split_whitespace().next().and_then(|sum| sum.parse().ok());
     sum.ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
 }

@@ -4,18 +4,22 @@
 //! |---|---|
 //! | `pods/volumes/NAME` | A volume |
 //! | `pods/made/NAME` | Exists once the volume does. It shows that a dedicated disk is missing. |
+//! | `pods/disks/NAME` | The file system on which a volume in place was last seen. See [`disk_identity`]. |
 //! | `pods/migrated/NAME` | The tombstone of a volume whose data has moved into a replicated one |
 //! | `pods/volumes/.markers/NAME` | The operation that has last touched this copy, and its role in it |
 //! | `pods/volumes/.work/ID` | The work directory of an operation |
 //! | `pods/volumes/.replaced/ID/NAME` | The data that a restore has replaced. See [`replaced`]. |
 //! | `pods/volumes/.kept/NAME-ID` | Data that was in an operation's way. Nothing deletes it. |
+//! | `pods/volumes/.disks/ID` | The path of a workspace on another disk. See [`other_disks`]. |
 //!
 //! The file system of a replicated volume has the same layout, for that one volume.
 //!
 //! Invariant: a volume's directory appears and disappears by one rename, and each function can be
 //! repeated after a power cut at any point.
 
+pub mod disk_identity;
 pub mod in_place;
+pub mod other_disks;
 pub mod replaced;
 
 use std::{
@@ -31,6 +35,7 @@ use quorate_process::Program;
 
 use crate::{error::VolumeError, files};
 
+const WORK: &str = ".work";
 const LOCK: &str = "lock";
 const STAGED: &str = "staged";
 const DISPLACED: &str = "displaced";
@@ -43,6 +48,8 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 pub struct Layout {
     data_dir: PathBuf,
     volumes: PathBuf,
+    /// The directory with the work directories, and with the data that is replaced or kept.
+    workspace: PathBuf,
     made: PathBuf,
     migrated: PathBuf,
 }
@@ -56,6 +63,8 @@ pub struct WorkDir {
     local: Option<PathBuf>,
     /// See [`Self::staging`].
     staging: PathBuf,
+    /// Whether it is on a disk of the user's, which needs no reserve for the node.
+    pub(crate) is_on_other_disk: bool,
 }
 
 /// The fate of a volume's directory that is renamed away.
@@ -75,6 +84,7 @@ impl Layout {
         let data_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Self {
             volumes: data_dir.join("pods/volumes"),
+            workspace: data_dir.join("pods/volumes"),
             made: data_dir.join("pods/made"),
             migrated: data_dir.join("pods/migrated"),
             data_dir,
@@ -187,8 +197,14 @@ impl Layout {
     /// # Errors
     /// Fails if the ID is not safe in a path.
     pub fn work(&self, id: &str) -> Result<WorkDir, VolumeError> {
-        let path = self.volumes.join(".work").join(component(id)?);
-        Ok(WorkDir { id: id.to_owned(), staging: path.join(STAGED), path, local: None })
+        let path = self.workspace.join(WORK).join(component(id)?);
+        Ok(WorkDir {
+            id: id.to_owned(),
+            staging: path.join(STAGED),
+            path,
+            local: None,
+            is_on_other_disk: self.is_on_other_disk(),
+        })
     }
 
     /// Returns the IDs of the operations that have a work directory.
@@ -196,7 +212,7 @@ impl Layout {
     /// # Errors
     /// Fails if they cannot be listed.
     pub async fn work_ids(&self) -> Result<Vec<String>, VolumeError> {
-        files::blocking("list", &self.volumes.join(".work"), names_in).await
+        files::blocking("list", &self.workspace.join(WORK), names_in).await
     }
 
     /// Deletes the work directory of an operation. Data that the operation has displaced, and has not
@@ -313,7 +329,7 @@ impl Layout {
 
     /// Returns the path at which an operation sets the data of a volume aside, in a directory that only root can enter.
     async fn kept(&self, name: &str, id: &str) -> Result<PathBuf, VolumeError> {
-        let kept = self.volumes.join(".kept").join(format!("{name}-{id}"));
+        let kept = self.workspace.join(".kept").join(format!("{name}-{id}"));
         files::blocking("create the directory of", &kept, create_parent).await?;
         Ok(kept)
     }
@@ -365,7 +381,7 @@ impl WorkDir {
 
     /// Prepares a program that reads or writes this directory. The next attempt waits for its end.
     pub fn program(&self, name: &str, arguments: &[&str]) -> Program {
-        Program::new(name).args(arguments).shared_lock(Some(self.lock())).timeout(files::WALK_LIMIT)
+        Program::new(name).args(arguments).shared_lock(Some(self.lock())).idle_timeout(files::WALK_LIMIT)
     }
 
     /// Waits until every [`Self::program`] has ended.

@@ -7,17 +7,24 @@
 //! Invariant: if a file is written after a live scan has returned, its record in any later scan
 //! counts as changed.
 
+pub mod still;
+
 use std::{
+    ffi::OsString,
     fs::File,
     io::{self, BufRead, BufReader, Read as _},
-    os::unix::fs::MetadataExt as _,
+    os::unix::{
+        ffi::{OsStrExt as _, OsStringExt as _},
+        fs::MetadataExt as _,
+    },
     path::Path,
     time::Duration,
 };
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
-use crate::{error::VolumeError, files, layout::WorkDir};
+use self::still::StillDirectory;
+use crate::{error::VolumeError, files, files::WORKSPACE, layout::WorkDir};
 
 /// A file whose ctime is less than this long before a scan can change again and keep it: the
 /// ctime is coarse, and is set at the start of a write.
@@ -47,6 +54,7 @@ pub(crate) struct Record {
     /// The time since the Unix epoch, to within a microsecond.
     ctime: Duration,
     pub is_regular: bool,
+    is_directory: bool,
     pub inode: u64,
     pub size: u64,
     pub allocated: u64,
@@ -68,6 +76,7 @@ impl Record {
             is_settled: settled == b"y",
             ctime: parse_time(ctime).unwrap_or_default(),
             is_regular: kind == b"f",
+            is_directory: kind == b"d",
             inode: number(inode)?,
             size: number(size)?,
             allocated: number(blocks)?.saturating_mul(BLOCK_SIZE),
@@ -86,6 +95,17 @@ fn parse_time(field: &[u8]) -> Option<Duration> {
 /// # Errors
 /// Fails if the volume cannot be read or the file cannot be written.
 pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path) -> Result<(), VolumeError> {
+    scan_around(work, volume, &[], activity, file).await
+}
+
+/// Like [`scan`], without the contents of some directories.
+pub(crate) async fn scan_around(
+    work: &WorkDir,
+    volume: &Path,
+    skipped: &[StillDirectory],
+    activity: Activity,
+    file: &Path,
+) -> Result<(), VolumeError> {
     let (output, unsettled_since) = files::blocking("create", file, |file| {
         let output = File::create(file)?;
         // tmpfs has no writeback, so writes through mmap need never change a ctime.
@@ -99,6 +119,12 @@ pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path
     .await?;
     let since = format!("@{}.{:09}", unsettled_since.as_secs(), unsettled_since.subsec_nanos());
     let find = work.program("find", &["-H"]).arg(volume).args(["-xdev", "-ignore_readdir_race"]);
+    let mut find = find.arg("-path").arg(literal_pattern(&volume.join(WORKSPACE))).args(["-prune", "-o"]);
+    for directory in skipped {
+        let mut contents = literal_pattern(&volume.join(&directory.path).join(""));
+        contents.push("?*");
+        find = find.arg("-path").arg(contents).args(["-prune", "-o"]);
+    }
     let find = find.args(["(", "-newerct", since.as_str(), "-printf", "%b n ", "-o", "-printf", "%b y ", ")"]);
     let find = find.args(["-printf", r"%y %i %C@ %s %P\0"]);
     // A file that a live scan misses is new in the next one.
@@ -111,6 +137,16 @@ pub async fn scan(work: &WorkDir, volume: &Path, activity: Activity, file: &Path
         files::sync(volume).await?;
     }
     Ok(())
+}
+
+/// Returns the pattern for `find` that matches only this path.
+fn literal_pattern(path: &Path) -> OsString {
+    let mut pattern = Vec::new();
+    for byte in path.as_os_str().as_bytes() {
+        pattern.extend(br"*?[\".contains(byte).then_some(b'\\'));
+        pattern.push(*byte);
+    }
+    OsString::from_vec(pattern)
 }
 
 /// Returns the Unix time at which all files of a manifest are settled, or `None` if they already were.
@@ -127,6 +163,22 @@ pub async fn settled_at(manifest: &Path) -> Result<Option<Duration>, VolumeError
             }
         }
         Ok(latest)
+    })
+    .await
+}
+
+/// Returns the size of the regular files in a manifest.
+///
+/// # Errors
+/// Fails if the manifest cannot be read.
+pub async fn total_size(manifest: &Path) -> Result<u64, VolumeError> {
+    files::blocking("read", manifest, |manifest| {
+        let mut records = BufReader::new(File::open(manifest)?);
+        let mut total = 0_u64;
+        while let Some(record) = read_record(&mut records)? {
+            total = total.saturating_add(if record.is_regular { record.size } else { 0 });
+        }
+        Ok(total)
     })
     .await
 }

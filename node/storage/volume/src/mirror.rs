@@ -24,7 +24,7 @@ use crate::{
     error::VolumeError,
     files,
     layout::WorkDir,
-    manifest::Activity,
+    manifest::{Activity, still::StillDirectory},
     rsync::{MAX_PATH, Pull, Route, Selection},
     space,
 };
@@ -53,6 +53,11 @@ pub trait Source: Send + Sync {
     /// # Errors
     /// Fails if the volume cannot be reached.
     async fn route(&self) -> Result<Route, VolumeError>;
+
+    /// Returns the directories that its scans show as empty, and whose contents are not copied.
+    fn skipped(&self) -> &[StillDirectory] {
+        &[]
+    }
 }
 
 /// The copy of one volume at [`WorkDir::staged`].
@@ -185,7 +190,7 @@ impl Mirror<'_> {
                 Err(error) => tracing::warn!(%error, "failed to update large files by block; copying them whole"),
             }
         }
-        let pull = Pull { work: self.work, name: self.name, selection, activity };
+        let pull = Pull { work: self.work, name: self.name, selection, activity, skipped: self.source.skipped() };
         Box::pin(pull.run(route, on_bytes)).await
     }
 

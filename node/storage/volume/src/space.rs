@@ -13,6 +13,13 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// Fails if they do not leave its reserve free.
 pub async fn check(work: &WorkDir, needed: u64) -> Result<(), VolumeError> {
     let space = Space::measure(work.path()).await?;
+    if work.is_on_other_disk && space.admit_to_volume(needed).is_err() {
+        let directory = work.path().ancestors().nth(3).unwrap_or(work.path()).to_owned();
+        return Err(VolumeError::NoRoomBeside { directory, free: space.free_bytes, needed });
+    }
+    if work.is_on_other_disk {
+        return Ok(());
+    }
     if work.is_replicated() { space.admit_to_volume(needed) } else { space.admit(needed) }
 }
 

@@ -1,6 +1,6 @@
 //! The data of volumes in place, which is at a path of the user's and perhaps on another file system.
 //!
-//! New data is staged like that of any volume. It replaces the entries of the directory, and not the directory itself,
+//! New data is staged on its file system if possible. It replaces the entries of the directory, and not the directory itself,
 //! which may be a mount point, or be mounted by the container of another project.
 //!
 //! Invariant: an entry is complete wherever it has its name, and the marker is written between the departure of the
@@ -18,7 +18,7 @@ use quorate_fs::{atomic_file, if_exists, mount_table};
 use quorate_storage::in_place::InPlace;
 
 use super::{DISPLACED, Fate, Layout, WorkDir, component, exists, write};
-use crate::{disk::Space, error::VolumeError, files};
+use crate::{disk::Space, error::VolumeError, files, files::WORKSPACE};
 
 /// The directory beside an entry that holds it while it is copied from another file system, or deleted.
 const TRANSIT: &str = ".quorate-transit";
@@ -254,12 +254,13 @@ async fn copy(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError>
     files::sync(to.parent().unwrap_or(to)).await
 }
 
-/// Returns the entries of a directory besides [`TRANSIT`].
+/// Returns the entries of a directory besides [`TRANSIT`] and [`WORKSPACE`].
 async fn names_in(directory: &Path) -> Result<BTreeSet<OsString>, VolumeError> {
     files::blocking("list", directory, |directory| {
         let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
         let mut names = names.collect::<io::Result<BTreeSet<OsString>>>()?;
         names.remove(OsStr::new(TRANSIT));
+        names.remove(OsStr::new(WORKSPACE));
         Ok(names)
     })
     .await

@@ -5,7 +5,7 @@
 //!
 //! Invariant: an undo and the expiry both take data away by one rename, so only one of them gets it.
 
-use std::{fs, path::PathBuf};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use quorate_fs::if_exists;
 use quorate_storage::volume_backup::restores::UNDO_DAYS;
@@ -13,7 +13,7 @@ use quorate_storage::volume_backup::restores::UNDO_DAYS;
 use super::{DISPLACED, Layout, WorkDir, component, exists, names_in, rename, write};
 use crate::{disk::Space, error::VolumeError, files};
 
-const REPLACED: &str = ".replaced";
+pub(super) const REPLACED: &str = ".replaced";
 /// The file in a restore's directory with its age in hours.
 const AGE: &str = ".age";
 /// The directory in [`REPLACED`] to which expired data is renamed before it is deleted.
@@ -29,6 +29,11 @@ pub enum Room {
         /// The bytes that something is about to write.
         needed: u64,
     },
+    /// On the disk of a volume in place, a small reserve and this many bytes more.
+    OtherDisk {
+        /// The bytes that something is about to write.
+        needed: u64,
+    },
     /// In a replicated volume, a quarter of it and this many bytes more. Its pods cannot write beyond its size.
     Volume {
         /// The bytes that something is about to write.
@@ -36,16 +41,38 @@ pub enum Room {
     },
 }
 
+/// The disk space of replaced data.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReplacedBytes {
+    /// That of the volumes that were asked for.
+    pub own: u64,
+    /// That of all others.
+    pub others: u64,
+}
+
 impl Room {
     fn is_left(self, space: Space) -> bool {
         match self {
             Self::Disk { needed } => space.admit(needed).is_ok(),
+            Self::OtherDisk { needed } => space.admit_to_volume(needed).is_ok(),
             Self::Volume { needed } => space.free_bytes >= needed.saturating_add(space.total_bytes / 4),
         }
     }
 }
 
 impl WorkDir {
+    /// Returns the room that `needed` bytes take on this directory's file system.
+    #[must_use]
+    pub const fn room(&self, needed: u64) -> Room {
+        if self.is_replicated() {
+            Room::Volume { needed }
+        } else if self.is_on_other_disk {
+            Room::OtherDisk { needed }
+        } else {
+            Room::Disk { needed }
+        }
+    }
+
     /// Returns this directory with the data that [`Layout::recall`] takes from the restore `id` as its new copies.
     ///
     /// # Errors
@@ -89,22 +116,35 @@ impl Layout {
         Ok(())
     }
 
-    /// Returns the disk space that all replaced data uses.
+    /// Returns the disk space that replaced data uses. A restore counts as `own` if all its volumes are among those.
     ///
     /// # Errors
     /// Fails if it cannot be measured.
-    pub async fn replaced_bytes(&self) -> Result<u64, VolumeError> {
-        let root = self.volumes.join(REPLACED);
-        if exists(&root).await? { files::usage(&root).await } else { Ok(0) }
+    pub async fn replaced_bytes(&self, own: &BTreeSet<String>) -> Result<ReplacedBytes, VolumeError> {
+        let mut bytes = ReplacedBytes::default();
+        for id in files::blocking("list", &self.workspace.join(REPLACED), names_in).await? {
+            let sum = if self.has_only(&id, own).await? { &mut bytes.own } else { &mut bytes.others };
+            *sum += files::usage(&self.replaced(&id)?).await?;
+        }
+        Ok(bytes)
+    }
+
+    async fn has_only(&self, id: &str, volumes: &BTreeSet<String>) -> Result<bool, VolumeError> {
+        Ok(files::blocking("list", &self.replaced(id)?, names_in).await?.iter().all(|name| volumes.contains(name)))
     }
 
     /// Adds `hours` to the age of all replaced data. Then deletes what has expired, and the oldest of the rest until
-    /// there is `room`.
+    /// there is `room`. With `only`, it deletes just the data of those volumes early.
     ///
     /// # Errors
     /// Fails if a file cannot be read, written or removed.
-    pub async fn expire_replaced(&self, hours: u64, room: Room) -> Result<(), VolumeError> {
-        let root = self.volumes.join(REPLACED);
+    pub async fn expire_replaced(
+        &self,
+        hours: u64,
+        room: Room,
+        only: Option<&BTreeSet<String>>,
+    ) -> Result<(), VolumeError> {
+        let root = self.workspace.join(REPLACED);
         if !exists(&root).await? {
             return Ok(());
         }
@@ -127,6 +167,11 @@ impl Layout {
             if !has_expired && room.is_left(Space::measure(&root).await?) {
                 break;
             }
+            if let Some(volumes) = only.filter(|_| !has_expired)
+                && !self.has_only(&id, volumes).await?
+            {
+                continue;
+            }
             tracing::info!(restore = id, has_expired, "deleting the data that a restore has replaced");
             let expired = root.join(EXPIRED).join(&id);
             rename(&root.join(&id), &expired).await?;
@@ -135,8 +180,8 @@ impl Layout {
         Ok(())
     }
 
-    fn replaced(&self, id: &str) -> Result<PathBuf, VolumeError> {
-        Ok(self.volumes.join(REPLACED).join(component(id)?))
+    pub(super) fn replaced(&self, id: &str) -> Result<PathBuf, VolumeError> {
+        Ok(self.workspace.join(REPLACED).join(component(id)?))
     }
 }
 
@@ -157,7 +202,7 @@ mod tests {
             fs::create_dir(work.staged("v").unwrap()).unwrap();
             fs::write(work.staged("v").unwrap().join("file"), id).unwrap();
             install(&layout, &work).await;
-            layout.expire_replaced(24, AMPLE).await.unwrap();
+            layout.expire_replaced(24, AMPLE, None).await.unwrap();
         }
         (root, layout)
     }
@@ -192,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn oldest_data_expires_first() {
         let (_root, layout) = restored_twice().await;
-        layout.expire_replaced(UNDO_DAYS * 24 - 24, AMPLE).await.unwrap();
+        layout.expire_replaced(UNDO_DAYS * 24 - 24, AMPLE, None).await.unwrap();
         assert_eq!(undo(&layout, "first").await, None);
         assert_eq!(undo(&layout, "second").await.unwrap(), "first");
     }
@@ -202,7 +247,10 @@ mod tests {
         let (_root, layout) = restored_twice().await;
         let aborted = layout.open_work("aborted").await.unwrap();
         assert!(layout.recall(&aborted, "first", "v").await.unwrap());
-        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }).await.unwrap();
+        let strangers = BTreeSet::from(["pvc-other".to_owned()]);
+        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, Some(&strangers)).await.unwrap();
+        assert!(layout.replaced_bytes(&strangers).await.unwrap().others > 0);
+        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, None).await.unwrap();
         layout.remove_work("aborted").await.unwrap();
         assert_eq!(undo(&layout, "second").await, None);
         assert_eq!(undo(&layout, "first").await.unwrap(), "original");

@@ -354,9 +354,9 @@ async fn root_generated_trees_are_copied_backed_up_and_restored() {
         assert_same_tree(volume, &staging.join(name));
     }
 
-    let copies = Source { root: &staging, directories: &directories, tags: &[], parent: None };
+    let copies = Source { root: &staging, directories: &directories, tags: &[], parent: None, includes_mounts: false };
     let written = repository.back_up(copies, &|_| {}).await.unwrap();
-    let id = Box::pin(repository.mark_complete(&written)).await.unwrap();
+    let id = Box::pin(repository.mark_complete(&written, &[])).await.unwrap();
     fs::create_dir(&restored).unwrap();
     repository.restore(&id, &directories, &restored, &|_| {}).await.unwrap();
     for (name, volume) in directories.iter().zip(volumes) {
