@@ -24,7 +24,7 @@ use quorate_volume::{
 };
 use tokio::time::timeout;
 
-use self::point_in_time::{Method, Volumes};
+use self::point_in_time::Volumes;
 use super::step::{Step, StepError};
 
 /// The file in the work directory that shows that an attempt has begun.
@@ -40,20 +40,34 @@ const MAX_LOCK_DELAY: Duration = Duration::from_secs(20);
 struct Session<'a> {
     step: &'a Step,
     repository: Repository,
+    /// The repository's snapshots at the start.
+    listed: Vec<repository::Snapshot>,
 }
 
 impl<'a> Session<'a> {
-    /// Checks that this node sees the repository that the cluster has on record.
+    /// Checks that this node sees the repository that the cluster has on record, and lists its snapshots. It takes no
+    /// lock.
     async fn open(step: &'a Step) -> Result<Self, StepError> {
         let missing = || StepError::Failed("the step was given no backup repository".to_owned());
         let access = step.repository.as_ref().ok_or_else(missing)?;
         let cache = access::cache_directory(&step.host.data_dir);
         let repository = Repository::new(access.location.clone(), access.credentials.clone(), &cache);
-        let session = Self { step, repository: repository.with_process_lock(step.work.lock()) };
-        if let Some(fingerprint) = &access.fingerprint {
-            session.repository.check_identity(fingerprint).await.map_err(|error| session.error(&error))?;
-        }
-        session.repository.open_once().await.map_err(|error| session.error(&error))?;
+        let mut session = Self { step, repository: repository.with_process_lock(step.work.lock()), listed: Vec::new() };
+        let repository = &session.repository;
+        let check = async {
+            match &access.fingerprint {
+                Some(fingerprint) => repository.check_identity(fingerprint).await,
+                None => Ok(()),
+            }
+        };
+        // Each call takes dozens of round trips, so they run together. The check's error is the better one.
+        let (mut check, mut list) = (Box::pin(check), Box::pin(repository.snapshots()));
+        let listed = tokio::select! {
+            checked = &mut check => async { checked?; (&mut list).await }.await,
+            listed = &mut list => (&mut check).await.and(listed),
+        };
+        drop((check, list));
+        session.listed = listed.map_err(|error| session.error(&error))?;
         Ok(session)
     }
 
@@ -62,12 +76,11 @@ impl<'a> Session<'a> {
     }
 
     /// Returns the backup that the operation names, and the directory of each of its claims in it.
-    async fn find_backup(&self) -> Result<(SnapshotId, Vec<String>), StepError> {
+    fn find_backup(&self) -> Result<(SnapshotId, Vec<String>), StepError> {
         let operation = &self.step.operation;
         let unselected = || StepError::Failed("the operation names no backup".to_owned());
         let id = operation.snapshot.as_deref().and_then(SnapshotId::parse).ok_or_else(unselected)?;
-        let backups = self.repository.backups(&operation.cluster.to_string()).await;
-        let backups = backups.map_err(|error| self.error(&error))?;
+        let backups = repository::to_backups(&self.listed, &operation.cluster.to_string());
         let backup = selection::find(&backups, id.as_str()).map_err(|error| StepError::Failed(error.to_string()))?;
         let mut directories = Vec::new();
         for volume in &operation.volumes {
@@ -113,12 +126,13 @@ pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
     if begin_attempt(step).await? {
         Box::pin(repository.remove_stale_locks()).await.map_err(failed)?;
     }
-    let existing = repository.snapshots().await.map_err(failed)?;
+    repository.find_own_key().await.map_err(failed)?;
+    let existing = &session.listed;
     let operation = Some(step.operation.id.as_str());
     // An interrupted attempt may have completed the backup.
     let (id, frozen) = match existing.iter().rfind(|found| found.is_complete() && found.operation() == operation) {
         Some(own) => (own.id.clone(), None),
-        None => Box::pin(write(&session, repository::next_sequence(&existing))).await?,
+        None => Box::pin(write(&session, repository::next_sequence(existing))).await?,
     };
     let frozen_millis = frozen.map(|frozen| u64::try_from(frozen.as_millis()).unwrap_or(u64::MAX));
     let mut verdict = None;
@@ -142,24 +156,27 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
             class: volume.class.clone(),
             is_restored: volume.is_restored,
             metadata: volume.metadata.clone(),
+            used_bytes: None,
         });
     }
     let is_scheduled = operation.action == Action::Backup { is_scheduled: true };
     let provenance = Provenance { cluster: operation.cluster.to_string(), sequence, revision: operation.revision };
-    let tags = repository::backup_tags(&operation.id, is_scheduled, &provenance, &described);
+    let mut tags = repository::backup_tags(&operation.id, is_scheduled, &provenance, &described);
+    tags.extend(operation.namespace_identity.as_deref().map(repository::namespace_identity_tag));
     let volumes = Volumes::find(session, &names, &tags).await?;
 
     let claims = step.claims();
     let commands = Box::pin(step.host.agent.run_backup_commands(step.namespace(), &claims));
     show_if_slow(step, AWAITS_COMMAND, commands).await?;
-    let turn = step.backup_slots.acquire(step.namespace());
+    let turn = step.backups.slots.acquire(step.namespace());
     let _slot = show_if_slow(step, "waiting for the node's other backups", turn).await;
 
     let written = Box::pin(volumes.write()).await?;
-    let marked = session.when_unlocked(|| repository.mark_complete(&written.snapshot)).await;
+    let sizes = claims.iter().zip(volumes.sizes().await?);
+    let size_tags: Vec<String> = sizes.map(|(claim, bytes)| repository::used_tag(claim, bytes)).collect();
+    let marked = session.when_unlocked(|| repository.mark_complete(&written.snapshot, &size_tags)).await;
     let id = marked.map_err(|error| session.error(&error))?;
-    // Only such a snapshot has the volumes' own inodes, with ctimes that every later write changes.
-    if written.method == Method::InPlace
+    if written.can_be_parent
         && let Err(error) = repository.remember_parent(&names, &id).await
     {
         tracing::warn!(%error, "failed to record a backup as the parent of the next one");

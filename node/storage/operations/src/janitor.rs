@@ -7,19 +7,17 @@
 //! Invariant: a directory is removed only after a linearizable read has shown that its operation has
 //! ended or is gone.
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use quorate_proto::task_health::TaskHandle;
+use quorate_proto::{clock::Instant, limits::backoff::Backoff};
 use quorate_storage::volume_operation::Operation;
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use quorate_volume::layout::{Layout, replaced::Room};
-use tokio::{
-    sync::Notify,
-    time::{sleep, timeout},
-};
+use tokio::{sync::Notify, time::sleep};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
-    backup::snapshots,
+    backup::{download::DISK_MARGIN, snapshots},
     step::{StepError, VolumeHost},
 };
 
@@ -28,10 +26,6 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a pass waits for its jobs. A later pass gets the outcome of those that take longer.
 const JOB_WAIT: Duration = Duration::from_secs(10);
-
-/// The room above the reserve at which replaced data is deleted, so that pods do not use the reserve up between
-/// two passes.
-const DISK_MARGIN: u64 = 256 << 20;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -43,6 +37,8 @@ enum Job {
     ReplicatedWork(PathBuf),
     /// The replaced data on the node's disk, or in the replicated volume that is mounted here.
     Replaced(Option<PathBuf>),
+    /// All of that in the workspace on another disk.
+    Workspace(PathBuf),
     Snapshots,
 }
 
@@ -80,17 +76,37 @@ impl Jobs {
     }
 }
 
-/// Makes a pass at the start, and after each change of the operations. It never returns.
-pub(super) async fn run(host: &VolumeHost, operations_changed: &Notify, task: &TaskHandle) {
-    let mut jobs = Jobs::default();
-    let mut hour_started = host.clock.now();
-    loop {
-        let has_hour_passed = host.clock.now().since(hour_started) >= HOUR;
+/// Makes a pass at the start, and after each change of the operations.
+pub(super) struct Janitor {
+    host: VolumeHost,
+    operations_changed: Arc<Notify>,
+    jobs: Jobs,
+    hour_started: Instant,
+}
+
+impl Janitor {
+    pub(super) fn new(host: VolumeHost, operations_changed: Arc<Notify>) -> Self {
+        Self { hour_started: host.clock.now(), host, operations_changed, jobs: Jobs::default() }
+    }
+}
+
+impl Task for Janitor {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(15);
+    const RETRY: Backoff = Backoff::fixed(INTERVAL);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.operations_changed.notified().await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let now = self.host.clock.now();
+        let has_hour_passed = now.since(self.hour_started) >= HOUR;
         if has_hour_passed {
-            hour_started = host.clock.now();
+            self.hour_started = now;
         }
-        task.report(Box::pin(sweep(host, &mut jobs, u64::from(has_hour_passed))).await);
-        timeout(INTERVAL, operations_changed.notified()).await.unwrap_or_default();
+        Box::pin(sweep(&self.host, &mut self.jobs, u64::from(has_hour_passed))).await.map_err(TaskError::new)?;
+        Ok(Next::After(INTERVAL))
     }
 }
 
@@ -108,6 +124,10 @@ async fn sweep(host: &VolumeHost, jobs: &mut Jobs, hours: u64) -> Result<(), Ste
         let job = Job::ReplicatedWork(root);
         jobs.start(job.clone(), Box::pin(run_job(host.clone(), job, hours)));
     }
+    for workspace in host.layout().other_disks().await? {
+        let job = Job::Workspace(workspace);
+        jobs.start(job.clone(), Box::pin(run_job(host.clone(), job, hours)));
+    }
     let directories = jobs.collect(JOB_WAIT).await;
     // Snapshots come last, because the mounts in a work directory keep them open.
     jobs.start(Job::Snapshots, Box::pin(run_job(host.clone(), Job::Snapshots, hours)));
@@ -121,18 +141,30 @@ fn mounted_roots(host: &VolumeHost) -> Vec<PathBuf> {
 async fn run_job(host: VolumeHost, job: Job, hours: u64) -> Result<(), StepError> {
     match job {
         Job::LocalWork(id) => remove_if_ended(&host, &host.layout(), &id).await,
-        Job::ReplicatedWork(root) => {
-            let layout = Layout::new(&root);
-            let mut result = Ok(());
-            for id in layout.work_ids().await? {
-                result = remove_if_ended(&host, &layout, &id).await.and(result);
-            }
-            result
+        Job::ReplicatedWork(root) => remove_ended(&host, &Layout::new(&root)).await,
+        Job::Workspace(workspace) => {
+            let Some(layout) = host.layout().with_workspace(workspace).await? else { return Ok(()) };
+            remove_ended(&host, &layout).await?;
+            layout.expire_replaced(hours, Room::OtherDisk { needed: 0 }, None).await?;
+            Ok(layout.remove_workspace_if_empty().await?)
         }
-        Job::Replaced(None) => Ok(host.layout().expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }).await?),
-        Job::Replaced(Some(root)) => Ok(Layout::new(&root).expire_replaced(hours, Room::Volume { needed: 0 }).await?),
+        Job::Replaced(None) => {
+            Ok(host.layout().expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }, None).await?)
+        }
+        Job::Replaced(Some(root)) => {
+            Ok(Layout::new(&root).expire_replaced(hours, Room::Volume { needed: 0 }, None).await?)
+        }
         Job::Snapshots => snapshots::remove_abandoned(&host).await,
     }
+}
+
+/// Tries each work directory, and returns the last failure.
+async fn remove_ended(host: &VolumeHost, layout: &Layout) -> Result<(), StepError> {
+    let mut result = Ok(());
+    for id in layout.work_ids().await? {
+        result = remove_if_ended(host, layout, &id).await.and(result);
+    }
+    result
 }
 
 async fn remove_if_ended(host: &VolumeHost, layout: &Layout, id: &str) -> Result<(), StepError> {

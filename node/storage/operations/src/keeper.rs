@@ -13,14 +13,14 @@ mod verification;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use futures_util::future::BoxFuture;
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{
     kinds::VOLUMEOPERATIONS,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::{clock::Clock, random::Random, rpc::volume::Phase, task_health::TaskHandle};
+use quorate_proto::{clock::Clock, random::Random, rpc::volume::Phase};
 use quorate_storage::volume_operation::{Actor, Operation};
+use quorate_task::{Pass, Runner};
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
@@ -56,7 +56,7 @@ pub struct Keeper {
 /// What the steps of one term share.
 struct Shared {
     keeper: Keeper,
-    task: TaskHandle,
+    pass: Pass,
     /// Pruning can take long, and a check of all data even longer, so each has permits of its own.
     opening: Semaphore,
     pruning: Semaphore,
@@ -68,41 +68,42 @@ struct Running {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Runs until the snapshots end. Dropping it cancels the steps.
-pub fn run(keeper: Keeper, task: TaskHandle) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let mut snapshots = keeper.snapshots.clone();
-        task.succeeded();
-        let [opening, pruning, checking] = std::array::from_fn(|_| Semaphore::new(MAX_CONCURRENT));
-        let shared = Arc::new(Shared { keeper, task, opening, pruning, checking });
-        let tracker = TaskTracker::new();
-        let mut running = BTreeMap::<String, Running>::new();
-        let mut turns = BTreeMap::<Option<String>, Arc<Mutex<()>>>::new();
-        let mut seen: Vec<Arc<Stored>> = Vec::new();
-        loop {
-            let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let records: Vec<Arc<Stored>> = snapshot.list(&VOLUMEOPERATIONS).cloned().collect();
-            // Most snapshots change no operation, and need not be parsed.
-            if !records.iter().map(Arc::as_ptr).eq(seen.iter().map(Arc::as_ptr)) {
-                let due = due_steps(&snapshot);
-                running.retain(|id, step| due.get(id).is_some_and(|operation| operation.phase == step.phase));
-                for (id, operation) in due {
-                    running.entry(id).or_insert_with(|| {
-                        let phase = operation.phase;
-                        let turn = Arc::clone(turns.entry(operation.namespace).or_default());
-                        let span = tracing::info_span!("volume_step", operation = %operation.id, ?phase);
-                        let step = Box::pin(drive(Arc::clone(&shared), turn, operation.id, phase)).instrument(span);
-                        Running { phase, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
-                    });
-                }
-                seen = records;
+/// Starts the task that runs the leader's steps. Its end cancels them.
+pub fn spawn(name: &'static str, keeper: Keeper, runner: &Runner) {
+    runner.spawn_server(name, |pass| supervise(keeper, pass));
+}
+
+async fn supervise(keeper: Keeper, pass: Pass) {
+    let mut snapshots = keeper.snapshots.clone();
+    let [opening, pruning, checking] = std::array::from_fn(|_| Semaphore::new(MAX_CONCURRENT));
+    let shared = Arc::new(Shared { keeper, pass, opening, pruning, checking });
+    let tracker = TaskTracker::new();
+    let mut running = BTreeMap::<String, Running>::new();
+    let mut turns = BTreeMap::<Option<String>, Arc<Mutex<()>>>::new();
+    let mut seen: Vec<Arc<Stored>> = Vec::new();
+    loop {
+        let snapshot = Arc::clone(&snapshots.borrow_and_update());
+        let records: Vec<Arc<Stored>> = snapshot.list(&VOLUMEOPERATIONS).cloned().collect();
+        // Most snapshots change no operation, and need not be parsed.
+        if !records.iter().map(Arc::as_ptr).eq(seen.iter().map(Arc::as_ptr)) {
+            let due = due_steps(&snapshot);
+            running.retain(|id, step| due.get(id).is_some_and(|operation| operation.phase == step.phase));
+            for (id, operation) in due {
+                running.entry(id).or_insert_with(|| {
+                    let phase = operation.phase;
+                    let turn = Arc::clone(turns.entry(operation.namespace).or_default());
+                    let span = tracing::info_span!("volume_step", operation = %operation.id, ?phase);
+                    let step = Box::pin(drive(Arc::clone(&shared), turn, operation.id, phase)).instrument(span);
+                    Running { phase, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
+                });
             }
-            drop(snapshot);
-            if snapshots.changed().await.is_err() {
-                return;
-            }
+            seen = records;
         }
-    })
+        drop(snapshot);
+        if snapshots.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Returns the operations whose step falls to the leader and has no outcome, by their ID.

@@ -22,7 +22,7 @@ use quorate_storage::{
 use quorate_volume::{
     capture::Original,
     files,
-    layout::Fate,
+    layout::{Fate, disk_identity::Purpose},
     manifest::Activity,
     mirror::{self, Mirror},
     rsync,
@@ -59,7 +59,26 @@ fn required_mounts(operation: &Operation) -> Vec<String> {
     replicated.filter_map(|volume| volume.volume.clone()).collect()
 }
 
+/// Checks that the volumes in place on this node have their disks, before an operation copies or replaces their data.
+async fn check_identities(step: &Step) -> Result<(), StepError> {
+    let Operation { action, phase, volumes, .. } = &step.operation;
+    let (purpose, source) = match (action, phase) {
+        (Action::Backup { .. }, Phase::Copying) | (Action::Move { .. }, Phase::Stopping) => (Purpose::Use, None),
+        (Action::Clone { source }, Phase::Copying) => (Purpose::Use, Some(source)),
+        (Action::Restore { .. }, Phase::Copying) => (Purpose::Restore, None),
+        _ => return Ok(()),
+    };
+    let snapshot = step.host.snapshot();
+    for volume in volumes.iter().chain(source).filter(|volume| volume.in_place.is_some()) {
+        if let Some(claim) = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), &volume.claim) {
+            Box::pin(step.layout.check_identity(&claim.object, purpose)).await?;
+        }
+    }
+    Ok(())
+}
+
 async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
+    check_identities(step).await?;
     match (&step.operation.action, step.operation.phase) {
         (Action::Move { .. }, Phase::Copying) => Box::pin(copy_live(step)).await?,
         (Action::Move { .. }, Phase::Stopping) => Box::pin(release_source(step, &step.local_volumes()?)).await?,
@@ -95,14 +114,14 @@ async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
 
 /// Copies the volumes of a move to this node while their pods run.
 async fn copy_live(step: &Step) -> Result<(), StepError> {
-    let names = step.local_volumes()?;
-    if names.is_empty() {
+    if step.local_volumes()?.is_empty() {
         return Ok(());
     }
     rsync::check_installed()?;
     check_local_disk(step).await?;
-    let sources: Vec<_> = names.iter().map(|name| remote_volume(step, name)).collect();
-    let mirrors: Vec<_> = sources.iter().map(|source| mirror_of(step, source)).collect();
+    let places = step.local_places().await?;
+    let sources: Vec<_> = places.iter().map(|(name, _)| remote_volume(step, name)).collect();
+    let mirrors: Vec<_> = sources.iter().zip(&places).map(|(source, (_, place))| mirror_of(place, source)).collect();
     Ok(mirror::converge(&mirrors, &|progress: Progress| step.progress(progress)).await?)
 }
 
@@ -118,13 +137,12 @@ async fn release_source(step: &Step, names: &[String]) -> Result<(), StepError> 
 
 /// Copies what has changed since the last live pass, and puts the copies in place.
 async fn finish_move(step: &Step) -> Result<(), StepError> {
-    let names = step.local_volumes()?;
     let marker = target_marker(&step.operation.id);
     check_local_disk(step).await?;
-    for name in &names {
-        if !step.layout.is_installed(&step.work, name, &marker).await? {
+    for (name, place) in step.local_places().await? {
+        if !place.layout.is_installed(&place.work, name, &marker).await? {
             let source = remote_volume(step, name);
-            mirror_of(step, &source).pass(Activity::Quiet, &|progress: Progress| step.progress(progress)).await?;
+            mirror_of(&place, &source).pass(Activity::Quiet, &|progress: Progress| step.progress(progress)).await?;
         }
     }
     step.confirm().await?;
@@ -229,8 +247,8 @@ fn remote_volume<'a>(step: &'a Step, name: &'a str) -> RemoteVolume<'a> {
     RemoteVolume { host: &step.host, operation: &step.operation, name }
 }
 
-fn mirror_of<'a>(step: &'a Step, source: &'a RemoteVolume<'a>) -> Mirror<'a> {
-    Mirror { work: &step.work, name: source.name, source, is_durable: true }
+fn mirror_of<'a>(place: &'a Place, source: &'a RemoteVolume<'a>) -> Mirror<'a> {
+    Mirror { work: &place.work, name: source.name, source, is_durable: true }
 }
 
 /// Deletes the copies of a move that are not authoritative. If the node with the others has left the
@@ -241,8 +259,10 @@ async fn withdraw(step: &Step, marker: &str, other: Option<&NodeRef>) -> Result<
     let fate = if has_other_copy { Fate::Delete } else { Fate::Keep };
     for name in step.local_volumes()? {
         step.layout.withdraw(&step.work, &name, marker, fate).await?;
-        if fate == Fate::Keep {
-            step.layout.keep_staged(&step.work, &name).await?;
+    }
+    if fate == Fate::Keep {
+        for (name, Place { layout, work }) in step.local_places().await? {
+            layout.keep_staged(&work, name).await?;
         }
     }
     clean(step).await
@@ -343,7 +363,7 @@ const fn fate_of_replaced_data(volume: &OperationVolume, had_data: bool) -> Fate
 
 async fn back_up(step: &Step) -> Result<StepResult, StepError> {
     let result = Box::pin(backup::back_up(step)).await;
-    if matches!(result, Err(StepError::Transient(_))) {
+    if matches!(result, Err(StepError::Transient(_) | StepError::Unreachable { .. })) {
         return result;
     }
     // The captured copy can be as large as the volumes, so it does not wait for the operation's end.

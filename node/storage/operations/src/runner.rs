@@ -6,14 +6,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use futures_util::future::BoxFuture;
 use quorate_objects::{
     kinds::VOLUMEOPERATIONS,
     snapshot::{Snapshot, Stored},
 };
 use quorate_offload::FairSlots;
-use quorate_proto::{rpc::volume::Phase, task_health::TaskHandle};
+use quorate_proto::rpc::volume::Phase;
 use quorate_storage::volume_operation::{Actor, Operation, StepResult};
+use quorate_task::Runner;
 use tokio::sync::Notify;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
@@ -26,6 +26,7 @@ use super::{
         driver::{self, News},
     },
 };
+use crate::step::Backups;
 
 /// The number of backups that a node writes at once. The controller starts no more than that, except beside those
 /// whose backup commands are slow.
@@ -44,24 +45,17 @@ struct Running {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Runs until the snapshots end. Dropping it cancels the steps.
-pub fn run(host: VolumeHost, task: TaskHandle) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let operations_changed = Notify::new();
-        tokio::select! {
-            () = follow(&host, &operations_changed) => {}
-            () = janitor::run(&host, &operations_changed, &task) => {}
-        }
-    })
-}
+/// The name under which the failures of a node's steps and of its clean-up appear.
+pub const TASK_NAME: &str = "volume_steps";
 
-async fn follow(host: &VolumeHost, operations_changed: &Notify) {
-    let mut snapshots = host.snapshots.clone();
+/// Starts the tasks that run this node's steps and clean up after them. Their end cancels the steps.
+pub fn spawn(host: VolumeHost, runner: &Runner) {
+    let operations_changed = Arc::new(Notify::new());
+    runner.spawn(TASK_NAME, janitor::Janitor::new(host.clone(), Arc::clone(&operations_changed)));
+    let backups = Arc::new(Backups { slots: FairSlots::new(1, MAX_BACKUPS), expired_freezes: Default::default() });
     let tracker = TaskTracker::new();
-    let backup_slots = Arc::new(FairSlots::new(1, MAX_BACKUPS));
-    let mut running = BTreeMap::<String, Running>::new();
-    let mut seen: Vec<Arc<Stored>> = Vec::new();
-    loop {
+    let (mut running, mut seen) = (BTreeMap::<String, Running>::new(), Vec::<Arc<Stored>>::new());
+    runner.spawn_on_change("volume_assignments", host.snapshots.clone(), move |snapshots| {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
         let records: Vec<Arc<Stored>> = snapshot.list(&VOLUMEOPERATIONS).cloned().collect();
         // Most snapshots change no operation, and need not be parsed.
@@ -72,18 +66,14 @@ async fn follow(host: &VolumeHost, operations_changed: &Notify) {
             for (id, key) in due {
                 running.entry(id.clone()).or_insert_with(|| {
                     let span = tracing::info_span!("volume_step", operation = %id, phase = ?key.phase);
-                    let step = Box::pin(drive(host.clone(), Arc::clone(&backup_slots), id, key.phase)).instrument(span);
+                    let step = Box::pin(drive(host.clone(), Arc::clone(&backups), id, key.phase)).instrument(span);
                     Running { key, _task: AbortOnDropHandle::new(tracker.spawn(step)) }
                 });
             }
             seen = records;
             operations_changed.notify_one();
         }
-        drop(snapshot);
-        if snapshots.changed().await.is_err() {
-            return;
-        }
-    }
+    });
 }
 
 /// Returns the steps without an outcome that fall to a node, by the ID of their operation.
@@ -98,20 +88,20 @@ fn due_steps(snapshot: &Snapshot, node_uid: &str) -> BTreeMap<String, StepKey> {
     due
 }
 
-async fn drive(host: VolumeHost, backup_slots: Arc<FairSlots>, id: String, phase: Phase) {
-    let attempt = |assignment, news| attempt(&host, Arc::clone(&backup_slots), assignment, news);
+async fn drive(host: VolumeHost, backups: Arc<Backups>, id: String, phase: Phase) {
+    let attempt = |assignment, news| attempt(&host, Arc::clone(&backups), assignment, news);
     driver::drive(&host.calls, &id, phase, attempt).await;
 }
 
 async fn attempt(
     host: &VolumeHost,
-    backup_slots: Arc<FairSlots>,
+    backups: Arc<Backups>,
     assignment: Assignment,
     news: News,
 ) -> Result<StepResult, StepError> {
     let Assignment { operation, repository } = assignment;
     let layout = host.layout();
     let work = layout.open_work(&operation.id).await?;
-    let step = Step { host: host.clone(), operation, repository, layout, work, news, backup_slots };
+    let step = Step { host: host.clone(), operation, repository, layout, work, news, backups };
     node_steps::run(&step).await
 }

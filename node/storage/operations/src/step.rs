@@ -1,6 +1,7 @@
 //! The context of a step that a node runs: its operation, its directories, its progress and its errors.
 
 pub(crate) mod driver;
+pub(crate) mod expired_freezes;
 pub(crate) mod freeze;
 pub(crate) mod mounts;
 
@@ -29,6 +30,9 @@ use super::{
     calls::{CallError, Report, RepositoryAccess, VolumeCalls},
     replicated::{HostMachine, MachineError},
 };
+
+/// Time for which a restore retries a target that it has not reached yet, and any transfer since its last progress.
+pub(crate) const TRANSFER_PATIENCE: Duration = Duration::from_mins(15);
 
 /// The parts of a node that its steps use. Cheap to clone.
 #[derive(Clone)]
@@ -78,8 +82,14 @@ pub(crate) struct Step {
     pub work: WorkDir,
     /// The latest news, which the runner reports.
     pub news: driver::News,
-    /// Limits the backups that this node writes at once.
-    pub backup_slots: Arc<FairSlots>,
+    pub backups: Arc<Backups>,
+}
+
+/// What the backups of a node share.
+pub(crate) struct Backups {
+    /// Limits the backups that it writes at once.
+    pub slots: FairSlots,
+    pub expired_freezes: expired_freezes::ExpiredFreezes,
 }
 
 /// The directories on the file system that has a volume.
@@ -94,6 +104,9 @@ pub(crate) enum StepError {
     /// The runner shows the text as what the operation waits for, and makes another attempt.
     #[error("{0}")]
     Transient(String),
+    /// Like [`Self::Transient`], until the step has made no progress for `patience`.
+    #[error("{because}")]
+    Unreachable { because: String, patience: Duration },
     /// The step has failed. The tenant reads the text.
     #[error("{0}")]
     Failed(String),
@@ -193,6 +206,13 @@ impl Step {
 
     /// Returns the directories in which new data for a volume is staged and put in place.
     pub(crate) async fn place(&self, volume: &OperationVolume) -> Result<Place, StepError> {
+        if let Some(place) = &volume.in_place {
+            let undone = self.operation.undoes.as_deref();
+            let beside = Box::pin(self.layout.open_beside(&self.work, volume_name(volume)?, place, undone)).await?;
+            if let Some((layout, work)) = beside {
+                return Ok(Place { layout, work });
+            }
+        }
         if volume.slot.is_none() {
             return Ok(Place { layout: self.layout.clone(), work: self.work.clone() });
         }
@@ -200,6 +220,15 @@ impl Step {
         let layout = Layout::new(&mount.root);
         let work = Box::pin(layout.open_replicated_work(&self.work)).await?;
         Ok(Place { layout, work })
+    }
+
+    /// Returns the name and the [place](Self::place) of each volume that is not replicated.
+    pub(crate) async fn local_places(&self) -> Result<Vec<(&str, Place)>, StepError> {
+        let mut places = Vec::new();
+        for volume in self.operation.volumes.iter().filter(|volume| volume.slot.is_none()) {
+            places.push((volume_name(volume)?, self.place(volume).await?));
+        }
+        Ok(places)
     }
 
     /// Returns the directory that a volume's pods see, for reading.

@@ -19,6 +19,9 @@ use thiserror::Error;
 
 use crate::backup::access::{self, cache_directory};
 
+/// The start of the tag in the site's repository that names a namespace with a repository.
+pub(crate) const NAMESPACE_PREFIX: &str = "namespace=";
+
 /// The reason why a repository cannot be used.
 #[derive(Debug, Error)]
 pub(crate) enum TargetError {
@@ -109,15 +112,33 @@ impl Target {
             return Ok(Opened { repository, record });
         }
         let own = self.repository(namespace, true)?;
-        match own.open().await {
+        match own.fingerprint().await {
+            Ok(_) => {}
             Err(RepositoryError::WrongPassword { .. }) => {
                 repository.add_key(&own_password(&self.credentials.password, namespace)).await?;
-                own.open().await?;
             }
-            opened => opened?,
+            Err(error) => return Err(error.into()),
         }
         own.check_identity(&record.fingerprint).await?;
+        own.find_own_key().await?;
+        if let Some(namespace) = namespace {
+            // The site may be lost before its next backup, which would be the first to know this namespace.
+            let site = self.open_site().await?.repository;
+            let tag = format!("{NAMESPACE_PREFIX}{namespace}");
+            let written = Box::pin(site.write_marker(&tag)).await;
+            if matches!(written, Err(RepositoryError::Locked { .. })) {
+                // The next attempt then succeeds, even if no backup of the site is scheduled that would do this.
+                Box::pin(site.remove_stale_locks()).await?;
+            }
+            written?;
+        }
         Ok(Opened { repository: own, record: BackupRepository { has_own_key: true, ..record } })
+    }
+
+    /// Returns whether a namespace's repository is on record with the key for its own password.
+    pub(crate) fn is_prepared(&self, namespace: Option<&str>) -> bool {
+        let is_own = |record: &&BackupRepository| record.namespace.as_deref() == namespace;
+        self.records.iter().filter(is_own).any(|record| record.target == self.settings.id && record.has_own_key)
     }
 
     /// Creates a repository.
@@ -208,7 +229,7 @@ mod tests {
         // A node of the namespace puts that repository, whose master key it knows, in the place of the site's.
         fs::remove_dir_all(directory.join("site")).unwrap();
         fs::rename(directory.join("namespaces/lab"), directory.join("site")).unwrap();
-        assert!(matches!(checked.open().await, Err(RepositoryError::WrongPassword { .. })));
+        assert!(matches!(checked.fingerprint().await, Err(RepositoryError::WrongPassword { .. })));
         assert!(matches!(failure(target(&snapshot, "t"), None).await, RepositoryError::Replaced { .. }));
         assert!(matches!(failure(target(&snapshot, "reset"), None).await, RepositoryError::SharedKey { .. }));
         assert!(matches!(failure(target(&snapshot, "t"), Some("lab")).await, RepositoryError::Missing { .. }));

@@ -1,17 +1,17 @@
 //! What the steps of nodes and of the leader share: their cache, and which failures they retry.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use quorate_storage::volume_operation::{Action, Operation};
 use quorate_volume::repository::RepositoryError;
 
-use crate::step::StepError;
+use crate::step::{StepError, TRANSFER_PATIENCE};
 
-/// Seconds from the start of a phase during which a backup retries an unreachable target.
-const BACKUP_RETRY_SECONDS: i64 = 60;
-
-/// The same for a restore, which no schedule repeats.
-const RESTORE_RETRY_SECONDS: i64 = 15 * 60;
+/// Time for which a backup retries a target that it has not reached yet.
+const BACKUP_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Seconds for which a locked repository is retried. The lock of a dead machine expires after 30 minutes.
 pub(super) const LOCK_RETRY_SECONDS: i64 = 40 * 60;
@@ -34,15 +34,15 @@ pub(crate) fn describe(error: &RepositoryError) -> String {
 
 /// Decides whether a step is repeated after a failure. `now` is a Unix timestamp.
 pub(crate) fn step_error(error: &RepositoryError, operation: &Operation, now: i64) -> StepError {
-    let retry_seconds = match (error, &operation.action) {
-        (RepositoryError::Locked { .. }, _) => LOCK_RETRY_SECONDS,
-        (_, Action::Restore { .. }) => RESTORE_RETRY_SECONDS,
-        _ => BACKUP_RETRY_SECONDS,
-    };
-    if error.is_transient() && now.saturating_sub(operation.phase_started) < retry_seconds {
-        return StepError::Transient(describe(error));
+    if matches!(error, RepositoryError::Unreachable { .. }) {
+        let is_restore = matches!(operation.action, Action::Restore { .. });
+        let patience = if is_restore { TRANSFER_PATIENCE } else { BACKUP_PATIENCE };
+        return StepError::Unreachable { because: describe(error), patience };
     }
     if matches!(error, RepositoryError::Locked { .. }) {
+        if now.saturating_sub(operation.phase_started) < LOCK_RETRY_SECONDS {
+            return StepError::Transient(describe(error));
+        }
         return StepError::Failed(format!(
             "{error}; it was not unlocked within {} minutes; stop the restic that holds the lock, or run \
              `restic unlock --remove-all` on the repository if none is running",
@@ -65,16 +65,12 @@ mod tests {
         let unreachable = RepositoryError::Unreachable { detail: String::new() };
         let locked = RepositoryError::Locked { detail: String::new() };
         let absent = RepositoryError::NoRepository { location: String::new() };
-        let cases = [
-            (&unreachable, 59, true),
-            (&unreachable, 60, false),
-            (&locked, 1900, true),
-            (&locked, 2400, false),
-            (&absent, 0, false),
-        ];
+        let cases = [(&locked, 1900, true), (&locked, 2400, false), (&absent, 0, false)];
         for (error, now, is_retried) in cases {
             assert_eq!(matches!(step_error(error, &backup, now), StepError::Transient(_)), is_retried, "{error} {now}");
         }
+        let retried = step_error(&unreachable, &backup, 0);
+        assert!(matches!(retried, StepError::Unreachable { patience: BACKUP_PATIENCE, .. }));
         let given_up = step_error(&locked, &backup, LOCK_RETRY_SECONDS).to_string();
         assert!(given_up.contains("40 minutes") && given_up.contains("restic unlock"), "{given_up}");
     }

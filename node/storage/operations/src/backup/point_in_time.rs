@@ -5,6 +5,8 @@
 //! file, so such a volume is read whole, like a copy of a local one.
 
 use std::{
+    collections::BTreeSet,
+    iter,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,15 +18,20 @@ use quorate_volume::{
     capture::{self, Capture, Original},
     error::VolumeError,
     files,
-    manifest::{self, Activity},
+    layout::WorkDir,
+    manifest::{self, Activity, still},
     mirror::Source as _,
-    repository::{RepositoryError, SnapshotId, Source, WrittenSnapshot},
+    repository::{RepositoryError, Snapshot, SnapshotId, Source, WrittenSnapshot},
     rsync,
 };
 use tokio::time::sleep;
 
 use super::{Session, snapshots::Snapshots};
-use crate::step::{StepError, freeze::while_frozen};
+use crate::step::{
+    StepError,
+    expired_freezes::{Freeze, PAUSE},
+    freeze::while_frozen,
+};
 
 /// The time by which the clock of ctimes can lag.
 const CLOCK_TICK: Duration = Duration::from_millis(20);
@@ -32,12 +39,22 @@ const CLOCK_TICK: Duration = Duration::from_millis(20);
 /// Maximum number of live passes before a frozen one. A pass fails if a file vanishes under it.
 const MAX_LIVE_PASSES: u32 = 3;
 
+/// A directory counts as still if nothing in it has changed since the last backup, or for this long.
+const MAX_STILL_TIME: Duration = Duration::from_hours(1);
+
+/// The same if the copy would not fit otherwise.
+const MIN_STILL_TIME: Duration = Duration::from_secs(10);
+
+/// The number of captures after which no directory is expected to stay still.
+const MAX_PARTIAL_CAPTURES: u32 = 3;
+
 /// A way to write one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Method {
+enum Method {
     /// restic reads the volumes, and a scan then shows that nothing has changed. No pod is frozen.
     InPlace,
-    /// restic reads a copy, for whose last changes the pods were frozen. Replicated volumes need neither.
+    /// restic reads a copy of the busy directories, for whose last changes the pods were frozen, and the still ones in
+    /// place. Replicated volumes need neither.
     Capture,
     /// restic reads the volumes, and then what has changed while the pods are frozen.
     FrozenPass,
@@ -65,7 +82,8 @@ const fn choose_method(conditions: Conditions) -> Method {
 /// A snapshot of one point in time, which is not yet marked.
 pub(super) struct Written {
     pub snapshot: WrittenSnapshot,
-    pub method: Method,
+    /// Whether it has files with their own inodes, and with ctimes that every later write changes.
+    pub can_be_parent: bool,
     /// How long the pods were frozen.
     pub frozen: Option<Duration>,
 }
@@ -120,7 +138,7 @@ impl<'a> Volumes<'a> {
     }
 
     async fn write_with_best_method(&self) -> Result<Written, StepError> {
-        self.remove_copies().await?;
+        self.remove_copies(&self.session.step.work).await?;
         let is_quiet = self.await_quiet().await?;
         let mut conditions = Conditions { is_quiet, can_capture: !is_quiet && self.can_capture().await? };
         loop {
@@ -132,10 +150,9 @@ impl<'a> Volumes<'a> {
                     conditions = Conditions { is_quiet: false, can_capture: self.can_capture().await? };
                 }
                 Method::Capture => {
-                    if let Some(written) = Box::pin(self.write_capture()).await? {
+                    if let Some(written) = Box::pin(self.write_capture_on_any_disk()).await? {
                         return Ok(written);
                     }
-                    self.remove_copies().await?;
                     conditions.can_capture = false;
                 }
                 Method::FrozenPass => return Box::pin(self.write_frozen_pass()).await,
@@ -160,6 +177,15 @@ impl<'a> Volumes<'a> {
             settled_at = settled_at.max(manifest::settled_at(&before).await?);
         }
         Ok(settled_at)
+    }
+
+    /// Returns the size of each volume's files at the last scan, in the order of their names.
+    pub(super) async fn sizes(&self) -> Result<Vec<u64>, VolumeError> {
+        let mut sizes = Vec::new();
+        for index in 0..self.originals.len() {
+            sizes.push(manifest::total_size(&self.manifest("before", index)).await?);
+        }
+        Ok(sizes)
     }
 
     /// Returns whether a selected volume has changed since [`Self::scan`].
@@ -193,9 +219,9 @@ impl<'a> Volumes<'a> {
         capture::has_reflinks(&self.session.step.work).await
     }
 
-    async fn remove_copies(&self) -> Result<(), VolumeError> {
+    async fn remove_copies(&self, work: &WorkDir) -> Result<(), VolumeError> {
         for name in self.names {
-            let copy = self.session.step.work.staged(name)?;
+            let copy = work.staged(name)?;
             if files::blocking("inspect", &copy, Path::try_exists).await? {
                 files::remove(&copy).await?;
             }
@@ -214,50 +240,139 @@ impl<'a> Volumes<'a> {
         let root = self.mount_originals().await?;
         let Some(snapshot) = self.live_pass(&root, parent.as_ref()).await? else { return Ok(None) };
         let has_changed = self.has_changed(|original| !original.is_replicated).await?;
-        Ok((!has_changed).then_some(Written { snapshot, method: Method::InPlace, frozen: None }))
+        Ok((!has_changed).then_some(Written { snapshot, can_be_parent: true, frozen: None }))
     }
 
-    /// Returns `None` if no copy can be made after all.
-    async fn write_capture(&self) -> Result<Option<Written>, StepError> {
+    /// Tries the node's disk, and then those of the volumes in place. Returns `None` if no copy can be made after all.
+    async fn write_capture_on_any_disk(&self) -> Result<Option<Written>, StepError> {
         let step = self.session.step;
-        let frozen = if self.locals.is_empty() {
+        let mut tried = BTreeSet::new();
+        let in_place = step.operation.volumes.iter().filter(|volume| volume.in_place.is_some());
+        for volume in iter::once(None).chain(in_place.map(Some)) {
+            let work = match volume {
+                Some(volume) => step.place(volume).await?.work,
+                None => step.work.clone(),
+            };
+            if !tried.insert(work.path().to_owned()) {
+                continue;
+            }
+            if let Some(written) = Box::pin(self.write_capture(&work)).await? {
+                return Ok(Some(written));
+            }
+            self.remove_copies(&work).await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns `None` if no copy can be made in `work`.
+    async fn write_capture(&self, work: &WorkDir) -> Result<Option<Written>, StepError> {
+        let step = self.session.step;
+        if self.locals.is_empty() {
             self.snapshots.prepare().await?;
             self.snapshots.take().await?;
-            None
-        } else {
-            let Some(frozen) = Box::pin(self.capture_locals()).await? else { return Ok(None) };
-            Some(frozen)
-        };
-        let root = self.snapshots.mount(&step.work.staging(), &[]).await?;
-        let written = self.session.when_unlocked(|| self.run_restic(&root, None)).await;
-        // An overflow is also the cause of files that could not be read.
-        self.snapshots.verify().await?;
-        let snapshot = written.map_err(|error| self.session.error(&error))?;
-        Ok(Some(Written { snapshot, method: Method::Capture, frozen }))
+            return Ok(Some(Written {
+                snapshot: self.write_copies(work, false).await?,
+                can_be_parent: false,
+                frozen: None,
+            }));
+        }
+        let now = step.host.clock.system_wall().as_duration().unsigned_abs();
+        let latest = now.saturating_sub(MIN_STILL_TIME);
+        let mut since = now.saturating_sub(MAX_STILL_TIME).max(self.last_backup_time()).min(latest);
+        // A view with replicated volumes would not show the mounts of still directories.
+        let mut partial_captures = if self.locals.len() == self.originals.len() { MAX_PARTIAL_CAPTURES } else { 0 };
+        loop {
+            let locals =
+                if partial_captures > 0 { self.with_still_directories(since).await? } else { self.locals.clone() };
+            let has_still = locals.iter().any(|local| !local.still.is_empty());
+            let Some((capture, frozen)) = Box::pin(self.capture_locals(work, &locals)).await? else {
+                if since == latest || partial_captures == 0 {
+                    return Ok(None);
+                }
+                since = latest;
+                continue;
+            };
+            if capture.attach_still().await? {
+                let written = self.write_copies(work, has_still).await;
+                // A change is also the cause of files that could not be read.
+                if !self.have_still_directories_changed(&locals).await? {
+                    return Ok(Some(Written { snapshot: written?, can_be_parent: has_still, frozen: Some(frozen) }));
+                }
+            }
+            partial_captures = partial_captures.saturating_sub(1);
+        }
     }
 
-    /// Copies the local volumes and takes the snapshots at one point in time. Returns how long the pods were
-    /// frozen for it, or `None` if no copy can be made.
-    async fn capture_locals(&self) -> Result<Option<Duration>, StepError> {
+    /// Returns the Unix time of the last backup of any of the volumes.
+    fn last_backup_time(&self) -> Duration {
+        let backups = self.session.listed.iter().filter_map(Snapshot::to_backup);
+        let own = backups.filter(|backup| backup.volumes.iter().any(|volume| self.names.contains(&volume.directory)));
+        own.filter_map(|backup| u64::try_from(backup.time).ok()).max().map_or(Duration::ZERO, Duration::from_secs)
+    }
+
+    /// Returns the volumes, which are all local, each with the directories that have not changed since a Unix time.
+    async fn with_still_directories(&self, since: Duration) -> Result<Vec<Original>, VolumeError> {
+        self.scan().await?;
+        let mut locals = self.locals.clone();
+        for (index, local) in locals.iter_mut().enumerate() {
+            // A list of files is a copy already, which each scan may replace.
+            if local.in_place.as_ref().is_none_or(|place| place.files.is_none()) {
+                local.still = still::find(&self.manifest("before", index), since).await?;
+            }
+        }
+        Ok(locals)
+    }
+
+    async fn have_still_directories_changed(&self, locals: &[Original]) -> Result<bool, VolumeError> {
+        for (index, local) in locals.iter().enumerate().filter(|(_, local)| !local.still.is_empty()) {
+            let (before, after) = (self.manifest("before", index), self.manifest("after", index));
+            manifest::scan(&self.session.step.work, &local.path, Activity::Live, &after).await?;
+            if still::has_changed(&before, &after, &local.still).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Writes the copies of the local volumes, and the snapshots of the replicated ones.
+    async fn write_copies(&self, work: &WorkDir, has_still: bool) -> Result<WrittenSnapshot, StepError> {
+        let root = self.snapshots.mount(&work.staging(), &[]).await?;
+        let parent = if has_still { self.parent().await? } else { None };
+        let written = self.session.when_unlocked(|| self.run_restic(&root, parent.as_ref(), has_still)).await;
+        // An overflow is also the cause of files that could not be read.
+        self.snapshots.verify().await?;
+        written.map_err(|error| self.session.error(&error))
+    }
+
+    /// Copies the local volumes and takes the snapshots at one point in time. Returns the copy and how long the
+    /// pods were frozen for it, or `None` if no copy can be made.
+    async fn capture_locals<'c>(
+        &'c self,
+        work: &'c WorkDir,
+        locals: &'c [Original],
+    ) -> Result<Option<(Capture<'c>, Duration)>, StepError> {
         let step = self.session.step;
         let claims = step.claims();
+        let freeze = self.plan_freeze(true)?;
         let on_progress = |progress: Progress| step.progress(progress);
-        let mut capture = match Capture::prepare(&step.work, &self.locals, &on_progress).await {
+        let mut capture = match Capture::prepare(work, locals, &on_progress).await {
             Err(error) if prevents_copy(&error) => return Ok(None),
             prepared => prepared?,
         };
         loop {
             self.snapshots.prepare().await?;
-            let limit = step.freeze_limit(&claims)?;
+            let limit = freeze.limit;
             let finish = async {
                 capture.finish().await?;
                 self.snapshots.take().await
             };
             let finished = while_frozen(step, &claims, limit, Box::pin(finish)).await?;
             if let Some(((), frozen)) = finished {
-                return Ok(Some(frozen));
+                step.backups.expired_freezes.forget(&freeze);
+                return Ok(Some((capture, frozen)));
             }
             match capture.prepare_again(limit, &on_progress).await {
+                Err(error @ VolumeError::FreezeTooShort(_)) => return Err(self.expire(freeze, error.to_string())),
                 Err(error) if prevents_copy(&error) => return Ok(None),
                 prepared => prepared?,
             }
@@ -266,6 +381,7 @@ impl<'a> Volumes<'a> {
 
     async fn write_frozen_pass(&self) -> Result<Written, StepError> {
         let step = self.session.step;
+        let freeze = self.plan_freeze(false)?;
         // ctimes are coarse, and are set at the start of a write.
         let since = step.host.clock.system_wall().as_second() - 2;
         // After writeback, the next write through mmap changes the ctime.
@@ -290,21 +406,41 @@ impl<'a> Volumes<'a> {
             self.touch_changed(since).await?;
             self.snapshots.take().await?;
             let root = self.mount_originals().await?;
-            let written = self.run_restic(&root, parent.as_ref()).await;
+            let written = self.run_restic(&root, parent.as_ref(), false).await;
             self.snapshots.verify().await?;
             written.map_err(|error| self.session.error(&error))
         };
-        let claims = step.claims();
-        let limit = step.freeze_limit(&claims)?;
-        let outcome = while_frozen(step, &claims, limit, Box::pin(pass)).await;
-        let expired = StepError::from(VolumeUserError::FreezeExpired { limit });
-        match outcome.and_then(|finished| finished.ok_or(expired)) {
-            Ok((snapshot, frozen)) => Ok(Written { snapshot, method: Method::FrozenPass, frozen: Some(frozen) }),
-            Err(StepError::Failed(error)) => Err(StepError::Failed(format!(
-                "{error} (the freeze is shorter on a node that has rsync and room for a copy of the volumes)"
-            ))),
+        let advice = "the freeze is shorter on a node that has rsync and room for a copy of the busy directories";
+        let limit = freeze.limit;
+        match while_frozen(step, &step.claims(), limit, Box::pin(pass)).await {
+            Ok(Some((snapshot, frozen))) => {
+                step.backups.expired_freezes.forget(&freeze);
+                Ok(Written { snapshot, can_be_parent: false, frozen: Some(frozen) })
+            }
+            Ok(None) => Err(self.expire(freeze, format!("{} ({advice})", VolumeUserError::FreezeExpired { limit }))),
+            Err(StepError::Failed(error)) => Err(StepError::Failed(format!("{error} ({advice})"))),
             Err(transient) => Err(transient),
         }
+    }
+
+    /// Describes the freeze of a method. A scheduled backup fails here if the same one has recently met its limit.
+    fn plan_freeze(&self, has_copy: bool) -> Result<Freeze, StepError> {
+        let step = self.session.step;
+        let freeze = Freeze { volumes: self.names.to_vec(), has_copy, limit: step.freeze_limit(&step.claims())? };
+        match step.backups.expired_freezes.recent_error(&freeze, step.host.clock.now()) {
+            Some(error) if step.operation.action.is_scheduled() => Err(StepError::Failed(format!(
+                "{error}; the schedule does not try that again for {} hours, but `quorate volume backup` does",
+                PAUSE.as_secs() / 3600
+            ))),
+            _ => Ok(freeze),
+        }
+    }
+
+    /// Remembers that a freeze has met its limit.
+    fn expire(&self, freeze: Freeze, error: String) -> StepError {
+        let step = self.session.step;
+        step.backups.expired_freezes.record(freeze, error.clone(), step.host.clock.now());
+        StepError::Failed(error)
     }
 
     /// Renews the ctime of each file that has changed since a Unix time. Further writes to a dirty
@@ -330,7 +466,7 @@ impl<'a> Volumes<'a> {
 
     /// Reads the volumes while the pods run. Returns `None` if a file could not be read.
     async fn live_pass(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<Option<WrittenSnapshot>, StepError> {
-        let written = self.session.when_unlocked(|| self.run_restic(root, parent)).await;
+        let written = self.session.when_unlocked(|| self.run_restic(root, parent, false)).await;
         self.snapshots.verify().await?;
         match written {
             Ok(snapshot) => Ok(Some(snapshot)),
@@ -339,8 +475,13 @@ impl<'a> Volumes<'a> {
         }
     }
 
-    async fn run_restic(&self, root: &Path, parent: Option<&SnapshotId>) -> Result<WrittenSnapshot, RepositoryError> {
-        let source = Source { root, directories: self.names, tags: self.tags, parent };
+    async fn run_restic(
+        &self,
+        root: &Path,
+        parent: Option<&SnapshotId>,
+        includes_mounts: bool,
+    ) -> Result<WrittenSnapshot, RepositoryError> {
+        let source = Source { root, directories: self.names, tags: self.tags, parent, includes_mounts };
         let step = self.session.step;
         let on_progress = |progress: Progress| step.progress(progress);
         self.session.repository.back_up(source, &on_progress).await
@@ -356,7 +497,13 @@ fn settle_delay(settled_at: Duration, now: Timestamp) -> Duration {
 
 /// Returns whether an error rules out a copy, but not a method that needs none.
 const fn prevents_copy(error: &VolumeError) -> bool {
-    matches!(error, VolumeError::NoSpace { .. } | VolumeError::NoInodes(_) | VolumeError::RsyncMissing)
+    matches!(
+        error,
+        VolumeError::NoSpace { .. }
+            | VolumeError::NoRoomBeside { .. }
+            | VolumeError::NoInodes(_)
+            | VolumeError::RsyncMissing
+    )
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ const SCRATCH: &str = "scratch";
 /// Restores all files of the operation's claims.
 pub(crate) async fn run(step: &Step) -> Result<StepResult, StepError> {
     let session = Box::pin(Session::open(step)).await?;
-    let (id, directories) = session.find_backup().await?;
+    let (id, directories) = session.find_backup()?;
     let verdict = Box::pin(restore(&session, &id, &directories, None)).await?;
     Ok(StepResult { verdict, ..StepResult::default() })
 }

@@ -4,46 +4,47 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::{ids::NodeId, rpc::volume::Phase, task_health::TaskHandle};
+use quorate_proto::{ids::NodeId, limits::backoff::Backoff, rpc::volume::Phase};
 use quorate_storage::volume_operation::{Actor, Operation, StepOutcome, StepResult};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use tokio::sync::watch;
 
 use super::{CallError, Report, VolumeCalls};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Ends the steps of the node `own`, or with `None` those of the leader, until the snapshots end.
-pub fn refuse_steps(
-    calls: VolumeCalls,
-    own: Option<NodeId>,
-    mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    task: TaskHandle,
-) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        loop {
-            let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let due = due_steps(&snapshot, own);
-            drop(snapshot);
-            let mut failure = None;
-            for operation in due {
-                match calls.report(&operation.id, operation.phase, Report::Outcome(outcome(operation.phase))).await {
-                    Ok(()) | Err(CallError::Superseded) => {}
-                    Err(error) => failure = Some(error),
-                }
-            }
-            if let Some(error) = failure {
-                task.failed(error.to_string());
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
-            }
-            task.succeeded();
-            if snapshots.changed().await.is_err() {
-                return;
+/// Ends the steps of the node `own`, or with `None` those of the leader.
+pub struct StepRefuser {
+    /// Reports the outcomes.
+    pub calls: VolumeCalls,
+    /// The node.
+    pub own: Option<NodeId>,
+    /// Announces the steps.
+    pub snapshots: watch::Receiver<Arc<Snapshot>>,
+}
+
+impl Task for StepRefuser {
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        let due = due_steps(&snapshot, self.own);
+        drop(snapshot);
+        let mut result = Ok(Next::OnWork);
+        for operation in due {
+            match self.calls.report(&operation.id, operation.phase, Report::Outcome(outcome(operation.phase))).await {
+                Ok(()) | Err(CallError::Superseded) => {}
+                Err(error) => result = Err(TaskError::new(error)),
             }
         }
-    })
+        result
+    }
 }
 
 fn due_steps(snapshot: &Snapshot, own: Option<NodeId>) -> Vec<Operation> {

@@ -42,7 +42,7 @@ pub(super) async fn after_backup(step: &LeaderStep<'_>) -> Result<(), StepError>
     let repository = &opened.repository;
     let pruned = unlocking(repository, || apply_retention(step, &target.cluster, repository)).await;
     let pruned = pruned.map_err(|error| failed(format!("{}: {}", repository.location(), access::describe(&error))));
-    step.shared.task.report(pruned.as_ref());
+    step.shared.pass.report(pruned.as_ref());
     pruned
 }
 
@@ -78,7 +78,7 @@ pub(super) async fn delete(step: &LeaderStep<'_>, force: bool) -> Result<StepRes
     unlocking(repository, || repository.forget(&snapshots)).await.map_err(|error| step.error(&error))?;
     // The backup is gone even if its space cannot be freed, as in a damaged repository. `quorate status` shows that.
     let pruned = repository.prune().await;
-    step.shared.task.report(pruned.map_err(|error| format!("failed to free the space of backup {id:.8}: {error}")));
+    step.shared.pass.report(pruned.map_err(|error| format!("failed to free the space of backup {id:.8}: {error}")));
     Ok(StepResult { snapshot: Some(id), remaining, ..StepResult::default() })
 }
 

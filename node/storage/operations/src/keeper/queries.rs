@@ -1,6 +1,6 @@
 //! The requests that a member answers by reading the backup target.
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path};
 
 use futures_util::future::BoxFuture;
 use quorate_apiserver::SiteObjects;
@@ -13,19 +13,12 @@ use quorate_proto::{
 };
 use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 use quorate_volume::repository::{RepositoryError, SnapshotId};
-use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use crate::{
     site::catalog::{self, STORE_FILE, SelectError, SiteBackup},
     target::{Target, TargetError},
 };
-
-/// The time that a listing may take.
-const LIST_TIMEOUT: Duration = Duration::from_secs(40);
-
-/// The time that the search for a namespace may take. A client waits five minutes.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Maximum number of site backups that are read in search of a namespace.
 const MAX_SEARCHED: usize = 24;
@@ -90,13 +83,7 @@ pub fn snapshots<'a>(
     Box::pin(async move {
         let what = "failed to list the backups";
         let list = async { Target::read(snapshot, data_dir)?.backups(namespace).await };
-        match timeout(LIST_TIMEOUT, Box::pin(list)).await {
-            Ok(listed) => listed.map_err(|error| error.into_api_error(what)),
-            Err(_) => {
-                let because = format!("the backup target did not answer within {} s", LIST_TIMEOUT.as_secs());
-                Err(ApiError::new(Reason::BadRequest, what, because))
-            }
-        }
+        Box::pin(list).await.map_err(|error| error.into_api_error(what))
     })
 }
 
@@ -110,10 +97,7 @@ pub fn site_objects<'a>(
 ) -> BoxFuture<'a, Result<SiteObjects, ApiError>> {
     Box::pin(async move {
         let target = Target::read(snapshot, data_dir).map_err(|error| error.into_api_error(NOT_READ))?;
-        timeout(SEARCH_TIMEOUT, Box::pin(search(&target, wanted, load))).await.unwrap_or_else(|_| {
-            let because = format!("no backup with the namespace was read within {} s", SEARCH_TIMEOUT.as_secs());
-            Err(ApiError::new(Reason::BadRequest, NOT_READ, because).hint("name a backup with `--snapshot ID`"))
-        })
+        Box::pin(search(&target, wanted, load)).await
     })
 }
 

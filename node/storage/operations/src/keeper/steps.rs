@@ -1,7 +1,8 @@
 //! The choice of the leader's step, and the steps that open a repository or write the site.
 
+use quorate_objects::capability::Capability;
 use quorate_proto::rpc::volume::{Phase, Progress};
-use quorate_storage::volume_operation::{Action, StepResult};
+use quorate_storage::volume_operation::{Action, StepResult, create::live_node};
 
 use super::{context::LeaderStep, pruning, verification};
 use crate::{
@@ -36,6 +37,13 @@ async fn open(step: &LeaderStep<'_>) -> Result<(), StepError> {
         // A repository that has a backup also has the key with which a node wrote it.
         return step.record(&opened.record, |_| {}).await;
     }
+    // The node checks the fingerprint itself, and a second check would make a small backup a third slower.
+    let node = step.operation.node.as_ref();
+    let is_checking =
+        |node| live_node(&step.snapshot(), node).is_some_and(|node| node.object.supports(Capability::VerifiedBackups));
+    if target.is_prepared(step.namespace()) && node.is_some_and(is_checking) {
+        return Ok(());
+    }
     let opened = target.open_for_writing(step.namespace()).await.map_err(|error| step.target_error(error))?;
     step.record(&opened.record, |_| {}).await
 }
@@ -61,6 +69,6 @@ async fn run_for_site(step: &LeaderStep<'_>) -> Result<StepResult, StepError> {
     }
     Box::pin(verification::check_share(step, &target, &opened)).await?;
     let pruned = Box::pin(site::prune(&site_step)).await;
-    step.shared.task.report(pruned.as_ref());
+    step.shared.pass.report(pruned.as_ref());
     pruned
 }

@@ -13,9 +13,9 @@ use quorate_objects::{
     record::Record,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::task_health::TaskHandle;
 use quorate_runtime::ReplicatedMounts;
 use quorate_storage::replicated_volume::{ReplicatedVolume, Slot};
+use quorate_task::{Pass, Runner};
 use tokio::{sync::watch, time::sleep};
 use tracing::Instrument as _;
 
@@ -49,24 +49,24 @@ pub struct Replicator {
 }
 
 impl Replicator {
-    /// Runs until the snapshots end.
-    pub fn run(self, task: TaskHandle) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
+    /// Starts the task that supervises this node's copies.
+    pub fn spawn(self, runner: &Runner) {
+        runner.spawn_server("replicated_volumes", |pass| async move {
             tokio::select! {
-                () = follow(&self, &task) => {}
+                () = follow(&self, &pass) => {}
                 () = fence::run(&self, self.shutdown.watch_copies()) => {}
                 () = support::run(&self) => {}
             }
-        })
+        });
     }
 }
 
-async fn follow(context: &Replicator, task: &TaskHandle) {
+async fn follow(context: &Replicator, pass: &Pass) {
     // A copy that the snapshot does not list may still have devices, if it was dropped while the daemon was down.
     let mut found_on_disk = loop {
         match context.machine.slots().await {
             Ok(slots) => break slots,
-            Err(error) => task.failed(error),
+            Err(error) => pass.failed(error),
         }
         sleep(RETRY_DELAY).await;
     };
@@ -94,7 +94,7 @@ async fn follow(context: &Replicator, task: &TaskHandle) {
             sender.send_if_modified(|known| std::mem::replace(known, latest) != *known);
         }
         context.shutdown.set_has_copies(!running.is_empty());
-        task.succeeded();
+        pass.succeeded();
 
         tokio::select! {
             changed = snapshots.changed() => if changed.is_err() { return },

@@ -9,6 +9,9 @@
 //!
 //! The store is written last, so its snapshot stands for the whole backup once it is marked complete.
 //!
+//! A snapshot with the tag `namespace=NAME` says that the target has a repository of that namespace, because restic
+//! cannot list repositories. It names no cluster, so no retention deletes it.
+//!
 //! Invariant: retention deletes only snapshots that this cluster wrote and that no remaining backup needs.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +24,8 @@ use quorate_storage::volume_backup::{
 use quorate_volume::repository::{Provenance, RepositoryError, Snapshot, SnapshotId};
 use serde::Serialize;
 use thiserror::Error;
+
+use crate::target::NAMESPACE_PREFIX;
 
 pub(crate) const STORE_FILE: &str = "cluster.backup";
 pub(super) const IMAGE_FILE: &str = "image.tar";
@@ -93,6 +98,11 @@ impl Contents<'_> {
 
 pub(super) fn image_tags(cluster: ClusterId, image: &str) -> Vec<String> {
     vec![IMAGE_TAG.to_owned(), cluster_tag(cluster), format!("{ID_PREFIX}{image}")]
+}
+
+/// Returns the namespaces that are known to have a repository. Releases before 0.5 marked none.
+pub(super) fn namespaces(parts: &[Snapshot]) -> BTreeSet<String> {
+    parts.iter().flat_map(|part| part.values(NAMESPACE_PREFIX)).map(str::to_owned).collect()
 }
 
 fn cluster_tag(cluster: ClusterId) -> String {

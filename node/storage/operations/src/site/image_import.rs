@@ -7,7 +7,6 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{image::Variants, kinds::IMAGES, snapshot::Snapshot};
 use quorate_proto::{
@@ -18,10 +17,9 @@ use quorate_proto::{
     },
     limits::backoff::Backoff,
     random::Random,
-    task_health::TaskHandle,
 };
+use quorate_task::{Next, Pass, PassResult, Runner, Task};
 use serde_json::json;
-use tokio::time::sleep;
 
 use super::images::{self, ImageArchives};
 use crate::target::{Target, TargetError};
@@ -64,17 +62,19 @@ pub fn pending_images(snapshot: &Snapshot) -> BTreeMap<String, String> {
     pending
 }
 
-/// Imports the marked images. Returns when none is left.
-pub fn run(import: ImageImport, task: TaskHandle) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
-        while let Err(error) = Box::pin(import.import_all()).await {
-            tracing::info!(because = error.because, "{}; retrying", error.what);
-            task.failed(format!("{}: {}", error.what, error.because));
-            sleep(backoff.next_delay()).await;
-        }
-        task.succeeded();
-    })
+/// Starts the task that imports the marked images. It ends when none is left.
+pub fn spawn(import: ImageImport, runner: &Runner) {
+    runner.spawn(TASK_NAME, import);
+}
+
+impl Task for ImageImport {
+    const RETRY: Backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let _transfer = pass.exempt();
+        Box::pin(self.import_all()).await.map_err(|error| format!("{}: {}", error.what, error.because))?;
+        Ok(Next::Done)
+    }
 }
 
 impl ImageImport {

@@ -6,17 +6,17 @@ use std::{
 };
 
 use futures_util::{
-    StreamExt as _, TryStreamExt as _,
+    StreamExt as _,
     future::{BoxFuture, LocalBoxFuture},
     stream,
 };
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{record::Record, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     random::Random,
     rpc::volume::{BackupSnapshot, TargetCredentials},
 };
-use quorate_storage::backup_target::location::Location;
+use quorate_storage::backup_target::{location::Location, repository::BackupRepository};
 use quorate_volume::repository::{Repository, RepositoryError};
 use tempfile::TempDir;
 use tokio_util::io::InspectWriter;
@@ -93,7 +93,7 @@ impl SiteTarget {
         Box::pin(async move {
             let site = self.repository(self.location.site_repository());
             // This call has a short deadline, so a wrong address fails quickly.
-            Box::pin(site.open()).await.map_err(|error| api_error(&error))?;
+            Box::pin(site.fingerprint()).await.map_err(|error| api_error(&error))?;
             Ok(catalog::backups(&site.snapshots().await.map_err(|error| api_error(&error))?))
         })
     }
@@ -119,23 +119,39 @@ impl SiteTarget {
             Box::pin(site.dump(&id, STORE_FILE, output)).await.map_err(|error| api_error(&error))?;
             let objects = load_objects(&contents, &format!("site backup {id}"))?;
 
-            let namespaces: BTreeSet<&str> = plan::claims_with_data(&objects).filter_map(|it| it.namespace()).collect();
-            let listings = stream::iter(namespaces)
-                .map(|namespace| Box::pin(self.volume_backups(namespace, &options.backup.cluster)));
-            let volumes: BTreeMap<_, _> = listings.buffered(CONCURRENT_LISTINGS).try_collect().await?;
+            let needed: BTreeSet<&str> = plan::claims_with_data(&objects).filter_map(|it| it.namespace()).collect();
+            let mut namespaces = catalog::namespaces(&site.snapshots().await.map_err(|error| api_error(&error))?);
+            let records = Record::<BackupRepository>::list(&objects).flatten();
+            namespaces.extend(records.filter_map(|(_, record)| record.namespace));
+            namespaces.extend(needed.iter().copied().map(str::to_owned));
+
+            let list = async |namespace: String| {
+                let listed = Box::pin(self.volume_backups(&namespace, &options.backup.cluster)).await;
+                (namespace, listed)
+            };
+            let listings: Vec<_> = stream::iter(namespaces).map(list).buffered(CONCURRENT_LISTINGS).collect().await;
+            let (mut volumes, mut unread_namespaces) = (BTreeMap::new(), BTreeMap::new());
+            for (namespace, listed) in listings {
+                match listed {
+                    Ok(backups) => drop(volumes.insert(namespace, backups)),
+                    Err(error) if needed.contains(namespace.as_str()) => return Err(error),
+                    // The repository of a deleted namespace must not keep the site down.
+                    Err(error) => drop(unread_namespaces.insert(namespace, error.because)),
+                }
+            }
             let available = Available { location: &self.location, site: backups, volumes: &volumes };
-            let plan = plan::plan(&objects, &available, options, random);
+            let plan = SitePlan { unread_namespaces, ..plan::plan(&objects, &available, options, random) };
             Ok(DownloadedSite { contents, plan })
         })
     }
 
-    /// Returns a namespace with its backups. It has no repository before its first backup.
-    async fn volume_backups(&self, namespace: &str, cluster: &str) -> Result<(String, Vec<BackupSnapshot>), ApiError> {
+    /// Returns the backups of a namespace. It has no repository before its first backup.
+    async fn volume_backups(&self, namespace: &str, cluster: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         let location = self.location.namespace_repository(namespace);
         let location = location.map_err(|error| ApiError::new(Reason::Invalid, READ_FAILED, chain(&error)))?;
         match self.repository(location).backups(cluster).await {
-            Ok(backups) => Ok((namespace.to_owned(), backups)),
-            Err(RepositoryError::NoRepository { .. }) => Ok((namespace.to_owned(), Vec::new())),
+            Ok(backups) => Ok(backups),
+            Err(RepositoryError::NoRepository { .. }) => Ok(Vec::new()),
             Err(error) => Err(api_error(&error)),
         }
     }
@@ -171,6 +187,6 @@ mod tests {
         right.repository(right.location.site_repository()).create().await.unwrap();
         assert!(wrong.backups().await.unwrap_err().because.starts_with("the password does not open"));
         assert_eq!(right.backups().await.unwrap(), []);
-        assert_eq!(right.volume_backups("shop", "7").await.unwrap().1, []);
+        assert_eq!(right.volume_backups("shop", "7").await.unwrap(), []);
     }
 }

@@ -1,10 +1,11 @@
 //! The choice of backups for the volumes and images of a restored site (pure).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
+    compose::PROJECT_LABEL,
     image::Variants,
-    kinds::{IMAGES, PERSISTENTVOLUMECLAIMS},
+    kinds::{IMAGES, NAMESPACES, PERSISTENTVOLUMECLAIMS},
     object::Object,
     snapshot::Snapshot,
 };
@@ -16,7 +17,7 @@ use quorate_storage::{
     backup_target::location::Location,
     persistent_volume,
     volume_backup::{
-        coverage,
+        coverage, namespace_identity,
         selection::{self, SelectError, SiteMoment, WantedClaim},
     },
     volume_operation::create::{Hold, NewOperation},
@@ -51,6 +52,26 @@ pub struct SitePlan {
     pub images: BTreeMap<String, String>,
     /// The names of the loaded images that are not in the backup.
     pub lost_images: Vec<String>,
+    /// The latest backups of the claims that are newer than the site backup, which therefore lacks them.
+    #[serde(default)]
+    pub newer_backups: Vec<NewerBackup>,
+    /// The namespaces without claims to restore whose backups could not be listed, each with the reason.
+    #[serde(default)]
+    pub unread_namespaces: BTreeMap<String, String>,
+}
+
+/// A backup of claims that the restored site does not have.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NewerBackup {
+    /// The namespace of the claims.
+    pub namespace: String,
+    /// The full ID of the backup.
+    pub snapshot: String,
+    /// The names of the claims.
+    pub claims: Vec<String>,
+    /// The Compose project that they belong to.
+    pub project: Option<String>,
 }
 
 /// The restore of the claims that one backup contains.
@@ -114,7 +135,13 @@ pub(super) fn plan(
     random: &dyn Random,
 ) -> SitePlan {
     let SiteBackup { cluster, time, revision, .. } = options.backup;
-    let moment = SiteMoment { cluster, time: *time, revision: *revision, is_point_in_time: options.is_point_in_time };
+    let moment = SiteMoment {
+        cluster,
+        time: *time,
+        revision: *revision,
+        is_point_in_time: options.is_point_in_time,
+        namespace_identity: None,
+    };
     let mut restores: BTreeMap<(&str, String), PlannedRestore> = BTreeMap::new();
     let mut lost_claims = Vec::new();
     let mut undecided_claims = BTreeMap::new();
@@ -123,6 +150,8 @@ pub(super) fn plan(
         let backups = available.volumes.get(namespace).map(Vec::as_slice).unwrap_or_default();
         let name = format!("{namespace}/{}", claim.name());
         let wanted = WantedClaim { name: claim.name(), volume: claim.as_claim().volume_name() };
+        let identity = objects.find(&NAMESPACES, None, namespace).map(|stored| namespace_identity::of(&stored.object));
+        let moment = SiteMoment { namespace_identity: identity, ..moment };
         let backup = match selection::select_for_site(backups, wanted, moment, options.now) {
             Ok(backup) => backup,
             Err(SelectError::MustChoose { doubt, .. }) => {
@@ -170,7 +199,31 @@ pub(super) fn plan(
         unprotected: coverage::never_backed_up(objects, None),
         images,
         lost_images,
+        newer_backups: newer_backups(objects, available, moment),
+        unread_namespaces: BTreeMap::new(),
     }
+}
+
+fn newer_backups(objects: &Snapshot, available: &Available<'_>, site: SiteMoment<'_>) -> Vec<NewerBackup> {
+    let mut newer = Vec::new();
+    for (namespace, backups) in available.volumes {
+        let mut seen = BTreeSet::new();
+        for backup in backups.iter().rev().filter(|backup| !backup.is_foreign && !site.follows(backup)) {
+            let mut claims = Vec::new();
+            let mut project = None;
+            for volume in &backup.volumes {
+                let is_known = objects.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), &volume.claim).is_some();
+                if !is_known && seen.insert(&volume.claim) {
+                    claims.push(volume.claim.clone());
+                    project = project.or_else(|| volume.metadata.as_ref()?.labels.get(PROJECT_LABEL).cloned());
+                }
+            }
+            if !claims.is_empty() {
+                newer.push(NewerBackup { namespace: namespace.clone(), snapshot: backup.id.clone(), claims, project });
+            }
+        }
+    }
+    newer
 }
 
 #[cfg(test)]
@@ -296,5 +349,12 @@ mod tests {
         assert_eq!(plan.lost_claims, ["shop/scratch"]);
         assert_eq!(plan.lost_images, ["web:1 (arm64)"]);
         assert_eq!(plan.images.into_keys().collect::<Vec<_>>(), ["sha256:1"]);
+    }
+
+    #[test]
+    fn claims_that_are_newer_than_the_site_backup_are_listed_with_their_latest_backup() {
+        let plan = planned_with(false, vec![backup(60, &["new", "data"]), backup(70, &["new", "data"])]);
+        let listed: Vec<_> = plan.newer_backups.into_iter().map(|newer| (newer.snapshot, newer.claims)).collect();
+        assert_eq!(listed, [("70".to_owned(), vec!["new".to_owned()])]);
     }
 }

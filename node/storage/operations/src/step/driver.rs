@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use quorate_proto::{limits::backoff::Backoff, rpc::volume::Phase};
 use quorate_storage::volume_operation::{Action, StepOutcome, StepResult};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
-use super::StepError;
+use super::{StepError, TRANSFER_PATIENCE};
 use crate::calls::{Assignment, CallError, Report, VolumeCalls};
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -63,6 +66,7 @@ where
 {
     let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     let mut finishing_attempts = 0;
+    let mut headway = Headway { bytes: 0, at: Instant::now() };
     loop {
         let result = match calls.begin(id, phase).await {
             Ok(assignment) => {
@@ -77,11 +81,34 @@ where
             Ok(result) => return Some(StepOutcome::Done(result)),
             Err(StepError::Transient(because)) if finishing_attempts < MAX_FINISHING_ATTEMPTS => {
                 tracing::debug!(%because, "volume step was interrupted; retrying");
+                // The target has answered, or was not needed.
+                headway.at = Instant::now();
+                news.send_replace(Some(Report::Waiting(Some(because))));
+            }
+            Err(StepError::Unreachable { because, patience }) if headway.continues(news, patience, Instant::now()) => {
                 news.send_replace(Some(Report::Waiting(Some(because))));
             }
             Err(error) => return Some(StepOutcome::Failed { error: error.to_string() }),
         }
         sleep(backoff.next_delay()).await;
+    }
+}
+
+/// The furthest that any attempt has come. One that only repeats the work of another is no progress.
+struct Headway {
+    bytes: u64,
+    at: Instant,
+}
+
+impl Headway {
+    /// Returns whether an interrupted transfer gets another attempt.
+    fn continues(&mut self, news: &News, patience: Duration, now: Instant) -> bool {
+        if let Some(Report::Progress(progress)) = *news.borrow()
+            && progress.done_bytes > self.bytes
+        {
+            *self = Self { bytes: progress.done_bytes, at: now };
+        }
+        now < self.at + if self.bytes > 0 { TRANSFER_PATIENCE } else { patience }
     }
 }
 
@@ -99,5 +126,23 @@ async fn report_news(calls: &VolumeCalls, id: &str, phase: Phase, mut latest: wa
                 latest.mark_changed();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transfer_is_retried_for_as_long_as_it_comes_further() {
+        let (start, minute) = (Instant::now(), Duration::from_mins(1));
+        let mut headway = Headway { bytes: 0, at: start };
+        let mut continues = |done_bytes: u64, minutes: u32| {
+            let news =
+                News::new(Some(Report::Progress(quorate_proto::rpc::volume::Progress { done_bytes, total_bytes: 9 })));
+            headway.continues(&news, minute, start + minute * minutes)
+        };
+        let attempts = [continues(0, 0), continues(0, 1), continues(5, 600), continues(4, 614), continues(5, 615)];
+        assert_eq!(attempts, [true, false, true, true, false]);
     }
 }
