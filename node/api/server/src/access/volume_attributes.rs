@@ -24,7 +24,7 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         | VolumeRequest::Cancel { namespace: None, .. }
         | VolumeRequest::Verify { namespace: None, .. } => site_backups(),
         // It reads the site's backups, which have every Secret. Each object is then created with the user's rights.
-        VolumeRequest::RestoreObjects { .. } => site_backups(),
+        VolumeRequest::RestoreObjects { .. } | VolumeRequest::RestoreProject { .. } => site_backups(),
         // A manual backup is out of a tenant's reach.
         VolumeRequest::DeleteBackup { .. } => Attributes::new("delete", GROUP, "backups"),
         VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
@@ -103,7 +103,8 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         VolumeRequest::Verify { .. } => "verify".to_owned(),
         VolumeRequest::DeleteBackup { namespace: Some(namespace), id, .. } => format!("delete-backup/{namespace}/{id}"),
         VolumeRequest::DeleteBackup { namespace: None, id, .. } => format!("delete-site-backup/{id}"),
-        VolumeRequest::RestoreObjects { namespace, dry_run, .. } => {
+        VolumeRequest::RestoreObjects { namespace, dry_run, .. }
+        | VolumeRequest::RestoreProject { namespace, dry_run, .. } => {
             let query = if *dry_run { "?dryRun=All" } else { "" };
             format!("restore-objects/{namespace}{query}")
         }

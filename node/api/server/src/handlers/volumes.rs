@@ -13,7 +13,13 @@ mod target;
 
 use std::sync::Arc;
 
-use quorate_objects::{capability::Capability, feature_gate, record::RecordError, snapshot::Snapshot};
+use quorate_objects::{
+    capability::Capability,
+    feature_gate,
+    kinds::NAMESPACES,
+    record::RecordError,
+    snapshot::{Snapshot, Stored},
+};
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason, chain},
@@ -30,6 +36,7 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::BackupTarget,
+    volume_backup::namespace_identity,
     volume_operation::{
         Action, Operation, Origin,
         create::{self, CreateError, NewOperation},
@@ -144,7 +151,14 @@ impl Shared {
             }
             VolumeRequest::RestoreObjects { request: _, namespace, snapshot, dry_run } => {
                 check_namespace(&namespace)?;
-                let restore = ObjectsRequest { namespace: &namespace, backup: snapshot.as_deref(), dry_run };
+                let restore =
+                    ObjectsRequest { namespace: &namespace, backup: snapshot.as_deref(), project: None, dry_run };
+                respond(&Box::pin(self.restore_objects(caller, restore)).await?)
+            }
+            VolumeRequest::RestoreProject { request: _, namespace, project, snapshot, dry_run } => {
+                check_namespace(&namespace)?;
+                let (backup, project) = (snapshot.as_deref(), Some(project.as_str()));
+                let restore = ObjectsRequest { namespace: &namespace, backup, project, dry_run };
                 respond(&Box::pin(self.restore_objects(caller, restore)).await?)
             }
             VolumeRequest::Promote { request, namespace, claim, node, dry_run } => {
@@ -313,6 +327,11 @@ fn plan_operation(
     Ok((txn, operation.status()))
 }
 
+/// Returns whether a user may read the site's backups, which have the Secrets of all namespaces.
+fn may_see_site(caller: &Caller, snapshot: &Snapshot) -> bool {
+    rbac::is_allowed(&caller.user(), &volume_attributes::site_backups(), snapshot)
+}
+
 fn may_evacuate(caller: &Caller, snapshot: &Snapshot) -> bool {
     rbac::is_allowed(&caller.user(), &volume_attributes::evacuations(), snapshot)
 }
@@ -348,7 +367,11 @@ fn list_operations(
     namespace: Option<&str>,
     id: Option<&str>,
 ) -> Result<Vec<OperationStatus>, ApiError> {
-    let may_see_site = rbac::is_allowed(&caller.user(), &volume_attributes::site_backups(), snapshot);
+    let may_see_site = may_see_site(caller, snapshot);
+    let is_of_earlier_namespace = |stored: &Stored, operation: &Operation| {
+        let namespace = operation.namespace.as_deref().and_then(|name| snapshot.find(&NAMESPACES, None, name));
+        namespace.is_some_and(|namespace| namespace_identity::began_after(namespace, stored.created.0))
+    };
     let is_selected = |operation: &Operation| {
         let is_visible = match namespace {
             Some(_) => operation.namespace.as_deref() == namespace,
@@ -357,13 +380,18 @@ fn list_operations(
         is_visible && id.is_none_or(|id| operation.id == id)
     };
     let mut selected: Vec<_> = Operation::readable(snapshot).filter(|(_, operation)| is_selected(operation)).collect();
+    selected.retain(|(stored, operation)| may_see_site || !is_of_earlier_namespace(stored, operation));
     if let Some(id) = id.filter(|_| selected.is_empty()) {
         // A record that is unreadable has not ended.
         Operation::find(snapshot, id)?;
         return Err(operation_not_found("failed to read the operation", id));
     }
     selected.sort_by_key(|(stored, _)| stored.created);
-    Ok(selected.iter().map(|(_, operation)| operation.status()).collect())
+    let status = |(stored, operation): (&Stored, Operation)| OperationStatus {
+        is_of_earlier_namespace: is_of_earlier_namespace(stored, &operation),
+        ..operation.status()
+    };
+    Ok(selected.into_iter().map(status).collect())
 }
 
 fn operation_not_found(what: &str, id: &str) -> ApiError {

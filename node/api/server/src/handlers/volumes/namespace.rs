@@ -3,11 +3,12 @@
 //! Invariant: each object is authorized, admitted and audited like a create that the user has sent, and no existing
 //! object is changed. A repeated request therefore continues an interrupted one.
 
+mod access;
 mod plan;
 
 use std::sync::Arc;
 
-use quorate_objects::{quoting::one_line, snapshot::Snapshot};
+use quorate_objects::{kinds::NAMESPACES, quoting::one_line, snapshot::Snapshot};
 use quorate_offload::offload;
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -18,6 +19,7 @@ use quorate_proto::{
         write::{WriteOperation, WriteRequest},
     },
 };
+use quorate_storage::volume_backup::namespace_identity;
 use serde_json::json;
 
 use self::plan::{Creation, NamespacePlan, Stage};
@@ -32,12 +34,17 @@ const NOT_RESTORED: &str = "failed to restore the objects";
 /// Maximum length of the reason for which an object was refused.
 const MAX_REASON_CHARS: usize = 500;
 
+/// Maximum number of warnings about bindings. The list of created objects has the others.
+const MAX_ACCESS_WARNINGS: usize = 100;
+
 /// A user's request for the objects of a namespace.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ObjectsRequest<'a> {
     pub namespace: &'a str,
     /// The ID of a site backup, or its start.
     pub backup: Option<&'a str>,
+    /// The Compose project to which the restore is limited.
+    pub project: Option<&'a str>,
     pub dry_run: bool,
 }
 
@@ -64,19 +71,35 @@ impl Shared {
         caller: &Caller,
         restore: ObjectsRequest<'_>,
     ) -> Result<RestoredObjects, ApiError> {
-        let ObjectsRequest { namespace, backup, dry_run } = restore;
+        let ObjectsRequest { namespace, backup, project, dry_run } = restore;
         backup.map(|id| check_backup_id(NOT_RESTORED, id)).transpose()?;
         let (snapshot, permit) = self.begin_repository_read(NOT_RESTORED, caller).await?;
         let now = self.clock.wall().as_second();
         let SiteObjects { id, time, cluster, revision, objects } =
             self.cluster.volumes().site_objects(&snapshot, namespace, backup, now).await?;
-        // The permit also bounds the number of backups in memory.
-        let NamespacePlan { creations, claims } = offload(move || plan::plan(&objects, namespace));
-        drop((snapshot, permit));
-
+        let backed_up = objects.find(&NAMESPACES, None, namespace);
+        let identity = backed_up.map(|stored| namespace_identity::of(&stored.object).to_owned());
+        // A user may have been revoked during the download.
         let state = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        let report = RestoredObjects { snapshot: id, time, cluster, revision, claims, ..RestoredObjects::default() };
+        let present = &*state;
+        let NamespacePlan { creations, claims, void_bindings } =
+            offload(move || plan::plan(&objects, present, namespace, project));
+        // The permit also bounds the number of backups in memory.
+        drop((snapshot, permit));
+        if let Some(identity) = &identity {
+            check_identity(&state, namespace, identity, &id)?;
+        }
+        let report = RestoredObjects {
+            snapshot: id,
+            time,
+            cluster,
+            revision,
+            claims,
+            namespace_identity: identity,
+            ..RestoredObjects::default()
+        };
         let mut restorer = Restorer { shared: self, caller, dry_run, state, report };
+        void_bindings.iter().for_each(|warning| restorer.warn_of_access(warning));
         Box::pin(restorer.restore_all(&creations)).await?;
         Ok(offload(|| shorten(restorer.report, MAX_RESPONSE)))
     }
@@ -155,7 +178,16 @@ impl Restorer<'_> {
         }
         committed?;
         self.report.created.extend(creations.iter().map(|creation| creation.name.clone()));
+        for warning in creations.iter().filter_map(|creation| creation.access_warning.as_ref()) {
+            self.warn_of_access(warning);
+        }
         Ok(())
+    }
+
+    fn warn_of_access(&mut self, warning: &str) {
+        if self.report.access_warnings.len() < MAX_ACCESS_WARNINGS {
+            self.report.access_warnings.push(one_line(warning, MAX_REASON_CHARS));
+        }
     }
 
     async fn commit(&mut self, writes: &[AuthorizedWrite]) -> Result<(), ApiError> {
@@ -171,6 +203,18 @@ impl Restorer<'_> {
         self.state = Arc::new(next);
         Ok(())
     }
+}
+
+/// Checks that the namespace in a backup is the one that has its name now, if there is one.
+fn check_identity(state: &Snapshot, name: &str, identity: &str, backup: &str) -> Result<(), ApiError> {
+    let present = state.find(&NAMESPACES, None, name).map(|stored| namespace_identity::of(&stored.object));
+    if present.is_none_or(|present| present == identity) {
+        return Ok(());
+    }
+    let because = format!("site backup {backup:.8} has an earlier namespace {name}, with Secrets and roles of its own");
+    let adopt = namespace_identity::adopt_command(name, identity);
+    Err(ApiError::new(Reason::Conflict, NOT_RESTORED, because)
+        .hint(format!("delete the present one first; or, if both are the same team's, run `{adopt}`")))
 }
 
 /// Cuts the lists of a report until its JSON fits in `limit` bytes. Each then counts what it leaves out.

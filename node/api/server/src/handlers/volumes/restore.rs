@@ -6,11 +6,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
-    compose::RESTORED_FROM,
+    compose::{HOME_CLAIM, RESTORED_FROM},
     kinds::{PERSISTENTVOLUMECLAIMS, STORAGECLASSES},
     object::Object,
     snapshot::Snapshot,
 };
+use quorate_policy::security_settings;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -223,6 +224,9 @@ fn claim_manifest(
     let ClaimMetadata { labels, mut annotations, mut access_modes, .. } = metadata.cloned().unwrap_or_default();
     // A node wrote them, and could have added any.
     annotations.retain(|key, _| claim_metadata::is_portable(key));
+    if name == HOME_CLAIM && !security_settings::allows_host_paths_in(snapshot, Some(namespace)) {
+        annotations.retain(|key, _| key != HOST_PATH && key != HOST_FILES);
+    }
     annotations.insert(RESTORED_FROM.to_owned(), backup.to_owned());
     if access_modes.is_empty() {
         access_modes.push("ReadWriteOnce".to_owned());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_objects::{record::Record, snapshot::Snapshot};
+use quorate_objects::{kinds::NAMESPACES, record::Record, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -12,14 +12,14 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{self, BackupTarget, credentials, location::Location, repository::BackupRepository},
-    volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS},
+    volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, namespace_identity},
     volume_operation::{
         Operation,
         create::{self, CreateError},
     },
 };
 
-use super::{check_release, internal, short_id};
+use super::{check_release, internal, may_see_site, short_id};
 use crate::{backend::Caller, budgets::Party, handlers::Shared};
 
 /// Maximum number of restic processes that requests run on one member. Each takes about 100 MiB.
@@ -40,7 +40,9 @@ impl Shared {
         request: RequestId,
         settings: &TargetSettings,
     ) -> Result<TargetStatus, ApiError> {
-        let (location, credentials) = parse_settings(settings)?;
+        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        let (location, credentials) = parse_settings(settings, &snapshot)?;
+        drop(snapshot);
         self.check_real_volumes(NOT_SET)?;
         let fresh = BackupTarget::new(short_id(request), location, self.clock.wall().as_second());
         let next = |snapshot: &Snapshot| next_target(snapshot, fresh.clone(), &credentials);
@@ -144,10 +146,23 @@ impl Shared {
         self.commit_planned(NOT_SCHEDULED, request, plan).await
     }
 
-    /// Lists a namespace's complete backups, oldest first.
+    /// Lists a namespace's complete backups, oldest first. A tenant gets none of an earlier namespace of that name.
     pub(super) async fn list_backups(&self, caller: &Caller, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         let (snapshot, _permit) = self.begin_repository_read(NOT_LISTED, caller).await?;
-        self.cluster.volumes().snapshots(&snapshot, namespace).await
+        let mut backups = self.cluster.volumes().snapshots(&snapshot, namespace).await?;
+        namespace_identity::mark_earlier(&mut backups, &snapshot, namespace);
+        if !may_see_site(caller, &snapshot) {
+            let created = snapshot.find(&NAMESPACES, None, namespace).map(|stored| stored.created.0);
+            // A restored namespace cannot tell which of the older backups of release 0.4 are its own.
+            let is_doubtful = |backup: &BackupSnapshot| {
+                backup.namespace_identity.is_none()
+                    && !backup.is_foreign
+                    && backup.revision.is_some()
+                    && backup.revision < created
+            };
+            backups.retain(|backup| !backup.is_of_earlier_namespace && !is_doubtful(backup));
+        }
+        Ok(backups)
     }
 
     /// Returns the latest state, which has a usable target, and the permit to read one of its repositories.
@@ -196,14 +211,18 @@ fn require(what: &str, snapshot: &Snapshot) -> Result<BackupTarget, ApiError> {
     })
 }
 
-fn parse_settings(settings: &TargetSettings) -> Result<(Location, TargetCredentials), ApiError> {
+/// An empty password stands for the stored one, if the location stays the same.
+fn parse_settings(settings: &TargetSettings, snapshot: &Snapshot) -> Result<(Location, TargetCredentials), ApiError> {
     let invalid = |because: String| ApiError::new(Reason::Invalid, NOT_SET, because);
     let location = Location::parse(&settings.location).map_err(|error| invalid(error.to_string()))?;
     // The parser's message can quote a value.
-    let given: TargetCredentials = serde_json::from_slice(&settings.credentials.0.0).map_err(|error| {
+    let mut given: TargetCredentials = serde_json::from_slice(&settings.credentials.0.0).map_err(|error| {
         invalid(format!("the credentials have an unknown or malformed field at column {}", error.column()))
             .hint("use a client of the same release as the cluster")
     })?;
+    if given.password.is_empty() && BackupTarget::read(snapshot)?.is_some_and(|stored| stored.location == location) {
+        given.password = require_credentials(NOT_SET, snapshot)?.password;
+    }
     let credentials = credentials::normalize(location.backend(), &given).map_err(|error| invalid(error.to_string()))?;
     Ok((location, credentials))
 }

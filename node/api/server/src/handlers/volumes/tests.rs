@@ -416,3 +416,17 @@ async fn tenant_cannot_cancel_the_move_of_a_drain() {
     assert_eq!(send(&fixture, &editor, cancel("a2")).await.unwrap_err().reason, Reason::Forbidden);
     send(&fixture, &user(), cancel("a2")).await.unwrap();
 }
+
+#[tokio::test]
+async fn empty_password_keeps_the_stored_one_only_at_the_same_location() {
+    let fixture = with_target().await;
+    let without_password = |location: &str| {
+        let credentials = SecretDocument(document(&json!({"password": ""})));
+        let target = Some(TargetSettings { location: location.to_owned(), credentials });
+        VolumeRequest::SetTarget { request: fixture.random.request_id(), target }
+    };
+    let before = revision(&fixture);
+    send(&fixture, &user(), without_password("/backups")).await.unwrap();
+    assert_eq!(send(&fixture, &user(), without_password("/other")).await.unwrap_err().reason, Reason::Invalid);
+    assert_eq!(revision(&fixture), before);
+}

@@ -12,23 +12,29 @@ use quorate_objects::{
     identity::{DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP},
     kinds::{
         CONFIGMAPS, CSISTORAGECAPACITIES, EVENTS, JOBS, Kind, LEASES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS,
-        RESOURCEQUOTAS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
+        RESOURCEQUOTAS, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
     },
     object::Object,
     pod::container_options::PodDefinition,
     snapshot::Snapshot,
 };
 use quorate_policy::{
-    inventory,
+    inventory, security_settings,
     workload::job::{CONTROLLER_UID, JOB_NAME, OLD_LABELS},
 };
 use quorate_proto::kv::{key::Key, txn::Document};
 use quorate_storage::{
+    in_place::{HOST_FILES, HOST_PATH},
     persistent_volume::{self, SELECTED_NODE},
-    volume_backup::claim_metadata,
+    volume_backup::{
+        claim_metadata,
+        namespace_identity::{self, NAMESPACE_IDENTITY},
+    },
     volume_operation::create::Hold,
 };
 use serde_json::Value;
+
+use super::access::Grant;
 
 /// The kinds whose objects describe only the moment of the backup.
 const TRANSIENT_KINDS: [&Kind; 3] = [&CSISTORAGECAPACITIES, &EVENTS, &LEASES];
@@ -65,6 +71,8 @@ pub(super) struct Creation {
     pub is_held: bool,
     /// The [names](Self::name) of the claims that its controller would create empty if they were missing.
     pub own_claims: Vec<String>,
+    /// What the user must be told, if it is a RoleBinding.
+    pub access_warning: Option<String>,
 }
 
 /// The restore of a namespace's objects.
@@ -74,22 +82,48 @@ pub(super) struct NamespacePlan {
     pub creations: Vec<Creation>,
     /// The held claims, each with the volume that it had. That is empty if the claim was waiting for its data.
     pub claims: BTreeMap<String, String>,
+    /// The warnings about the RoleBindings that are left out.
+    pub void_bindings: Vec<String>,
 }
 
-/// Plans the restore of a namespace from the objects of a backup.
-pub(super) fn plan(backup: &Snapshot, namespace: &str) -> NamespacePlan {
+/// Plans the restore of a namespace, or of one project in it, from the objects of a backup into the `present` cluster.
+pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, project: Option<&str>) -> NamespacePlan {
+    let is_wanted = |kind: &Kind, object: &Object| {
+        let is_of = |project| {
+            [compose::PROJECT_LABEL, compose::RECORD_LABEL].iter().any(|it| object.label(it) == Some(project))
+        };
+        is_restored(kind, object) && (kind == &NAMESPACES || project.is_none_or(is_of))
+    };
     let all_claims: Vec<&Object> =
         backup.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| &stored.object).collect();
+    // A namespace that is missing gets the labels that it has in the backup.
+    let labelled = if present.find(&NAMESPACES, None, namespace).is_some() { present } else { backup };
+    let allows_host_paths = security_settings::allows_host_paths_in(labelled, Some(namespace));
     let mut creations = Vec::new();
     let mut claims = BTreeMap::new();
+    let mut void_bindings = Vec::new();
     for kind in backup.kinds().served().filter(|kind| kind.namespaced || *kind == &NAMESPACES) {
         let of_namespace = backup.list_in(kind, namespace).filter(|it| kind.namespaced || it.key.name() == namespace);
-        for stored in of_namespace.filter(|stored| is_restored(kind, &stored.object)) {
+        for stored in of_namespace.filter(|stored| is_wanted(kind, &stored.object)) {
             let object = &stored.object;
             let mut manifest = clean(kind, object);
+            if kind == &PERSISTENTVOLUMECLAIMS && compose::is_home_claim(object) && !allows_host_paths {
+                manifest.unset(&["metadata", "annotations", HOST_PATH]);
+                manifest.unset(&["metadata", "annotations", HOST_FILES]);
+            }
             let is_held = kind == &PERSISTENTVOLUMECLAIMS && detach_claim(backup, object, &mut manifest);
             if is_held {
                 claims.insert(object.name().to_owned(), object.as_claim().volume_name().unwrap_or_default().to_owned());
+            }
+            let mut access_warning = None;
+            if kind == &ROLEBINDINGS && !object.items(&["subjects"]).is_empty() {
+                let grant = Grant::new(object, backup, present);
+                if grant.is_void() {
+                    void_bindings.push(grant.describe(object.name()));
+                    continue;
+                }
+                access_warning = Some(grant.describe(object.name()));
+                manifest.set(&["subjects"], grant.subjects);
             }
             creations.push(Creation {
                 key: stored.key.clone(),
@@ -98,11 +132,12 @@ pub(super) fn plan(backup: &Snapshot, namespace: &str) -> NamespacePlan {
                 manifest: manifest.to_document(),
                 is_held,
                 own_claims: own_claims(backup, object, &all_claims),
+                access_warning,
             });
         }
     }
     creations.sort_by_key(|creation| creation.stage);
-    NamespacePlan { creations, claims }
+    NamespacePlan { creations, claims, void_bindings }
 }
 
 fn display_name(kind: &Kind, object: &Object) -> String {
@@ -158,7 +193,9 @@ fn clean(kind: &Kind, object: &Object) -> Object {
     manifest.set(&["metadata"], metadata);
     inventory::remove_protected(kind, &mut manifest);
 
-    if kind == &PODS {
+    if kind == &NAMESPACES {
+        manifest.set(&["metadata", "annotations", NAMESPACE_IDENTITY], namespace_identity::of(object));
+    } else if kind == &PODS {
         for field in ASSIGNED_POD_FIELDS {
             manifest.unset(&["spec", field]);
         }
@@ -229,7 +266,7 @@ mod tests {
     use crate::testing::site_backup::{self, RESTORED};
 
     fn planned() -> NamespacePlan {
-        plan(&site_backup::objects(), "lab")
+        plan(&site_backup::objects(), &Snapshot::default(), "lab", None)
     }
 
     fn manifest(plan: &NamespacePlan, name: &str) -> Value {

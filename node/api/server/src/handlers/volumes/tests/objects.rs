@@ -1,10 +1,10 @@
 //! Tests of the restore of a namespace's objects.
 
-use quorate_objects::kinds::{CONFIGMAPS, NAMESPACES, SECRETS, SERVICEACCOUNTS, STATEFULSETS};
+use quorate_objects::kinds::{CONFIGMAPS, NAMESPACES, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, STATEFULSETS};
 use quorate_proto::rpc::volume::RestoredObjects;
 
 use super::*;
-use crate::testing::site_backup::{RESTORED, widget_definition};
+use crate::testing::site_backup::{self, RESTORED, widget_definition};
 
 async fn with_definition() -> Fixture {
     let fixture = with_target().await;
@@ -104,7 +104,7 @@ async fn each_object_needs_the_right_to_create_it() {
 #[tokio::test]
 async fn admission_refuses_single_objects() {
     let fixture = with_definition().await;
-    fixture.put(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lab", "uid": "lab"}}));
+    fixture.put(site_backup::objects().find(&NAMESPACES, None, "lab").unwrap().object.clone().into_value());
     fixture.put(json!({
         "apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"namespace": "lab", "name": "services"},
         "spec": {"hard": {"services": "1"}},
@@ -114,4 +114,45 @@ async fn admission_refuses_single_objects() {
         assert_eq!((report.created.len(), report.existing, report.refused.len()), (RESTORED.len() - 2, 1, 1));
         assert!(report.refused["service/web"].contains("quota"), "{:?}", report.refused);
     }
+}
+
+#[tokio::test]
+async fn objects_of_an_earlier_namespace_need_its_adoption() {
+    let fixture = with_definition().await;
+    let mut present = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lab", "uid": "second"}});
+    fixture.put(present.clone());
+    let before = revision(&fixture);
+    let error = restore_lab(&fixture, &user(), false).await.unwrap_err();
+    assert_eq!((error.reason, revision(&fixture)), (Reason::Conflict, before));
+
+    let backup = site_backup::objects();
+    let identity = backup.find(&NAMESPACES, None, "lab").unwrap().object.uid();
+    assert!(error.hint.unwrap().contains(identity));
+    present["metadata"]["annotations"] = json!({namespace_identity::NAMESPACE_IDENTITY: identity});
+    fixture.put(present);
+    assert_eq!(restore_lab(&fixture, &user(), false).await.unwrap().created.len(), RESTORED.len() - 1);
+}
+
+#[tokio::test]
+async fn restore_of_a_project_creates_only_its_objects() {
+    let fixture = with_definition().await;
+    let whole = restore_lab(&fixture, &user(), true).await.unwrap();
+    assert_eq!(whole.access_warnings, ["rolebinding/reader gives the role reader to serviceaccount default"]);
+
+    let (request, namespace, project) = (fixture.random.request_id(), "lab".to_owned(), "lab".to_owned());
+    let request = VolumeRequest::RestoreProject { request, namespace, project, snapshot: None, dry_run: false };
+    let report = send(&fixture, &user(), request).await.unwrap();
+    assert_eq!(report["created"], json!(["namespace/lab", "persistentvolumeclaim/compose-node"]));
+}
+
+#[tokio::test]
+async fn repeated_revocation_removes_a_binding_that_has_returned() {
+    let fixture = with_target().await;
+    fixture.add_user("contractor", "admin", Some("shop")).await;
+    let binding = || fixture.store.current().find(&ROLEBINDINGS, Some("shop"), "quorate:user:contractor").cloned();
+    let granted = binding().unwrap();
+    fixture.revoke("contractor").await.unwrap();
+    fixture.put(granted.object.clone().into_value());
+    fixture.revoke("contractor").await.unwrap();
+    assert!(binding().is_none());
 }
