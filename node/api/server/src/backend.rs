@@ -35,7 +35,7 @@ use quorate_proto::{
 };
 
 pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
-pub use self::destination::{Connection, Destination, Security};
+pub use self::destination::{Connection, Destination, Security, tolerate_missing_close};
 pub use self::id_token::IdToken;
 pub use self::node_report::NodeReport;
 pub use self::volumes::{SiteObjects, VolumeBackend};

@@ -59,7 +59,7 @@ pub use self::{
     backend::{
         ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
         Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, SiteObjects, User, UserInfo,
-        VolumeBackend, WatchEnd, WriteResult,
+        VolumeBackend, WatchEnd, WriteResult, tolerate_missing_close,
     },
     budgets::{BudgetExceeded, BudgetPermit, Budgets, LARGE_MESSAGE_SIZE, Party, PartyBudgets, Resource},
     errors::{FieldError, FieldReason, StatusError},

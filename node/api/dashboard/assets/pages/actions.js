@@ -33,6 +33,7 @@ const named = ({ kind, metadata }) => `${kind} ${metadata.name}`;
 /** @param {Kind} kind @param {KubeObject} workload */
 function scale(kind, workload) {
   let replicas = String(workload.spec.replicas);
+  let warning = "";
   ask({
     title: `Scale ${named(workload)}`,
     verb: "Scale",
@@ -42,7 +43,14 @@ function scale(kind, workload) {
       replicas === "0" && h("p", null, "All of its pods will stop."),
     ],
     async run(signal) {
-      await request(`${pathOf(kind, workload.metadata)}/scale`, { method: "PATCH", body: { spec: { replicas: Number(replicas) } }, signal });
+      const path = `${pathOf(kind, workload.metadata)}/scale`;
+      const patch = { method: "PATCH", body: { spec: { replicas: Number(replicas) } }, signal };
+      if (!warning) {
+        const trial = await request(`${path}?dryRun=All`, patch);
+        warning = trial.headers.get("Warning")?.match(/"(.*)"/)?.[1] ?? "";
+        if (warning) throw new Error(`${warning}. Press Scale again to go on.`);
+      }
+      await request(path, patch);
       return `Scaled ${workload.metadata.name} to ${count(Number(replicas), "replica")}`;
     },
   });

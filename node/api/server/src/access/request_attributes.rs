@@ -162,8 +162,10 @@ fn upgrade(request: &UpgradeRequest) -> Attributes {
     match request {
         UpgradeRequest::Status => Attributes::new("get", GROUP, "clusters/status"),
         UpgradeRequest::Upload { .. } => step("create", "upload"),
-        UpgradeRequest::Start(start) if start.dry_run => step("create", "check"),
-        UpgradeRequest::Start(start) => {
+        UpgradeRequest::Start(start) | UpgradeRequest::StartSigned(start, _) if start.dry_run => {
+            step("create", "check")
+        }
+        UpgradeRequest::Start(start) | UpgradeRequest::StartSigned(start, _) => {
             // The audit event names the code that the nodes are told to run.
             let digests: Vec<&str> = start.packages.iter().map(|package| package.sha256.as_str()).collect();
             step("create", "").on("", &digests.join(","))
@@ -171,6 +173,7 @@ fn upgrade(request: &UpgradeRequest) -> Attributes {
         UpgradeRequest::Abort => step("update", "abort"),
         UpgradeRequest::Rollback => step("update", "rollback"),
         UpgradeRequest::Finalize => step("update", "finalize"),
+        UpgradeRequest::Trust(keys) => step("update", "trust").on("", &keys.join(",")),
     }
 }
 

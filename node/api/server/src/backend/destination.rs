@@ -1,12 +1,27 @@
 //! The servers that the API server asks the node to connect to.
 
+use std::{future::ready, io, pin::Pin};
+
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::{ReaderStream, StreamReader};
 
 /// A bidirectional byte stream to a server.
 pub trait Connection: AsyncRead + AsyncWrite + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Send> Connection for T {}
+
+/// Treats the end of a TLS stream without a `close_notify` as a normal end.
+///
+/// Servers such as Python's end a response that way, which Go clients accept. HTTP still detects the
+/// truncation of a body whose length is declared.
+pub fn tolerate_missing_close(stream: impl Connection + 'static) -> Pin<Box<dyn Connection>> {
+    let (reader, writer) = tokio::io::split(stream);
+    let is_closed = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+    let chunks = ReaderStream::new(reader).take_while(move |chunk| ready(!chunk.as_ref().is_err_and(is_closed)));
+    Box::pin(tokio::io::join(StreamReader::new(chunks), writer))
+}
 
 /// A server that the API server connects to.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -94,7 +94,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),
         // The server proposes these under IDs of its own.
         Request::Report { .. }
-        | Request::Volume(VolumeRequest::RestoreObjects { .. })
+        | Request::Volume(VolumeRequest::RestoreObjects { .. } | VolumeRequest::RestoreProject { .. })
         | Request::Cluster(
             ClusterRequest::Promote(_)
             | ClusterRequest::Demote(_)

@@ -8,7 +8,7 @@
 
 mod signer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
     capability::Capability,
@@ -26,7 +26,7 @@ use quorate_proto::{
     kv::{
         key::Key,
         query::ReadConsistency,
-        txn::{Outcome, Txn},
+        txn::{MAX_OPERATIONS, Outcome, Txn},
     },
     rpc::{
         Response, Table, TableColumn, TableRow,
@@ -185,7 +185,7 @@ impl Shared {
 
     fn plan_revoke(&self, what: &str, name: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
         match snapshot.find(&USERS, None, name) {
-            Some(stored) if credential_id(&stored.object).is_none() => return Ok(Txn::new()),
+            Some(stored) if credential_id(&stored.object).is_none() => return Ok(unbind(name, snapshot, Txn::new())),
             None if !BUILT_IN.contains(&name) => {
                 let hint = match SecuritySettings::read(snapshot).oidc {
                     Some(_) => {
@@ -198,10 +198,7 @@ impl Shared {
             }
             _ => {}
         }
-        let txn = self.put_user(what, name, &json!({}), snapshot)?;
-        let binding = snapshot.find(&USERS, None, name).and_then(|user| user.object.text(&["spec", "binding"]));
-        // Deleted without a compare, so that a user who may edit the binding cannot delay the revocation.
-        Ok(binding.and_then(|key| Key::parse(key).ok()).into_iter().fold(txn, Txn::delete))
+        Ok(unbind(name, snapshot, self.put_user(what, name, &json!({}), snapshot)?))
     }
 
     /// Plans the creation or replacement of a User object.
@@ -261,6 +258,18 @@ fn added_credential_id(user: &NewUser, snapshot: &Snapshot) -> Option<String> {
     let stored = &snapshot.find(&USERS, None, &user.name)?.object;
     let added_by: RequestId = stored.text(&["spec", "request"])?.parse().ok()?;
     credential_id(stored).filter(|_| added_by == user.request).map(str::to_owned)
+}
+
+/// Adds the deletion of the bindings that `user add` has made for a user, also of those that a restore has brought back.
+fn unbind(user: &str, snapshot: &Snapshot, txn: Txn) -> Txn {
+    let recorded = snapshot.find(&USERS, None, user).and_then(|user| user.object.text(&["spec", "binding"]));
+    let mut keys: BTreeSet<Key> = recorded.and_then(|key| Key::parse(key).ok()).into_iter().collect();
+    let name = binding_name(user);
+    let bindings = snapshot.list(&CLUSTERROLEBINDINGS).chain(snapshot.list(&ROLEBINDINGS));
+    let namesakes = bindings.filter(|stored| stored.key.name() == name);
+    keys.extend(namesakes.take(MAX_OPERATIONS / 2).map(|stored| stored.key.clone()));
+    // Deleted without a compare, so that a user who may edit a binding cannot delay the revocation.
+    keys.into_iter().fold(txn, Txn::delete)
 }
 
 fn binding_name(user: &str) -> String {

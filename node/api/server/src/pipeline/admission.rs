@@ -22,8 +22,8 @@ use quorate_objects::{
     capability::Capability,
     feature_gate,
     kinds::{
-        CONFIGMAPS, INGRESSES, Kind, NAMESPACES, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES, RELEASE_0_1_KINDS, SECRETS,
-        SERVICES,
+        CONFIGMAPS, INGRESSES, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES,
+        RELEASE_0_1_KINDS, SECRETS, SERVICES,
     },
     object::Object,
     pod::priority,
@@ -39,7 +39,7 @@ use quorate_proto::{
     kv::txn::Txn,
 };
 use quorate_routing::network_settings;
-use quorate_storage::persistent_volume;
+use quorate_storage::{persistent_volume, writers};
 use serde_json::Value;
 
 use crate::{
@@ -132,7 +132,17 @@ pub(crate) fn warnings(
 ) -> Vec<String> {
     let mut warnings = kind_warnings(kind, strategy, before, after, snapshot);
     warnings.extend(backup::warnings(before, after, snapshot));
+    warnings.extend(before.and_then(|before| scaling_warning(before, after, snapshot)));
     warnings
+}
+
+/// Warns when the only writer of some data gets replicas.
+fn scaling_warning(before: &Object, after: &Object, snapshot: &Snapshot) -> Option<String> {
+    if after.is_custom() || before.as_workload().replicas()? > 1 || after.as_workload().replicas()? <= 1 {
+        return None;
+    }
+    let claim = |name: &str| snapshot.find(&PERSISTENTVOLUMECLAIMS, after.namespace(), name);
+    writers::scaling_warning(after, |name| claim(name).is_some_and(|stored| stored.object.as_storage().is_shared()))
 }
 
 fn kind_warnings(

@@ -47,6 +47,7 @@ async fn only_full_control_allows_an_upgrade() {
         UpgradeRequest::Abort,
         UpgradeRequest::Rollback,
         UpgradeRequest::Finalize,
+        UpgradeRequest::Trust(Vec::new()),
     ] {
         for (caller, is_allowed) in &callers {
             let reason = fixture.send(caller, request(change.clone())).await.err().map(|error| error.reason);

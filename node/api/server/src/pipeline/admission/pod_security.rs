@@ -1,7 +1,8 @@
 //! The warnings and hints of pod security admission.
 
 use quorate_objects::{
-    kinds::{NAMESPACES, PODS},
+    compose,
+    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
     settings,
     snapshot::Snapshot,
@@ -10,6 +11,7 @@ use quorate_policy::{
     pod_security::{self, ENFORCE, SecurityLevel},
     security_settings::{self, SecuritySettings},
 };
+use quorate_storage::in_place::HOST_PATH;
 
 use crate::errors::truncate;
 
@@ -68,5 +70,23 @@ fn existing_pod_warnings(
     snapshot: &Snapshot,
 ) -> Vec<String> {
     let pods = snapshot.list_in(&PODS, namespace).map(|stored| &stored.object);
-    pod_security::existing_pod_warnings(namespace, previous, level, pods)
+    let mut warnings = pod_security::existing_pod_warnings(namespace, previous, level, pods);
+    if previous == SecurityLevel::Privileged && level != SecurityLevel::Privileged {
+        let claims = snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| &stored.object);
+        warnings.extend(claims.filter_map(in_place_warning).take(MAX_WARNINGS));
+    }
+    warnings
+}
+
+/// Says what becomes of a volume in place when its namespace stops allowing host paths.
+fn in_place_warning(claim: &Object) -> Option<String> {
+    let path = claim.annotation(HOST_PATH)?;
+    Some(if compose::is_home_claim(claim) {
+        format!("the project's files in {path} are no longer saved and restored together with its volumes")
+    } else {
+        format!(
+            "claim {} can no longer be backed up, restored or moved, because it is the host path {path}",
+            claim.name()
+        )
+    })
 }

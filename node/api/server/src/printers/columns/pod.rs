@@ -94,6 +94,11 @@ impl<'a> PodColumns<'a> {
                 return "Terminating".to_owned();
             }
         }
+        // The containers of a pod that its node has refused never leave their first state.
+        let has_run = self.init().iter().chain(self.main()).any(|status| terminated(status).is_some());
+        if let Some(reason) = reason.filter(|_| phase == Some("Failed") && !has_run) {
+            return reason.to_owned();
+        }
         let gated = stored.condition("PodScheduled").and_then(Condition::reason);
         let gated = gated.filter(|reason| *reason == "SchedulingGated");
         let prepares = self.pending_init.map(|index| {
