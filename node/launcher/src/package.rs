@@ -15,19 +15,22 @@ use std::{
 use data_encoding::HEXLOWER;
 use flate2::read::MultiGzDecoder;
 use quorate_process::{Program, ProgramError, one_line};
+pub use quorate_proto::rpc::upgrade::{PackageFormat, PackageInfo as Package};
 use ring::digest;
-use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use self::contents::Contents;
 
 pub mod contents;
+pub mod signature;
 
 /// Maximum size of a package in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 512 << 20;
 
-/// The file that lists the checksums of the packages beside it, and the number of bytes read of it.
-const CHECKSUM_FILE: &str = "SHA256SUMS";
+/// The file that lists the checksums of the packages beside it.
+pub const CHECKSUM_FILE: &str = "SHA256SUMS";
+
+/// The number of bytes that are read of [`CHECKSUM_FILE`].
 const MAX_CHECKSUM_FILE_SIZE: u64 = 1 << 20;
 
 const DEB_MAGIC: &[u8] = b"!<arch>\n";
@@ -38,30 +41,6 @@ const DPKG_DEB_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Number of bytes that are read of the control fields of a `.deb`.
 const MAX_FIELDS_SIZE: usize = 2048;
-
-/// The file format of a package.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum PackageFormat {
-    /// A Debian package.
-    Deb,
-    /// A gzip-compressed tar archive of the files for `/usr/local`.
-    Tarball,
-}
-
-/// A verified package.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Package {
-    /// The file format.
-    pub format: PackageFormat,
-    /// Debian's name of the architecture: `amd64` or `arm64`.
-    pub architecture: String,
-    /// The version of the program in it, with its build ID.
-    pub version: String,
-    /// The SHA-256 digest of the file, in lowercase hex.
-    pub sha256: String,
-    /// The size of the file in bytes.
-    pub size: u64,
-}
 
 /// The reason why a file is not a usable package.
 #[derive(Debug, Error)]
@@ -208,7 +187,7 @@ fn verify_listed_checksum(path: &Path, sha256: &str) -> Result<(), PackageError>
         .map_err(|source| PackageError::Unreadable { path: list_path.clone(), source })?;
     let list = String::from_utf8_lossy(&list);
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    match listed_checksum(&list, &name) {
+    match listed_files(&list).find(|listed| listed.name == name).map(|listed| listed.sha256) {
         Some(listed) if !listed.eq_ignore_ascii_case(sha256) => {
             Err(PackageError::Corrupt(format!("its SHA-256 digest differs from the one in {}", list_path.display())))
         }
@@ -216,13 +195,21 @@ fn verify_listed_checksum(path: &Path, sha256: &str) -> Result<(), PackageError>
     }
 }
 
-/// Finds a file's digest in the output of `sha256sum`.
-fn listed_checksum<'a>(list: &'a str, name: &str) -> Option<&'a str> {
-    list.trim_start_matches('\u{feff}').lines().find_map(|line| {
-        let (checksum, listed_name) = line.trim().split_once(char::is_whitespace)?;
+/// A line of [`CHECKSUM_FILE`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ListedFile<'a> {
+    /// The file's digest in hex.
+    pub sha256: &'a str,
+    /// The file's name.
+    pub name: &'a str,
+}
+
+/// Parses the output of `sha256sum`.
+pub fn listed_files(list: &str) -> impl Iterator<Item = ListedFile<'_>> {
+    list.trim_start_matches('\u{feff}').lines().filter_map(|line| {
+        let (sha256, name) = line.trim().split_once(char::is_whitespace)?;
         // An asterisk marks a file that was read in binary mode.
-        let listed_name = listed_name.trim_start().trim_start_matches('*').trim_start_matches("./");
-        (listed_name == name).then_some(checksum)
+        Some(ListedFile { sha256, name: name.trim_start().trim_start_matches('*').trim_start_matches("./") })
     })
 }
 

@@ -16,7 +16,7 @@ use super::{
     report::Stage,
 };
 
-const START_FAILED: &str = "failed to start the upgrade";
+pub(crate) const START_FAILED: &str = "failed to start the upgrade";
 
 const ONE_PACKAGE_EACH: &str = "give one package for each architecture; a wildcard may also match older downloads";
 

@@ -5,10 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
 use quorate_objects::{
     live_nodes::live_members,
     node_role::{self, NodeRole},
+    record::RecordError,
     snapshot::Snapshot,
     upgrade::Upgrade,
 };
@@ -17,11 +17,11 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
     rpc::{self_test::SettledOutcomes, upgrade::PackageInfo},
-    task_health::TaskHandle,
 };
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use super::{
@@ -64,6 +64,35 @@ pub struct Installer {
     ready_since: Option<Instant>,
     /// The number of consecutive passes that failed.
     error_count: u32,
+    /// The record of the last pass.
+    seen: Result<Option<Upgrade>, RecordError>,
+}
+
+impl Task for Installer {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| Upgrade::read(snapshot) != self.seen).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        // The upgrade has deadlines of its own, and its downloads end when they stall.
+        let _transfer = pass.exempt();
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        self.seen = Upgrade::read(&snapshot);
+        match Box::pin(self.pass(&snapshot)).await {
+            Ok(delay) => {
+                self.error_count = 0;
+                Ok(Next::After(delay))
+            }
+            Err(error) => {
+                pass.failed(&error.because);
+                self.error_count = self.error_count.saturating_add(1);
+                let may_pass_soon = !is_failure(&error) && self.error_count <= QUICK_RETRIES;
+                Ok(Next::After(if may_pass_soon { RETRY_DELAY } else { LONG_RETRY_DELAY }))
+            }
+        }
+    }
 }
 
 impl Installer {
@@ -85,33 +114,13 @@ impl Installer {
             self_test,
             ready_since: None,
             error_count: 0,
+            seen: Ok(None),
         })
     }
 
-    /// Runs until the snapshots end.
-    pub fn run(self, task: TaskHandle) -> BoxFuture<'static, ()> {
-        Box::pin(self.follow_record(task))
-    }
-
-    async fn follow_record(mut self, task: TaskHandle) {
-        loop {
-            let snapshot = Arc::clone(&self.snapshots.borrow());
-            let seen = Upgrade::read(&snapshot);
-            let outcome = Box::pin(self.pass(&snapshot)).await;
-            drop(snapshot);
-            task.report(outcome.as_ref().map_err(|error| &error.because));
-            self.error_count = if outcome.is_ok() { 0 } else { self.error_count.saturating_add(1) };
-            let delay = match outcome {
-                Ok(delay) => delay,
-                Err(error) if !is_failure(&error) && self.error_count <= QUICK_RETRIES => RETRY_DELAY,
-                Err(_) => LONG_RETRY_DELAY,
-            };
-            let changed = self.snapshots.wait_for(|snapshot| Upgrade::read(snapshot) != seen);
-            let has_closed = matches!(timeout(delay, changed).await, Ok(Err(_)));
-            if has_closed {
-                return;
-            }
-        }
+    /// Starts the installer's task.
+    pub fn spawn(self, runner: &Runner) {
+        runner.spawn(TASK_NAME, self);
     }
 
     /// Takes one step. Returns the delay until the next one, which a change of the record cuts short.

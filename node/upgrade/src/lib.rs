@@ -18,5 +18,6 @@ pub mod service;
 mod settings;
 #[cfg(test)]
 mod testing;
+pub mod trust;
 
-pub use settings::{UpgradeSettings, describe};
+pub use settings::UpgradeSettings;

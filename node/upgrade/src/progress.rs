@@ -197,5 +197,6 @@ pub fn status(upgrade: &Upgrade, nodes: &[NodeFacts]) -> UpgradeStatus {
         replicated: upgrade.packages.iter().all(|package| holders(nodes, package) >= wanted_copies),
         stale: false,
         resumes: false,
+        trusted_keys: Vec::new(),
     }
 }

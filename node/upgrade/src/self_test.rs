@@ -11,12 +11,18 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "passed-checks.json";
 
+/// The checks that demand more than in release 0.4, so that passing them there says nothing about the new version.
+const STRICTER_CHECKS: [Check; 3] = [Check::Disk, Check::LocalPods, Check::Peers];
+
 /// The checks that the previous version passed when a trial began.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Baseline {
     attempt_id: String,
     passed: BTreeSet<String>,
+    /// Whether the previous version had the [`STRICTER_CHECKS`].
+    #[serde(default)]
+    has_stricter_checks: bool,
 }
 
 /// What the self-test says about the version on trial.
@@ -31,7 +37,8 @@ pub(super) enum Verdict {
 impl Baseline {
     pub(super) fn new(attempt_id: &str, outcomes: &SettledOutcomes) -> Self {
         let passed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Passed(_)));
-        Self { attempt_id: attempt_id.to_owned(), passed: passed.map(|(check, _)| check.name().to_owned()).collect() }
+        let passed = passed.map(|(check, _)| check.name().to_owned()).collect();
+        Self { attempt_id: attempt_id.to_owned(), passed, has_stricter_checks: true }
     }
 
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
@@ -46,8 +53,10 @@ impl Baseline {
     }
 
     pub(super) fn judge(&self, outcomes: &SettledOutcomes) -> Verdict {
+        let is_comparable = |check: &Check| self.has_stricter_checks || !STRICTER_CHECKS.contains(check);
+        let was_passed = |check: &Check| is_comparable(check) && self.passed.contains(check.name());
         // Every version has started containers, or its node would not have been Ready for its turn.
-        let is_required = |check: &Check| *check == Check::Containers || self.passed.contains(check.name());
+        let is_required = |check: &Check| *check == Check::Containers || was_passed(check);
         let mut verdict = Verdict::Passed;
         for check in Check::ALL.into_iter().filter(is_required) {
             match outcomes.get(&check) {
@@ -80,6 +89,14 @@ mod tests {
         assert_eq!(baseline.judge(&outcomes(&[Containers, Services], &[Peers])), Verdict::Passed);
         let reason = "the new version fails the check `services`: no answer".to_owned();
         assert_eq!(baseline.judge(&outcomes(&[], &[Services])), Verdict::Regressed(reason));
+    }
+
+    #[test]
+    fn check_that_has_become_stricter_is_no_regression() {
+        let now = outcomes(&[Check::Containers], &[Check::Disk]);
+        let released: Baseline = serde_json::from_str(r#"{"attemptId": "1", "passed": ["disk"]}"#).unwrap();
+        assert_eq!(released.judge(&now), Verdict::Passed);
+        assert!(matches!(Baseline::new("1", &outcomes(&[Check::Disk], &[])).judge(&now), Verdict::Regressed(_)));
     }
 
     #[test]

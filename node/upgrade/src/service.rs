@@ -119,8 +119,7 @@ impl Machine {
             };
             StagedProgram { attempt_id: current.id, stage }
         });
-        let preferred_format =
-            *self.preferred_format.get_or_init(|| crate::settings::wire_format(self.installation.preferred_format()));
+        let preferred_format = *self.preferred_format.get_or_init(|| self.installation.preferred_format());
         let setback = self.notes.lock().setback.clone();
         Ok(NodeReport {
             version: version.to_owned(),

@@ -1,7 +1,6 @@
-//! A node's settings for upgrades, and the description of packages in the record.
+//! A node's settings for upgrades.
 
-use quorate_launcher::{Installation, package};
-use quorate_proto::rpc::upgrade::{PackageFormat, PackageInfo};
+use quorate_launcher::Installation;
 
 /// This machine's part in upgrades.
 #[derive(Clone)]
@@ -12,23 +11,4 @@ pub struct UpgradeSettings {
     pub is_allowed: bool,
     /// The latest format of the store that the running program can open.
     pub store_format: u32,
-}
-
-/// Returns the description of an inspected package that requests and the record carry.
-#[must_use]
-pub fn describe(package: package::Package) -> PackageInfo {
-    PackageInfo {
-        format: wire_format(package.format),
-        architecture: package.architecture,
-        version: package.version,
-        sha256: package.sha256,
-        size: package.size,
-    }
-}
-
-pub(crate) const fn wire_format(format: package::PackageFormat) -> PackageFormat {
-    match format {
-        package::PackageFormat::Deb => PackageFormat::Deb,
-        package::PackageFormat::Tarball => PackageFormat::Tarball,
-    }
 }

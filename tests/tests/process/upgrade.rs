@@ -2,9 +2,16 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::{fs, os::unix::fs::PermissionsExt as _, process::Stdio, time::Duration};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
 use nix::sys::signal::Signal;
+use quorate_launcher::package::local_architecture;
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
@@ -316,4 +323,62 @@ fn only_administrators_upgrade_and_it_is_audited() {
         };
         ensure(has_event(true, "\"code\":403") && has_event(false, "\"code\":20"), &log)
     });
+}
+
+/// Writes the checksums of a package, and signs them with a new key. Returns the path of the public key.
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn sign(package: &Path, key_name: &str) -> String {
+    let script = r#"
+        set -e
+        rm -f SHA256SUMS.sig
+        ssh-keygen -q -t ed25519 -N '' -f "$1"
+        sha256sum "$0" >SHA256SUMS
+        ssh-keygen -q -Y sign -f "$1" -n quorate-release SHA256SUMS"#;
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).arg(package.file_name().unwrap()).arg(key_name).current_dir(package.parent().unwrap());
+    let _ = CommandOutput::capture(&mut shell, b"").expect_success();
+    format!("{}.pub", package.with_file_name(key_name).display())
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn cluster_that_trusts_a_key_accepts_only_its_releases() {
+    let cluster = single_node(&["up"]);
+    let release = cluster.directory().join("release");
+    fs::create_dir(&release).unwrap();
+    let signed = release.join(format!("quorate-1-linux-{}.tar.gz", local_architecture()));
+    fs::rename(package(&cluster, Behavior::Crashes, 1).path, &signed).unwrap();
+    let check = |argument: &str| run(&cluster, &format!("upgrade --dry-run {argument}"));
+
+    let mut server = Command::new("python3");
+    server.args(["-u", "-m", "http.server", "--bind", "127.0.0.1", "0"]).current_dir(&release);
+    let log = cluster.directory().join("server.log");
+    let _server = Process::start(server.stdout(fs::File::create(&log).unwrap()).stderr(Stdio::null())).unwrap();
+    let url = wait_for("the server's address", WAIT_TIMEOUT, || {
+        let text = fs::read_to_string(&log).unwrap();
+        text.split(['(', ')']).nth(1).map(str::to_owned).ok_or(text)
+    });
+    check(&url).assert_error(2, &["over HTTP", "upgrade trust"]);
+
+    let key = sign(&signed, "maker");
+    assert!(run_ok(&cluster, &format!("upgrade trust {key}")).starts_with("ssh-ed25519 "));
+    for argument in [&url, &release.display().to_string(), &signed.display().to_string()] {
+        assert!(check(argument).expect_success().contains("can be upgraded"), "{argument}");
+    }
+
+    let unsigned = package(&cluster, Behavior::Crashes, 2);
+    run(&cluster, &upgrade_line(&cluster, &unsigned, "")).assert_error(1, &["accepts only signed packages"]);
+    let beside = release.join("other.tar.gz");
+    fs::copy(&unsigned.path, &beside).unwrap();
+    check(&beside.display().to_string()).assert_error(1, &["not in the signed SHA256SUMS"]);
+    sign(&signed, "stranger");
+    check(&release.display().to_string()).assert_error(1, &["which the cluster does not trust"]);
+    // The refusal must precede the download, which would fail.
+    fs::remove_file(&signed).unwrap();
+    check(&url).assert_error(1, &["which the cluster does not trust"]);
+    check(&format!("{url}missing")).assert_error(1, &["failed to download SHA256SUMS", "404"]);
+    run(&cluster, &format!("upgrade trust {}", key.trim_end_matches(".pub"))).assert_error(1, &["not a public key"]);
+
+    assert_eq!(run_ok(&cluster, "upgrade trust --any"), "");
+    let _ = check(&unsigned.path.display().to_string()).expect_success();
 }

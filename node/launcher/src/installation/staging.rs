@@ -66,7 +66,8 @@ pub(super) fn stage(path: &Path, directory: &Path) -> Result<Package, InstallErr
 
 fn check_space(directory: &Path, needed: u64) -> Result<(), InstallError> {
     let disk = statvfs(directory).map_err(io::Error::from).map_err(file_error(directory))?;
-    let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+    #[allow(clippy::useless_conversion, reason = "the count has 32 bits on macOS")]
+    let free = u64::from(disk.blocks_available()).saturating_mul(disk.fragment_size());
     if free < needed {
         return Err(InstallError::NoSpace { path: directory.to_owned(), needed, free });
     }
