@@ -15,7 +15,18 @@ mod history;
 mod injection;
 mod site;
 
-use std::{collections::BTreeSet, io, panic, path::Path, process, sync::OnceLock, thread, time::Duration};
+use std::{
+    collections::BTreeSet,
+    io, panic,
+    path::Path,
+    process,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    thread,
+    time::Duration,
+};
 
 use quorate_host::{clock::SystemClock, version::version};
 use quorate_objects::{
@@ -23,19 +34,25 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::clock::Clock as _;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+pub use self::evidence::was_oom_killed;
 use self::{
     activity::Activity,
     evidence::Evidence,
     history::{Fault, History, Policy, SafeMode},
 };
+use crate::cache::Snapshots;
 
 /// The backstop's directory, within that of its process.
 pub(crate) const DIRECTORY: &str = "backstop";
 
 /// The time for which all components must run before the earlier crashes no longer count.
 const STABLE_PERIOD: Duration = Duration::from_secs(600);
+
+/// The time without a crash after which no object is suspected any more.
+const SUSPICION_PERIOD: Duration = Duration::from_hours(2);
 
 /// Maximum number of skipped objects that a notice names.
 const MAX_NAMED: usize = 5;
@@ -78,6 +95,17 @@ struct Backstop {
     history: History,
     safe_mode: Option<SafeMode>,
     safe_mode_ended: CancellationToken,
+    /// Set once the skipped objects of `history` are tried again.
+    is_retrying: AtomicBool,
+    retry_began: Notify,
+}
+
+/// What happens if a process runs for long enough.
+#[derive(Clone, Copy)]
+enum Expiry {
+    Streak,
+    Skips,
+    Suspects,
 }
 
 /// Records on drop that the process has not crashed.
@@ -117,8 +145,16 @@ fn try_install(guarded: Guarded, directory: &Path) -> io::Result<()> {
     let evidence = Evidence::begin_run(directory, version(), &history)?;
     let activity = Activity::new(evidence.open_trace()?, history.is_in_streak());
     let safe_mode_ended = CancellationToken::new();
-    let backstop =
-        BACKSTOP.get_or_init(|| Backstop { guarded, evidence, activity, history, safe_mode, safe_mode_ended });
+    let backstop = BACKSTOP.get_or_init(|| Backstop {
+        guarded,
+        evidence,
+        activity,
+        history,
+        safe_mode,
+        safe_mode_ended,
+        is_retrying: AtomicBool::new(false),
+        retry_began: Notify::new(),
+    });
     if let Some(notice) = backstop.safe_mode_notice() {
         tracing::error!("starting in safe mode: {notice}");
     }
@@ -129,7 +165,8 @@ fn try_install(guarded: Guarded, directory: &Path) -> io::Result<()> {
         print(panicked);
         // The message is left out, because it may quote a Secret, and the cause is published.
         let place = panicked.location().map_or_else(|| "an unknown place".to_owned(), ToString::to_string);
-        backstop.activity.blame_this_thread(format!("a panic at {place}"));
+        let task = quorate_task::current_task().map(|name| format!(" in the task {name}")).unwrap_or_default();
+        backstop.activity.blame_this_thread(format!("a panic at {place}{task}"));
         process::abort();
     }));
     backstop::set_monitor(backstop);
@@ -148,6 +185,20 @@ pub(crate) async fn resumed(component: Component) {
     }
 }
 
+/// Waits until skipped objects that still exist are to be tried again. The components remember their results for
+/// each object, so the caller must then start them anew.
+pub(crate) async fn retry_is_due(snapshots: Snapshots) {
+    if let Some(backstop) = BACKSTOP.get() {
+        backstop.retry_began.notified().await;
+        let snapshot = Arc::clone(&snapshots.borrow());
+        let mut objects = backstop.history.skipped().iter().filter_map(|fault| fault.site.object.as_ref());
+        if objects.any(|object| object.describe_if_present(&snapshot).is_some()) {
+            return;
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
 /// Returns whether this process leaves out any work, or did so at its start.
 pub(crate) fn has_notices() -> bool {
     BACKSTOP.get().is_some_and(|backstop| backstop.safe_mode.is_some() || !backstop.history.skipped().is_empty())
@@ -162,7 +213,7 @@ impl Backstop {
         self.current_safe_mode().is_some_and(|safe_mode| safe_mode.paused.contains(&component))
     }
 
-    /// Watches the memory for as long as the process runs, and meanwhile ends safe mode and the streak.
+    /// Watches the memory for as long as the process runs, and meanwhile ends all that its crashes have begun.
     fn supervise(&self) {
         let clock = SystemClock::start();
         if let Some(safe_mode) = &self.safe_mode {
@@ -170,16 +221,45 @@ impl Backstop {
             tracing::info!("leaving safe mode");
             self.safe_mode_ended.cancel();
         }
-        if self.history.is_in_streak() {
-            self.activity.watch_memory(&clock, Some(clock.now() + STABLE_PERIOD));
-            self.activity.stop_tracing();
-            let mut history = self.history.clone();
-            history.end_streak();
-            if let Err(error) = self.evidence.save_history(&history) {
-                tracing::warn!(%error, "failed to record that the process is stable");
+        let (began, retry_delay) = (clock.now(), self.history.retry_delay());
+        let mut expiries = vec![
+            (STABLE_PERIOD, Expiry::Streak),
+            (retry_delay.unwrap_or_default() + SUSPICION_PERIOD, Expiry::Suspects),
+        ];
+        expiries.extend(retry_delay.map(|delay| (delay, Expiry::Skips)));
+        expiries.sort_by_key(|(delay, _)| *delay);
+        let mut history = self.history.clone();
+        for (delay, expiry) in expiries {
+            if history == History::default() {
+                break;
             }
+            self.activity.watch_memory(&clock, Some(began + delay));
+            self.expire(expiry, &mut history);
         }
         self.activity.watch_memory(&clock, None);
+    }
+
+    fn expire(&self, expiry: Expiry, history: &mut History) {
+        match expiry {
+            Expiry::Streak => {
+                self.activity.stop_tracing();
+                history.end_streak();
+            }
+            Expiry::Skips => history.retry_skipped(),
+            Expiry::Suspects => history.forget_suspects(),
+        }
+        // This comes before the retry, whose crash must find the longer delay.
+        if let Err(error) = self.evidence.save_history(history) {
+            tracing::warn!(%error, "failed to record that the process is stable");
+        }
+        if matches!(expiry, Expiry::Skips) {
+            self.is_retrying.store(true, Relaxed);
+            self.retry_began.notify_one();
+        }
+    }
+
+    fn skipped(&self) -> &[Fault] {
+        if self.is_retrying.load(Relaxed) { &[] } else { self.history.skipped() }
     }
 
     fn safe_mode_notice(&self) -> Option<String> {
@@ -199,7 +279,7 @@ impl Backstop {
             let object = site.object.as_ref()?.describe_if_present(snapshot)?;
             Some(format!("{} skips {object}, which has crashed {process} with {cause}", site.component))
         };
-        let all: BTreeSet<String> = self.history.skipped().iter().filter_map(describe).collect();
+        let all: BTreeSet<String> = self.skipped().iter().filter_map(describe).collect();
         let mut named: Vec<String> = all.iter().take(MAX_NAMED).cloned().collect();
         if all.len() > MAX_NAMED {
             named.push(format!("and {} more", all.len() - MAX_NAMED));
@@ -211,7 +291,7 @@ impl Backstop {
 impl Monitor for Backstop {
     fn allows(&self, work: &Work) -> bool {
         match &work.object {
-            Some(object) => !self.history.skipped().iter().any(|fault| fault.site.covers(work.component, object)),
+            Some(object) => !self.skipped().iter().any(|fault| fault.site.covers(work.component, object)),
             None => !self.is_paused(work.component),
         }
     }

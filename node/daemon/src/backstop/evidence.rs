@@ -11,7 +11,7 @@
 //! they are not read.
 //!
 //! Invariant: a run counts as crashed only if it aborted, or if the kernel's OOM killer has struck
-//! since it began. A power cut and `kill -9` do neither.
+//! that very process. A power cut and `kill -9` do neither.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
@@ -21,7 +21,9 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use quorate_agent::boot_identity;
 use quorate_fs::atomic_file;
+use quorate_host::oom_kill;
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::SIGABRT;
 
@@ -42,6 +44,9 @@ const OOM_CAUSE: &str = "a kill by the kernel for lack of memory";
 #[derive(Serialize, Deserialize)]
 struct HistoryFile {
     version: String,
+    /// The [`boot_identity`] of the writer. A process from which `/proc` hides it relies on timed retries.
+    #[serde(default)]
+    boot: Option<String>,
     history: History,
 }
 
@@ -51,8 +56,7 @@ struct HistoryFile {
 struct Run {
     version: String,
     boot_id: String,
-    /// The number of processes that the kernel has killed for lack of memory.
-    oom_kills: i64,
+    pid: u32,
 }
 
 /// The contents of the trace.
@@ -75,20 +79,23 @@ pub(super) struct Evidence {
 impl Run {
     fn now(version: &str) -> io::Result<Self> {
         let boot_id = procfs::sys::kernel::random::boot_id().map_err(io::Error::other)?;
-        // Kernels before 4.13 have no such counter.
-        let oom_kills = procfs::vmstat().map_err(io::Error::other)?.get("oom_kill").copied().unwrap_or(0);
-        Ok(Self { version: version.to_owned(), boot_id, oom_kills })
+        Ok(Self { version: version.to_owned(), boot_id, pid: std::process::id() })
     }
 
     /// Returns the cause of death of a run that did not exit cleanly, if it has crashed.
-    fn cause_of_crash(&self, has_aborted: bool, next: &Self) -> Option<&'static str> {
+    fn cause_of_crash(
+        &self,
+        has_aborted: bool,
+        was_oom_killed: impl FnOnce(u32) -> bool,
+        next: &Self,
+    ) -> Option<&'static str> {
         if self.version != next.version || self.boot_id != next.boot_id {
             return None;
         }
         if has_aborted {
             return Some(ABORT_CAUSE);
         }
-        (next.oom_kills > self.oom_kills).then_some(OOM_CAUSE)
+        was_oom_killed(self.pid).then_some(OOM_CAUSE)
     }
 }
 
@@ -96,7 +103,13 @@ impl Run {
 pub(super) fn load_history(directory: &Path, version: &str) -> History {
     let parse = |bytes: Vec<u8>| serde_json::from_slice::<HistoryFile>(&bytes).map_err(io::Error::from);
     match fs::read(directory.join(HISTORY)).and_then(parse) {
-        Ok(file) if file.version == version => file.history,
+        Ok(HistoryFile { version: written_by, boot, mut history }) if written_by == version => {
+            // A reboot has ended the containers, which a skipped pod would not get back.
+            if boot_identity().ok() != boot {
+                history.retry_skipped();
+            }
+            history
+        }
         Ok(_) => History::default(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => History::default(),
         Err(error) => {
@@ -111,13 +124,24 @@ pub(super) fn previous_crash(directory: &Path, version: &str) -> io::Result<Opti
     // A clean exit leaves no file, and a power cut may leave any part of it.
     let Ok(previous) = serde_json::from_slice::<Run>(&read_or_empty(&directory.join(RUN))?) else { return Ok(None) };
     let has_aborted = !read_or_empty(&directory.join(ABORTED))?.is_empty();
-    let Some(cause) = previous.cause_of_crash(has_aborted, &Run::now(version)?) else { return Ok(None) };
+    let Some(cause) = previous.cause_of_crash(has_aborted, was_oom_killed, &Run::now(version)?) else {
+        return Ok(None);
+    };
 
     let trace = read_or_empty(&directory.join(TRACE))?;
     let first_line = trace.split(|byte| *byte == b'\n').next().unwrap_or_default();
     // The trace is empty if nothing was traced.
     let trace: Trace = serde_json::from_slice(first_line).unwrap_or_default();
     Ok(Some(Crash { cause: trace.cause.unwrap_or_else(|| cause.to_owned()), sites: trace.sites }))
+}
+
+/// Returns whether the kernel has killed a process for lack of memory. Without evidence, it has not.
+#[must_use]
+pub fn was_oom_killed(pid: u32) -> bool {
+    oom_kill::has_struck(pid).unwrap_or_else(|error| {
+        tracing::warn!(%error, "failed to read the kernel's log, so a kill for lack of memory counts as `kill -9`");
+        false
+    })
 }
 
 fn read_or_empty(path: &Path) -> io::Result<Vec<u8>> {
@@ -148,7 +172,8 @@ impl Evidence {
     }
 
     pub(super) fn save_history(&self, history: &History) -> io::Result<()> {
-        let file = HistoryFile { version: self.version.to_owned(), history: history.clone() };
+        let file =
+            HistoryFile { version: self.version.to_owned(), boot: boot_identity().ok(), history: history.clone() };
         atomic_file::write(&self.directory.join(HISTORY), &serde_json::to_vec(&file)?)
     }
 
@@ -177,13 +202,13 @@ mod tests {
 
     #[test]
     fn power_cut_kill_and_change_of_version_are_no_crashes() {
-        let run = Run { version: "0.4.0".to_owned(), boot_id: "first".to_owned(), oom_kills: 1 };
-        let after_oom = Run { oom_kills: 2, ..run.clone() };
-        assert_eq!(run.cause_of_crash(true, &run), Some(ABORT_CAUSE));
-        assert_eq!(run.cause_of_crash(false, &after_oom), Some(OOM_CAUSE));
-        assert_eq!(run.cause_of_crash(false, &run), None);
-        assert_eq!(run.cause_of_crash(true, &Run { boot_id: "second".to_owned(), ..after_oom.clone() }), None);
-        assert_eq!(run.cause_of_crash(true, &Run { version: "0.5.0".to_owned(), ..after_oom }), None);
+        let run = Run { version: "0.4.0".to_owned(), boot_id: "first".to_owned(), pid: 70 };
+        let next = Run { pid: 80, ..run.clone() };
+        assert_eq!(run.cause_of_crash(true, |_| false, &next), Some(ABORT_CAUSE));
+        assert_eq!(run.cause_of_crash(false, |victim| victim == 70, &next), Some(OOM_CAUSE));
+        assert_eq!(run.cause_of_crash(false, |victim| victim == 75, &next), None, "another process was killed");
+        assert_eq!(run.cause_of_crash(true, |_| true, &Run { boot_id: "second".to_owned(), ..next.clone() }), None);
+        assert_eq!(run.cause_of_crash(true, |_| true, &Run { version: "0.5.0".to_owned(), ..next }), None);
     }
 
     #[test]
@@ -200,6 +225,17 @@ mod tests {
         assert_eq!(crash, Crash { cause: "a panic".to_owned(), sites: vec![agent_on("b")] });
         evidence.record_clean_exit().unwrap();
         assert_eq!(previous_crash(directory.path(), "0.4.0").unwrap(), None);
+    }
+
+    #[test]
+    fn skipped_object_is_tried_again_after_a_reboot() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut history = History::default();
+        let crash = Crash { cause: "a panic".to_owned(), sites: vec![agent_on("a")] };
+        history.record_crash(crash, Policy { crashes_before_skip: 1, always_paused: &[] });
+        let file = HistoryFile { version: "0.5.0".to_owned(), boot: Some("earlier".to_owned()), history };
+        fs::write(directory.path().join(HISTORY), serde_json::to_vec(&file).unwrap()).unwrap();
+        assert_eq!((file.history.skipped().len(), load_history(directory.path(), "0.5.0").skipped().len()), (1, 0));
     }
 
     #[test]

@@ -32,6 +32,9 @@ const MAX_FAULTS: usize = 64;
 /// The durations of successive safe modes.
 const SAFE_MODE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(600));
 
+/// The times for which an object is skipped, for the first time and after each retry that has crashed.
+const SKIP_BACKOFF: Backoff = Backoff::new(Duration::from_mins(5), Duration::from_hours(24));
+
 /// The way in which a run has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Crash {
@@ -56,6 +59,9 @@ pub(super) struct Fault {
     /// The cause of the latest one.
     pub cause: String,
     crashes: u32,
+    /// The number of times that the object has been skipped and tried again.
+    #[serde(default)]
+    retries: u32,
 }
 
 /// A start with paused components.
@@ -72,7 +78,8 @@ pub(super) struct SafeMode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct History {
     streak: Streak,
-    /// They outlast a streak, because an object may be worked on only once an hour.
+    /// They outlast a streak, because an object may be worked on only once an hour. One that is being tried
+    /// again is skipped after a single crash.
     suspects: Vec<Fault>,
     /// They outlast their objects, because a node that catches up passes through old states.
     skipped: Vec<Fault>,
@@ -99,6 +106,21 @@ impl History {
 
     pub(super) fn end_streak(&mut self) {
         self.streak = Streak::default();
+    }
+
+    /// Returns the time after a start at which the skipped objects are tried again, if there are any.
+    pub(super) fn retry_delay(&self) -> Option<Duration> {
+        self.skipped.iter().map(|fault| SKIP_BACKOFF.delay_after(fault.retries)).min()
+    }
+
+    /// Turns the skipped objects into suspects. Their crashes may have had another cause.
+    pub(super) fn retry_skipped(&mut self) {
+        self.suspects.extend(self.skipped.drain(..).map(|fault| Fault { retries: fault.retries + 1, ..fault }));
+        self.suspects.drain(..self.suspects.len().saturating_sub(MAX_FAULTS));
+    }
+
+    pub(super) fn forget_suspects(&mut self) {
+        self.suspects.clear();
     }
 
     /// Adds the crash of the previous run, and returns the safe mode in which this one must start.
@@ -140,13 +162,14 @@ impl History {
     /// Counts a crash against an object, and returns whether that object is now skipped.
     fn suspect(&mut self, site: &Site, cause: &str, policy: Policy) -> bool {
         let earlier = self.suspects.extract_if(.., |suspect| suspect.site == *site).next();
-        let crashes = earlier.map_or(0, |suspect| suspect.crashes) + 1;
+        let crashes = earlier.as_ref().map_or(0, |suspect| suspect.crashes) + 1;
+        let retries = earlier.map_or(0, |suspect| suspect.retries);
         let is_skipped = crashes >= policy.crashes_before_skip;
         let list = if is_skipped { &mut self.skipped } else { &mut self.suspects };
         if list.len() == MAX_FAULTS {
             list.remove(0);
         }
-        list.push(Fault { site: site.clone(), cause: cause.to_owned(), crashes });
+        list.push(Fault { site: site.clone(), cause: cause.to_owned(), crashes, retries });
         is_skipped
     }
 }
@@ -177,6 +200,21 @@ mod tests {
         assert_eq!(skipped(&history), [agent_on("poison")]);
         history.end_streak();
         assert_eq!(skipped(&history), [agent_on("poison")]);
+    }
+
+    #[test]
+    fn retry_that_crashes_doubles_the_delay_and_one_that_does_not_is_forgotten() {
+        let mut history = History::default();
+        crash(&mut history, &[agent_on("a")]);
+        for minutes in [5, 10, 20] {
+            crash(&mut history, &[agent_on("a")]);
+            assert_eq!(history.retry_delay(), Some(Duration::from_mins(minutes)));
+            history.retry_skipped();
+            assert_eq!(skipped(&history), []);
+        }
+        history.forget_suspects();
+        crash(&mut history, &[agent_on("a")]);
+        assert_eq!(skipped(&history), []);
     }
 
     #[test]
