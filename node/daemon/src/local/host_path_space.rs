@@ -1,19 +1,25 @@
-//! Finds full file systems under the host paths and the volumes in place that this node's pods write to.
+//! Finds full, read-only and hung file systems under the host paths and the volumes in place that this node's pods write to.
 //!
 //! `DiskPressure` covers only the disks of pods and images, and no eviction would free a host path.
 //!
 //! Invariant: the daemon never accesses such a path itself, because its mount may hang. One child
-//! process at a time does, with a deadline.
+//! process at a time does.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
-
-use quorate_objects::{
-    host_paths::written_paths, kinds::PERSISTENTVOLUMECLAIMS, node_fault::NodeFault, snapshot::Snapshot,
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    pin::pin,
+    sync::Arc,
+    time::Duration,
 };
-use quorate_proto::task_health::TaskHandle;
+
+use procfs::process::MountInfo;
+use quorate_objects::{node_fault::NodeFault, snapshot::Snapshot};
+use quorate_process::Program;
 use quorate_runtime::{VolumeExtent, VolumeStats, host::volume::stats};
-use quorate_storage::in_place::InPlace;
-use tokio::time::{Instant, sleep};
+use quorate_storage::writers;
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
+use tokio::time::{Instant, timeout};
 
 use super::faults::NodeFaults;
 use crate::cache::Snapshots;
@@ -32,60 +38,118 @@ const MAX_INODE_THRESHOLD: u64 = 1000;
 /// A full file system has recovered at this multiple of the threshold, so that the condition does not flap.
 const RECOVERY_FACTOR: u64 = 2;
 
+/// A sync can wait for all other writes to an SD card.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A name that no directory has.
+pub(crate) const ABSENT_NAME: &str = ".quorate-self-test";
+
 /// Maximum number of paths that a message names.
 const MAX_NAMED_PATHS: usize = 3;
 
 /// What a file system has run out of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Shortage {
+pub(crate) enum Shortage {
     Bytes,
     Inodes,
 }
 
 impl Shortage {
     /// Returns whether a file system has this shortage. One that reports a total of 0 has no limit.
-    fn applies_to(self, measured: &VolumeStats, was_short: bool) -> bool {
-        let (total, free, max_threshold) = match self {
-            Self::Bytes => (measured.capacity, measured.available, MAX_BYTE_THRESHOLD),
-            Self::Inodes => (measured.inodes, measured.inodes_free, MAX_INODE_THRESHOLD),
-        };
-        let (Some(total), Some(free)) = (total, free) else { return false };
+    pub(crate) fn applies(self, total: u64, free: u64, was_short: bool) -> bool {
+        let max_threshold = if self == Self::Bytes { MAX_BYTE_THRESHOLD } else { MAX_INODE_THRESHOLD };
         let threshold = total.div_ceil(100).min(max_threshold);
         free < if was_short { threshold * RECOVERY_FACTOR } else { threshold }
+    }
+
+    fn applies_to(self, measured: &VolumeStats, was_short: bool) -> bool {
+        let amounts = match self {
+            Self::Bytes => measured.capacity.zip(measured.available),
+            Self::Inodes => measured.inodes.zip(measured.inodes_free),
+        };
+        amounts.is_some_and(|(total, free)| self.applies(total, free, was_short))
     }
 }
 
 type FullPaths = BTreeSet<(PathBuf, Shortage)>;
 
-/// Keeps [`NodeFault::HostPathFull`] current.
-pub(crate) async fn run(node: String, snapshots: Snapshots, faults: NodeFaults, task: TaskHandle) {
-    let mut full = FullPaths::new();
-    loop {
+/// Keeps [`NodeFault::HostPathFull`], [`NodeFault::HostPathReadOnly`] and [`NodeFault::HostPathHung`] current.
+pub(crate) struct SpaceCheck {
+    pub(crate) node: String,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) faults: NodeFaults,
+    /// The directory with the pods' `emptyDir` volumes and logs. Its space is a matter of eviction.
+    pub(crate) pods_dir: PathBuf,
+    pub(crate) full: FullPaths,
+    /// The paths in use that this process has seen writable.
+    pub(crate) once_writable: BTreeSet<PathBuf>,
+}
+
+impl Task for SpaceCheck {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
         let started = Instant::now();
-        let snapshot = Arc::clone(&snapshots.borrow());
-        let paths = paths_in_use(&snapshot, &node);
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let paths = paths_in_use(&snapshot, &self.node);
         drop(snapshot);
-        full = find_full(paths, &full).await;
-        faults.set(NodeFault::HostPathFull, describe(&full));
-        task.succeeded();
-        sleep(CHECK_INTERVAL.max(started.elapsed() * INTERVAL_PER_COST)).await;
+        let mounts = procfs::process::Process::myself().and_then(|own| own.mountinfo()).map_err(TaskError::new)?;
+        let read_only = find_read_only(&paths, &mounts.0, &mut self.once_writable);
+        self.faults.set(NodeFault::HostPathReadOnly, read_only);
+        let mut hung_for = Duration::ZERO;
+        for path in paths.iter().chain([&self.pods_dir]) {
+            hung_for += self.wait_for_response(path, pass).await?;
+        }
+        self.full = find_full(paths, &self.full).await;
+        self.faults.set(NodeFault::HostPathFull, describe(&self.full));
+        Ok(Next::After(CHECK_INTERVAL.max(started.elapsed().saturating_sub(hung_for) * INTERVAL_PER_COST)))
+    }
+}
+
+impl SpaceCheck {
+    /// Reports a path for as long as it keeps a writer waiting, and returns that time.
+    async fn wait_for_response(&self, path: &Path, pass: &Pass) -> Result<Duration, TaskError> {
+        // The kernel takes the right to write before it looks for the name, so this waits as a writer does.
+        // It has no deadline, because a process that waits there cannot be killed.
+        let probe = Program::new("rmdir").arg("--").arg(path.join(ABSENT_NAME)).accept(&[1]).no_timeout();
+        let started = Instant::now();
+        let mut response = pin!(probe.run());
+        if let Ok(exit) = timeout(RESPONSE_TIMEOUT, &mut response).await {
+            return exit.map(|_| Duration::ZERO).map_err(TaskError::new);
+        }
+        let message = format!("the file system of {}, which a pod writes to, does not respond", path.display());
+        self.faults.set(NodeFault::HostPathHung, Some(message));
+        let exit = pass.serve(response).await;
+        self.faults.set(NodeFault::HostPathHung, None);
+        exit.map(|_| started.elapsed()).map_err(TaskError::new)
     }
 }
 
 fn paths_in_use(snapshot: &Snapshot, node: &str) -> BTreeSet<PathBuf> {
-    let mut paths = BTreeSet::new();
-    for stored in snapshot.pods_on_node(node).filter(|stored| !stored.object.as_pod().is_finished()) {
-        let pod = stored.object.unparsed();
-        paths.extend(written_paths(pod.as_pod().spec()).into_iter().map(|written| written.path));
-        for name in pod.as_pod().named_claims() {
-            let Some(claim) = snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name) else { continue };
-            // A claim with invalid annotations has no place that a pod could write to.
-            if let Ok(Some(place)) = InPlace::of(&claim.object) {
-                paths.insert(PathBuf::from(place.directory));
-            }
+    writers::on_node(snapshot, node).into_iter().map(|(_, writer)| writer.path).collect()
+}
+
+/// Names a path that has become read-only. One that was mounted so, like an immutable `/usr`, is meant to be.
+fn find_read_only(
+    paths: &BTreeSet<PathBuf>,
+    mounts: &[MountInfo],
+    once_writable: &mut BTreeSet<PathBuf>,
+) -> Option<String> {
+    once_writable.retain(|path| paths.contains(path));
+    let mut found = None;
+    for path in paths {
+        let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
+        // Of several mounts at one place, the last is visible, and is also the maximum.
+        let Some(mount) = containing.max_by_key(|mount| mount.mount_point.as_os_str().len()) else { continue };
+        let is_mounted_read_only = mount.mount_options.contains_key("ro");
+        if !is_mounted_read_only && !mount.super_options.contains_key("ro") {
+            once_writable.insert(path.clone());
+        } else if !is_mounted_read_only || once_writable.contains(path) {
+            // After an I/O error, the kernel changes only the file system's own option.
+            found.get_or_insert(path);
         }
     }
-    paths
+    found.map(|path| format!("the file system of {}, which a pod writes to, has become read-only", path.display()))
 }
 
 async fn find_full(paths: BTreeSet<PathBuf>, before: &FullPaths) -> FullPaths {
@@ -153,5 +217,22 @@ mod tests {
         assert_eq!(find_full(BTreeSet::from([missing]), &before).await, before);
         assert!(describe(&before).unwrap().ends_with("missing, which a pod writes to, has run out of inodes"));
         assert_eq!(describe(&find_full(BTreeSet::new(), &before).await), None);
+    }
+
+    #[test]
+    fn path_is_read_only_by_mistake_if_it_was_writable_or_only_the_kernel_says_so() {
+        let paths = BTreeSet::from([PathBuf::from("/srv/photos")]);
+        let is_reported = |options: [&str; 2], once_writable: &mut BTreeSet<PathBuf>| {
+            let lines = [
+                "1 0 8:1 / / rw - ext4 /dev/sda1 rw".to_owned(),
+                format!("2 1 8:2 / /srv {} - ext4 /dev/sda2 {}", options[0], options[1]),
+            ];
+            find_read_only(&paths, &lines.map(|line| MountInfo::from_line(&line).unwrap()), once_writable).is_some()
+        };
+        let mut seen = BTreeSet::new();
+        assert!(!is_reported(["ro", "ro"], &mut seen));
+        assert!(is_reported(["rw", "ro"], &mut seen));
+        assert!(!is_reported(["rw", "rw"], &mut seen));
+        assert!(is_reported(["ro", "ro"], &mut seen));
     }
 }

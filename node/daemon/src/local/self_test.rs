@@ -9,6 +9,8 @@
 mod closed_ports;
 mod debounce;
 mod disk;
+mod echo;
+mod endpoints;
 mod handshake;
 mod peers;
 mod pod_checks;
@@ -40,7 +42,6 @@ use quorate_proto::{
         Response,
         self_test::{Check, CheckReport, Outcome, SettledOutcomes},
     },
-    task_health::TaskHandle,
 };
 use tokio::{
     sync::{Mutex, watch},
@@ -51,7 +52,7 @@ use self::{debounce::Debouncer, disk::DiskCheck, probe_pod::ProbePods};
 use super::{LocalNode, faults::NodeFaults, network::Enforced};
 use crate::cache::Snapshots;
 
-/// Interval of the checks that only send packets. With the debounce, a fault is reported within a minute.
+/// Interval of the checks that write nothing. With the debounce, a fault is reported within a minute.
 const NETWORK_INTERVAL: Duration = Duration::from_secs(20);
 
 /// The interval of the checks that involve members grows with each this many nodes, which bounds their load.
@@ -164,7 +165,7 @@ impl SelfTest {
     }
 
     /// Runs the checks until it is dropped.
-    pub(crate) fn run(self, mut node: Subject, task: TaskHandle) -> BoxFuture<'static, ()> {
+    pub(crate) fn run(self, mut node: Subject) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             // The runtime creates the bridge, and the data plane the rules. Each reports its own failure.
             let has_runtime = node.agent.info().wait_for(Option::is_some).await.is_ok();
@@ -173,10 +174,10 @@ impl SelfTest {
                 return;
             }
             self.0.is_running.store(true, Ordering::Relaxed);
-            task.succeeded();
             let disk = DiskCheck::new(node.volumes_dir.clone());
             let tester = Tester { shared: self.0, node, disk, probe_pods: Mutex::default() };
-            tokio::join!(join_all(Check::ALL.map(|check| tester.repeat(check))), tester.watch_closed_ports());
+            let checks = join_all(Check::ALL.map(|check| tester.repeat(check)));
+            tokio::join!(checks, tester.watch_closed_ports(), tester.watch_endpoints());
         })
     }
 }
@@ -185,11 +186,12 @@ impl Tester {
     async fn repeat(&self, check: Check) {
         let mut requests = self.shared.requests.subscribe();
         let mut host_changes = self.shared.host_changes.subscribe();
-        let mut debouncer = Debouncer::default();
+        let (mut debouncer, mut answered) = (Debouncer::default(), 0);
         loop {
             let request = *requests.borrow_and_update();
+            let is_requested = std::mem::replace(&mut answered, request) != request;
             host_changes.mark_unchanged();
-            let outcome = match Box::pin(self.attempt(check)).await {
+            let outcome = match Box::pin(self.attempt(check, is_requested)).await {
                 Finding::Conclusive(outcome) => {
                     if debouncer.record(outcome.clone(), Instant::now()) {
                         self.publish(check, outcome.clone());
@@ -218,7 +220,7 @@ impl Tester {
     fn interval(&self, check: Check, debouncer: &Debouncer) -> Duration {
         match check {
             _ if debouncer.is_undecided() => RETRY_INTERVAL,
-            Check::Containers | Check::Disk if !debouncer.is_failing() => DISK_INTERVAL,
+            Check::Containers if !debouncer.is_failing() => DISK_INTERVAL,
             Check::Peers | Check::PublishedPorts => {
                 let nodes = self.node.snapshots.borrow().nodes().count();
                 NETWORK_INTERVAL * u32::try_from(nodes.div_ceil(NODES_PER_INTERVAL).max(1)).unwrap_or(1)
@@ -227,7 +229,7 @@ impl Tester {
         }
     }
 
-    async fn attempt(&self, check: Check) -> Finding {
+    async fn attempt(&self, check: Check, is_requested: bool) -> Finding {
         let has_fault = |fault| self.node.faults.message(fault).is_some();
         let outcome = match check {
             Check::Containers => match self.node.agent.test_containers().await {
@@ -238,7 +240,7 @@ impl Tester {
                 ),
             },
             Check::Disk if has_fault(NodeFault::DiskFailed) => Outcome::Skipped("the disk has failed".to_owned()),
-            Check::Disk => self.disk.run().await,
+            Check::Disk => self.disk.run(is_requested).await,
             // The node already reports the cause, and would report its effects too.
             _ if has_fault(NodeFault::HostUnfit) => Outcome::Skipped("a host requirement is not met".to_owned()),
             Check::Services => self.check_services().await,

@@ -10,9 +10,15 @@ use std::{
 
 use futures_util::{StreamExt as _, stream};
 use quorate_objects::{
-    closed_port::ClosedPort, kinds::PODS, node_fault::NodeFault, ports::Protocol, snapshot::Snapshot,
+    closed_port::ClosedPort, diagnosis::Inspector, kinds::PODS, node_fault::NodeFault, ports::Protocol,
+    snapshot::Snapshot,
 };
-use quorate_routing::endpoints::{PodPort, ServiceEndpoints, host_ports};
+use quorate_problems::ingress::{Backend, follow, routes};
+use quorate_proto::clock::Timestamp;
+use quorate_routing::{
+    endpoints::{PodPort, ServiceEndpoints, host_ports},
+    ingress::builtin_ingresses,
+};
 use tokio::time::sleep;
 
 use super::{
@@ -28,7 +34,8 @@ const MAX_PORTS_PER_NAMESPACE: usize = 64;
 
 const PARALLEL_HANDSHAKES: usize = 16;
 
-/// Returns the ports of a node's ready pods to which a host port, a node port or a load balancer leads.
+/// Returns the ports of a node's ready pods to which a host port, a node port, a load balancer or an
+/// Ingress leads.
 fn published_pod_ports(
     snapshot: &Snapshot,
     services: &[Arc<ServiceEndpoints>],
@@ -52,15 +59,41 @@ fn published_pod_ports(
     for mapping in host_ports(snapshot, node).iter().filter(|mapping| mapping.protocol == Protocol::Tcp) {
         add(&mapping.namespace, &mapping.endpoint);
     }
+    let backends = ingress_backends(snapshot);
     for service in services {
         let is_floating = !service.load_balancer.floating_addresses.is_empty();
         for port in service.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
-            if is_floating || port.on_nodes || port.node_port.is_some() {
+            let own = ServicePort { namespace: &service.namespace, service: &service.name, number: port.port.into() };
+            let is_backend = backends.contains(&own);
+            if is_floating || port.on_nodes || port.node_port.is_some() || is_backend {
                 port.endpoints.iter().for_each(|endpoint| add(&service.namespace, endpoint));
             }
         }
     }
     by_namespace.into_values().flatten().collect()
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ServicePort<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) service: &'a str,
+    pub(super) number: u64,
+}
+
+/// Returns the ports to which the built-in Ingress controller sends requests.
+pub(super) fn ingress_backends(snapshot: &Snapshot) -> BTreeSet<ServicePort<'_>> {
+    let inspector = Inspector::for_everyone(snapshot, Timestamp::UNIX_EPOCH);
+    let mut backends = BTreeSet::new();
+    for ingress in builtin_ingresses(snapshot) {
+        for route in routes(ingress) {
+            if let Backend::Service { service, port: Some(port) } = follow(inspector, ingress, &route)
+                && let Some((namespace, number)) = service.namespace().zip(port["port"].as_u64())
+            {
+                backends.insert(ServicePort { namespace, service: service.name(), number });
+            }
+        }
+    }
+    backends
 }
 
 impl Tester {

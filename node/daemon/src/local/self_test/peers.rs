@@ -26,9 +26,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::{
-    Finding, SelfTest, Tester, firewall_fix,
+    Finding, SelfTest, Tester,
+    echo::Exchange,
+    firewall_fix,
     handshake::{self, Answer},
-    probe_pod::{ProbePod, SMALL_PACKET},
+    probe_pod::ProbePod,
 };
 use crate::{local::network::node_info, peer::local_addresses};
 
@@ -157,7 +159,7 @@ impl Tester {
             Ok(pods) => pods,
             Err(missing) => return Finding::Conclusive(missing.skip()),
         };
-        if !matches!(pods.client.ping(pods.neighbour.address, SMALL_PACKET).await, Ok(true)) {
+        if !matches!(pods.client.exchange(pods.neighbour.address, self.node.pod_mtu).await, Ok(Exchange::Complete)) {
             return skip("pods do not reach each other even on this node");
         }
         let paths = join_all(peers.iter().map(|peer| self.test_path(&pods.client, peer))).await;
@@ -191,19 +193,23 @@ impl Tester {
 
     async fn test_path(&self, pod: &ProbePod, peer: &NodeInfo) -> Path {
         let [target, _] = ipam::self_test_addresses(peer.pod_range);
-        match pod.ping(target, self.node.pod_mtu).await {
-            Ok(true) => return Path::Works,
-            Ok(false) => {}
+        let listens =
+            self.snapshot().node_by_id(peer.id).is_some_and(|node| node.object.supports(Capability::OutcomeChecks));
+        let failure = match pod.exchange(target, self.node.pod_mtu).await {
+            Ok(Exchange::Complete) => return Path::Works,
+            // Its refusal has come from the pod, but proves nothing about large packets.
+            Ok(Exchange::Refused) if !listens => return Path::Works,
+            Ok(Exchange::Stalled) => Path::DropsLargePackets,
+            Ok(Exchange::Refused | Exchange::NoConnection) => Path::DropsAll,
             Err(error) => {
                 tracing::debug!(%error, "failed to send from the test pod");
                 return Path::Untested;
             }
-        }
+        };
         match self.ask_peer(peer, Vec::new()).await {
             None => Path::NoConnection,
             Some(reply) if !reply.has_probe_pod => Path::Untested,
-            Some(_) if matches!(pod.ping(target, SMALL_PACKET).await, Ok(true)) => Path::DropsLargePackets,
-            Some(_) => Path::DropsAll,
+            Some(_) => failure,
         }
     }
 }

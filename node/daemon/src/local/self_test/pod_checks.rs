@@ -15,10 +15,11 @@ use quorate_network::host::Traffic;
 use quorate_objects::identity::api_service_address;
 use quorate_proto::rpc::self_test::Outcome;
 use quorate_runtime::ipam;
-use socket2::Protocol;
 
 use super::{
-    Tester, firewall_fix,
+    Tester,
+    echo::{self, Exchange},
+    firewall_fix,
     handshake::{self, Answer},
     probe_pod::{ProbePod, ProbePods},
 };
@@ -102,7 +103,7 @@ impl Tester {
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_ascii(&name).map_err(io::Error::other)?, RecordType::A));
         let query = query.to_vec().map_err(io::Error::other)?;
-        let Some(response) = pod.exchange(Protocol::UDP, SocketAddrV4::new(dns, DNS_PORT), &query).await? else {
+        let Some(response) = pod.query(SocketAddrV4::new(dns, DNS_PORT), &query).await? else {
             return Ok(Some(format!("its pods get no answer from cluster DNS at {dns}")));
         };
         let has_address = |response: Message| {
@@ -120,15 +121,26 @@ impl Tester {
             Ok(pods) => pods,
             Err(missing) => return missing.skip(),
         };
-        let answered = pods.client.ping(pods.neighbour.address, self.node.pod_mtu).await;
-        self.shared.is_probe_usable.store(matches!(answered, Ok(true)), Ordering::Relaxed);
-        match answered {
-            Ok(true) => Outcome::Passed("a pod reached another on this node".to_owned()),
-            Ok(false) => Outcome::failed(
+        let exchanged = pods.client.exchange(pods.neighbour.address, self.node.pod_mtu).await;
+        self.shared.is_probe_usable.store(matches!(exchanged, Ok(Exchange::Complete)), Ordering::Relaxed);
+        match exchanged {
+            Ok(Exchange::Complete) => self.check_host_to_pod(&pods.neighbour).await,
+            Ok(_) => Outcome::failed(
                 "its pods cannot reach each other",
                 firewall_fix(&[Traffic::Forwarded(&self.node.network)], UNKNOWN_CAUSE).await,
             ),
             Err(error) => NoProbePods::Failed(error).skip(),
+        }
+    }
+
+    /// Connects as the Ingress proxy does.
+    async fn check_host_to_pod(&self, pod: &ProbePod) -> Outcome {
+        match handshake::from_host(SocketAddrV4::new(pod.address, echo::PORT)).await {
+            Some(Answer::Open) | None => Outcome::Passed("a pod reached another on this node".to_owned()),
+            Some(_) => Outcome::failed(
+                "the node cannot connect to its own pods, as the Ingress proxy must",
+                format!("let this machine's firewall allow outgoing connections to {}", self.node.network.range),
+            ),
         }
     }
 }

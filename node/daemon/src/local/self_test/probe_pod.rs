@@ -1,7 +1,7 @@
 //! The probe pods: two network namespaces on the pod bridge, without any process.
 //!
 //! The daemon holds them, so they vanish with it. They stay between attempts, because each new port of the
-//! bridge makes the kernel and the network manager write to the log, and because peers ping the first.
+//! bridge makes the kernel and the network manager write to the log, and because peers connect to the first.
 
 use std::{
     fs::File,
@@ -20,22 +20,22 @@ use quorate_runtime::{
     host::{netns::on_own_thread, veth},
     ipam,
 };
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::{net::UdpSocket, runtime::Handle, time::timeout};
+use socket2::{Domain, Socket, Type};
+use tokio::{
+    net::{TcpListener, UdpSocket},
+    runtime::Handle,
+    time::timeout,
+};
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::handshake::{self, Answer};
+use super::{
+    echo::{self, Exchange},
+    handshake::{self, Answer},
+};
 
 /// A datagram is sent this many times, each with [`RESPONSE_TIMEOUT`].
 const DATAGRAM_ATTEMPTS: usize = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-const IPV4_HEADER: usize = 20;
-
-/// The size of the smallest echo request, with its IP header.
-pub(super) const SMALL_PACKET: u16 = 28;
-
-/// The type of an ICMP echo request. The kernel fills in the rest of its header.
-const ECHO_REQUEST: u8 = 8;
 
 /// No answer to the self-test's query is larger.
 const MAX_RESPONSE: usize = 512;
@@ -45,6 +45,7 @@ pub(super) struct ProbePods {
     /// The pod that sends, and that peers test.
     pub(super) client: ProbePod,
     pub(super) neighbour: ProbePod,
+    _servers: [AbortOnDropHandle<()>; 2],
 }
 
 pub(super) struct ProbePod {
@@ -55,10 +56,9 @@ pub(super) struct ProbePod {
 impl ProbePods {
     pub(super) async fn create(network: &PodNetwork, mtu: u16) -> io::Result<Self> {
         let [client, neighbour] = ipam::self_test_addresses(network.node_range);
-        Ok(Self {
-            client: ProbePod::create(network, mtu, client).await?,
-            neighbour: ProbePod::create(network, mtu, neighbour).await?,
-        })
+        let client = ProbePod::create(network, mtu, client).await?;
+        let neighbour = ProbePod::create(network, mtu, neighbour).await?;
+        Ok(Self { _servers: [client.serve_echo().await?, neighbour.serve_echo().await?], client, neighbour })
     }
 
     /// Returns whether both still have their interfaces, which another program can delete.
@@ -98,21 +98,22 @@ impl ProbePod {
         Ok(handshake::handshake(self.enter(handshake::open_socket).await?, target).await)
     }
 
-    /// Returns whether an echo request of this size, with its IP header, is answered.
-    pub(super) async fn ping(&self, target: Ipv4Addr, size: u16) -> io::Result<bool> {
-        let mut request = vec![0; usize::from(size.max(SMALL_PACKET)) - IPV4_HEADER];
-        request[0] = ECHO_REQUEST;
-        Ok(self.exchange(Protocol::ICMPV4, SocketAddrV4::new(target, 0), &request).await?.is_some())
+    /// Exchanges a packet of this size with another probe pod.
+    pub(super) async fn exchange(&self, target: Ipv4Addr, mtu: u16) -> io::Result<Exchange> {
+        Ok(echo::exchange(self.enter(handshake::open_socket).await?, SocketAddrV4::new(target, echo::PORT), mtu).await)
+    }
+
+    async fn serve_echo(&self) -> io::Result<AbortOnDropHandle<()>> {
+        let address = SocketAddrV4::new(self.address, echo::PORT);
+        let listener = self.enter(move || std::net::TcpListener::bind(address)).await?;
+        listener.set_nonblocking(true)?;
+        let listener = TcpListener::from_std(listener)?;
+        Ok(AbortOnDropHandle::new(TaskTracker::new().spawn(async move { echo::serve(listener).await })))
     }
 
     /// Sends a datagram, and returns the beginning of the response if there is one.
-    pub(super) async fn exchange(
-        &self,
-        protocol: Protocol,
-        target: SocketAddrV4,
-        request: &[u8],
-    ) -> io::Result<Option<Vec<u8>>> {
-        let socket = self.enter(move || Socket::new(Domain::IPV4, Type::DGRAM, Some(protocol))).await?;
+    pub(super) async fn query(&self, target: SocketAddrV4, request: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let socket = self.enter(|| Socket::new(Domain::IPV4, Type::DGRAM, None)).await?;
         socket.set_nonblocking(true)?;
         // Without a connection, the socket ignores ICMP errors. They would differ between attempts.
         let socket = UdpSocket::from_std(socket.into())?;

@@ -15,13 +15,15 @@ use quorate_network::host::{Blocker, ForeignRules, Traffic};
 use quorate_objects::{kinds::NETWORKPOLICIES, node_role, ports::Protocol, snapshot::Snapshot};
 use quorate_proto::{error::chain, rpc::self_test::Outcome};
 use quorate_routing::{
-    endpoints::ServiceEndpoints,
+    endpoints::{PodPort, ServiceEndpoints},
     ingress::{Issuer, builtin_ingresses, tls_entries},
     network_settings::NetworkSettings,
 };
 
 use super::{
-    Tester, firewall_fix,
+    Tester,
+    endpoints::may_be_isolated,
+    firewall_fix,
     handshake::{self, Answer},
     peers::MAX_PORTS,
 };
@@ -76,11 +78,6 @@ fn ports_in_use(
             continue;
         }
         let floating = &service.load_balancer.floating_addresses;
-        // Their author may have meant to keep the tester out.
-        let is_restricted = || {
-            service.load_balancer.source_ranges.is_some()
-                || snapshot.list_in(&NETWORKPOLICIES, &service.namespace).next().is_some()
-        };
         for port in service.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
             let address = if floating.is_empty() {
                 node_address.filter(|_| port.on_nodes)
@@ -88,6 +85,13 @@ fn ports_in_use(
                 floating.iter().copied().find_map(if_held)
             };
             let mut ready = port.endpoints.iter().map(|end| &end.endpoint).filter(|endpoint| endpoint.ready);
+            // Their author may have meant to keep the tester out.
+            let is_restricted = || {
+                let has_policies = snapshot.list_in(&NETWORKPOLICIES, &service.namespace).next().is_some();
+                let is_isolated = |end: &PodPort| may_be_isolated(snapshot, &service.namespace, &end.endpoint.pod);
+                service.load_balancer.source_ranges.is_some()
+                    || (has_policies && port.endpoints.iter().any(is_isolated))
+            };
             if let Some(address) = address
                 && ports.len() < MAX_PORTS
                 && ready.any(|endpoint| !service.routing.external_local || endpoint.node == own.name)
@@ -153,6 +157,19 @@ impl Tester {
             Answer::Refused => ports.get(port) == Some(&Server::Ingress),
             Answer::Unreachable | Answer::Silent => true,
         });
+        let failed = answers.len();
+        if !answers.is_empty()
+            && let Ok(rules) = ForeignRules::read().await
+        {
+            // Whoever has accepted a port for some clients only has meant to keep the others out.
+            answers
+                .retain(|port, answer| *answer == Answer::Refused || !rules.restricts_port(Protocol::Tcp, port.port()));
+        }
+        if answers.is_empty() && failed > 0 {
+            return Outcome::Skipped(format!(
+                "a firewall admits only some clients to {failed} of the {tested} published ports"
+            ));
+        }
         if answers.is_empty() {
             let client = if has_outside_view { "another node" } else { "with no other member on this LAN, a pod" };
             return Outcome::Passed(format!("{client} connected to each of the {tested} published ports"));

@@ -1,0 +1,152 @@
+//! Connects to the real ports of Services' pods, which a firewall can treat unlike those of the probe pods.
+//!
+//! A pod can cause the same failure, so this is no check of the self-test, and has no say in scheduling or upgrades.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddrV4,
+    sync::Arc,
+};
+
+use futures_util::future::join_all;
+use quorate_objects::{
+    kinds::PODS,
+    node_fault::NodeFault,
+    node_role::{self, NodeRole},
+    object::Object,
+    ports::Protocol,
+    snapshot::Snapshot,
+};
+use quorate_routing::{
+    endpoints::{PodPort, ServiceEndpoints},
+    network_policy::selecting_policies,
+};
+use tokio::time::sleep;
+
+use super::{
+    NETWORK_INTERVAL, Tester,
+    closed_ports::{ServicePort, ingress_backends},
+    handshake::{self, Answer},
+    probe_pod::ProbePod,
+};
+
+/// A port counts as blocked after this many failures in a row.
+const FAILURES: u32 = 3;
+
+const MAX_PORTS_PER_NODE: usize = 16;
+
+/// The faults that explain failed connections better.
+const CAUSES: [NodeFault; 3] = [NodeFault::HostUnfit, NodeFault::PodTrafficBlocked, NodeFault::PeersUnreachable];
+
+/// A port number on a node. One pod stands for all that have it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Destination {
+    node: String,
+    port: u16,
+}
+
+struct Sample {
+    address: SocketAddrV4,
+    /// Whether this node's Ingress proxy connects to it too.
+    is_ingress_backend: bool,
+}
+
+/// Chooses the pods on `nodes` that are tried.
+fn samples(
+    snapshot: &Snapshot,
+    services: &[Arc<ServiceEndpoints>],
+    nodes: &BTreeSet<String>,
+    serves_ingress: bool,
+) -> BTreeMap<Destination, Sample> {
+    let backends = if serves_ingress { ingress_backends(snapshot) } else { BTreeSet::new() };
+    let mut chosen = BTreeMap::<Destination, Sample>::new();
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for service in services {
+        for port in service.ports.iter().filter(|port| port.protocol == Protocol::Tcp) {
+            let own = ServicePort { namespace: &service.namespace, service: &service.name, number: port.port.into() };
+            let is_ingress_backend = backends.contains(&own);
+            let is_tried = |end: &&PodPort| end.endpoint.ready && nodes.contains(&end.endpoint.node);
+            for PodPort { endpoint, port } in port.endpoints.iter().filter(is_tried) {
+                let destination = Destination { node: endpoint.node.clone(), port: *port };
+                let sample = Sample { address: SocketAddrV4::new(endpoint.address, *port), is_ingress_backend };
+                let count = counts.entry(&endpoint.node).or_default();
+                let is_wanted = match chosen.get(&destination) {
+                    Some(known) => is_ingress_backend && !known.is_ingress_backend,
+                    None => *count < MAX_PORTS_PER_NODE,
+                };
+                if is_wanted && !may_be_isolated(snapshot, &service.namespace, &endpoint.pod) {
+                    *count += usize::from(chosen.insert(destination, sample).is_none());
+                }
+            }
+        }
+    }
+    chosen
+}
+
+/// Returns whether a policy may mean to keep the self-test away from a pod.
+pub(super) fn may_be_isolated(snapshot: &Snapshot, namespace: &str, pod: &str) -> bool {
+    let pod = snapshot.find(&PODS, Some(namespace), pod);
+    pod.is_none_or(|pod| selecting_policies(snapshot, &pod.object.unparsed()).next().is_some())
+}
+
+/// A refusal has come from the pod, whose own node reports it.
+async fn is_blocked(client: &ProbePod, sample: &Sample) -> bool {
+    let is_lost = |answer: Answer| matches!(answer, Answer::Silent | Answer::Unreachable);
+    client.handshake(sample.address).await.is_ok_and(is_lost)
+        || (sample.is_ingress_backend && handshake::from_host(sample.address).await.is_some_and(is_lost))
+}
+
+fn describe(blocked: &[&Destination]) -> Option<String> {
+    let Destination { node, port } = blocked.first()?;
+    let others =
+        if blocked.len() > 1 { format!(", nor from {} other ports", blocked.len() - 1) } else { String::new() };
+    Some(format!("its pods or its Ingress proxy get no answer from TCP port {port} of a ready pod on {node}{others}"))
+}
+
+impl Tester {
+    /// Keeps [`NodeFault::EndpointsUnreachable`] current.
+    pub(super) async fn watch_endpoints(&self) {
+        let mut failures = BTreeMap::<Destination, u32>::new();
+        loop {
+            let before = std::mem::take(&mut failures);
+            for destination in self.find_blocked().await {
+                let count = before.get(&destination).map_or(1, |count| count.saturating_add(1));
+                failures.insert(destination, count);
+            }
+            let lasting = failures.iter().filter(|(_, count)| **count >= FAILURES);
+            let blocked: Vec<&Destination> = lasting.map(|(destination, _)| destination).collect();
+            self.node.faults.set(NodeFault::EndpointsUnreachable, describe(&blocked));
+            sleep(NETWORK_INTERVAL).await;
+        }
+    }
+
+    async fn find_blocked(&self) -> Vec<Destination> {
+        let is_explained = CAUSES.into_iter().any(|cause| self.node.faults.message(cause).is_some());
+        if is_explained || self.node.upstream.borrow().is_none() {
+            return Vec::new();
+        }
+        // The check of Services reports their absence.
+        let Ok(pods) = self.probe_pods().await else { return Vec::new() };
+        let snapshot = self.snapshot();
+        let own = snapshot.node_by_id(self.node.own.node);
+        let mut nodes = BTreeSet::from([self.node.own.name.clone()]);
+        // A worker may not know the policies of other nodes' pods.
+        if own.is_some_and(|node| node_role::role(&node.object) != NodeRole::Worker) {
+            let has_cause = |node: &Object| CAUSES.into_iter().any(|cause| cause.condition(node).is_some());
+            let peers = self.peers().into_iter();
+            let peers = peers
+                .filter(|peer| snapshot.node_by_id(peer.id).is_some_and(|node| !has_cause(&node.object.unparsed())));
+            nodes.extend(peers.map(|peer| peer.name));
+        }
+        let serves_ingress = own.is_some_and(|node| node_role::serves_ingress(&node.object));
+        let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
+        let samples = samples(&snapshot, &services, &nodes, serves_ingress);
+        drop((snapshot, services));
+        let results = join_all(samples.values().map(|sample| is_blocked(&pods.client, sample))).await;
+        samples
+            .into_keys()
+            .zip(results)
+            .filter_map(|(destination, is_blocked)| is_blocked.then_some(destination))
+            .collect()
+    }
+}
