@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use quorate_objects::{node_role, snapshot::Snapshot};
 use quorate_proto::{clock::Instant, ids::NodeId};
 
-use crate::reconcile_loop::Trigger;
+use crate::trigger::Trigger;
 
 /// The time of each node's last heartbeat.
 pub(crate) struct NodeHeartbeats {

@@ -13,7 +13,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::Instrument as _;
 
 use super::{LeaderTasks, RETRY_DELAY};
-use crate::task;
 
 /// Maximum number of a namespace's workloads whose pods are under review at once.
 const MAX_REVIEWS: usize = 32;
@@ -54,7 +53,10 @@ impl PodAdmission {
         };
         let end = self.end.clone();
         // A review is no background task: its failure belongs to the workload.
-        self.tasks.spawn(end.run_until_cancelled_owned(Box::pin(review)).instrument(task::span("pod_admission")));
+        self.tasks.spawn(
+            end.run_until_cancelled_owned(Box::pin(review))
+                .instrument(tracing::info_span!(parent: None, "task", name = %"pod_admission")),
+        );
     }
 
     /// Resumes the workloads whose reviews have ended.

@@ -4,26 +4,30 @@ use std::sync::Arc;
 
 use quorate_control::rebalance;
 use quorate_offload::offload_if;
-use quorate_proto::task_health::TaskHandle;
-use tokio_util::sync::CancellationToken;
+use quorate_proto::limits::backoff::Backoff;
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::LeaderTasks;
-use crate::task::Periodic;
 
-/// Reconciles and proposes until `end` is cancelled. The next pass repeats a proposal that failed.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    let mut passes = Periodic::delayed(rebalance::INTERVAL, &end);
-    while passes.next_pass().await {
-        let snapshot = Arc::clone(&leader.snapshots.borrow());
+/// Reconciles and proposes. The next pass repeats a proposal that failed.
+pub(super) struct Rebalancer(pub(super) Arc<LeaderTasks>);
+
+impl Task for Rebalancer {
+    const RETRY: Backoff = Backoff::fixed(rebalance::INTERVAL);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        Next::After(rebalance::INTERVAL)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.0.snapshots.borrow());
         let decision = offload_if(rebalance::is_enabled(&snapshot), || {
-            rebalance::reconcile(&snapshot, &leader.reconcile_context())
+            rebalance::reconcile(&snapshot, &self.0.reconcile_context())
         });
-        let mut outcome = Ok(());
         for txn in decision.operations {
-            if let Some(Err(error)) = end.run_until_cancelled(leader.propose(txn)).await {
-                outcome = Err(error.because);
-            }
+            self.0.propose(txn).await?;
         }
-        task.report(outcome);
+        Ok(Next::After(rebalance::INTERVAL))
     }
 }

@@ -30,7 +30,6 @@ use quorate_proto::{
     kv::txn::Txn,
     random::Random,
     rpc::cluster_status::MemberState,
-    task_health::TaskHandle,
 };
 use quorate_raft::{
     StepError, Store, Timing,
@@ -40,14 +39,13 @@ use quorate_storage::{
     single_writer,
     volume_operation::create::{move_away_from, only_current_copy_on},
 };
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use crate::{
     cache::Snapshots,
     cluster_config::ClusterSettings,
     membership::{registration, roles::may_vote},
     peer::api_call,
-    task::Periodic,
 };
 
 /// Interval between planning passes.
@@ -73,6 +71,20 @@ pub(crate) struct VoterPlanner {
     random: Arc<dyn Random>,
     /// Time of this node's last voter change.
     changed: Arc<Mutex<Option<Instant>>>,
+}
+
+impl Task for VoterPlanner {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        Next::After(POLL_INTERVAL)
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        self.reconcile(pass).await;
+        Ok(Next::After(POLL_INTERVAL))
+    }
 }
 
 impl VoterPlanner {
@@ -113,25 +125,13 @@ impl VoterPlanner {
         SETTLE_PERIOD.checked_sub(self.clock.now().since(changed)).filter(|left| !left.is_zero())
     }
 
-    /// Plans and applies steps until `end` is cancelled.
-    pub(crate) async fn run(self, task: TaskHandle, end: CancellationToken) {
-        let mut passes = Periodic::delayed(POLL_INTERVAL, &end);
-        while passes.next_pass().await {
-            if end.run_until_cancelled(self.reconcile(&task)).await.is_none() {
-                return;
-            }
-        }
-    }
-
-    async fn reconcile(&self, task: &TaskHandle) {
+    async fn reconcile(&self, pass: &Pass) {
         let Some((view, Plan { step, waits })) = self.current_plan() else { return };
         let settling = waits.iter().any(|reason| matches!(reason, Reason::Cooldown { .. }));
-        let mut has_failed = false;
         if let Some((step, reasons)) = step.filter(|_| !settling)
             && let Err(error) = self.apply_step(&view, step, &reasons).await
         {
-            task.failed(format!("failed to change Raft membership: {}", chain(&error)));
-            has_failed = true;
+            pass.failed(format!("failed to change Raft membership: {}", chain(&error)));
         }
         let voters = view.voters.into_iter().flatten().collect();
         let snapshot = Arc::clone(&self.snapshots.borrow());
@@ -144,14 +144,13 @@ impl VoterPlanner {
                 Ok(outcome) => tracing::info!(node, ?outcome, "node left the cluster"),
                 Err(error) => {
                     tracing::warn!(node, error = %chain(&error), "failed to remove leaving node");
-                    task.failed(format!("failed to remove the leaving node {node}: {}", chain(&error)));
-                    has_failed = true;
+                    pass.failed(format!("failed to remove the leaving node {node}: {}", chain(&error)));
                 }
             }
         }
         // While the voters settle, a step that failed has not been tried again.
-        if !has_failed && !settling {
-            task.succeeded();
+        if settling {
+            pass.inconclusive();
         }
     }
 
@@ -255,8 +254,7 @@ fn tolerates_leaving(pod: &Object) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::NODES;
-    use quorate_objects::kinds::{CLUSTERS, PODS};
+    use quorate_objects::kinds::{CLUSTERS, NODES, PODS};
     use serde_json::{Value, json};
 
     use super::*;
