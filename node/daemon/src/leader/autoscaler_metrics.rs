@@ -17,12 +17,13 @@ use quorate_apiserver::AutoscalerClient;
 use quorate_control::{Recommendations, Sample, SamplePlan, UsageByPod};
 use quorate_objects::{kinds::HORIZONTALPODAUTOSCALERS, snapshot::Snapshot};
 use quorate_policy::workload::autoscaler::{MetricAnswer, MetricQuery};
-use quorate_proto::{clock::Clock, kv::key::Key, rpc::metrics::Meter, task_health::TaskHandle};
+use quorate_proto::{clock::Clock, kv::key::Key, rpc::metrics::Meter};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use tokio::sync::watch;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
 
-use crate::{cache::Snapshots, metrics::MetricsReader, reconcile_loop::Trigger};
+use crate::{cache::Snapshots, metrics::MetricsReader, trigger::Trigger};
 
 /// Sampling interval, as in Kubernetes.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -48,24 +49,47 @@ pub(crate) struct AutoscalerMetrics {
     pub clock: Arc<dyn Clock>,
 }
 
-impl AutoscalerMetrics {
-    /// Collects metrics whenever an autoscaler exists.
-    pub(crate) async fn run(self: Arc<Self>, task: TaskHandle) {
-        let mut snapshots = self.snapshots.clone();
-        while snapshots.wait_for(has_autoscalers).await.is_ok() {
-            let mut meter = Meter::default();
-            let mut running = Running::new();
-            // Usage is the difference between two readings, so take a baseline first.
-            meter.record(self.metrics.read_all().await);
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-            while has_autoscalers(&self.snapshot()) {
-                let usage = UsageByPod::new(meter.record(self.metrics.read_all().await));
-                self.start_samples(&mut running, &Arc::new(usage));
-                task.succeeded();
-                tokio::time::sleep(SAMPLE_INTERVAL).await;
-            }
-            self.recommended.send_replace(Arc::default());
+struct Sampling {
+    metrics: Arc<AutoscalerMetrics>,
+    snapshots: Snapshots,
+    /// `None` while there is no autoscaler.
+    meter: Option<Meter>,
+    running: Running,
+}
+
+impl Task for Sampling {
+    /// Each node that is down takes its timeout.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        if self.meter.is_some() {
+            return std::future::pending().await;
         }
+        wait_until(&mut self.snapshots, has_autoscalers).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        if !has_autoscalers(&self.metrics.snapshot()) {
+            self.meter = None;
+            self.running.clear();
+            self.metrics.recommended.send_replace(Arc::default());
+            return Ok(Next::OnWork);
+        }
+        // Usage is the difference between two readings, so the first is only a baseline.
+        let has_baseline = self.meter.is_some();
+        let readings = self.metrics.metrics.read_all().await;
+        let usage = self.meter.get_or_insert_default().record(readings);
+        if has_baseline {
+            self.metrics.start_samples(&mut self.running, &Arc::new(UsageByPod::new(usage)));
+        }
+        Ok(Next::After(SAMPLE_INTERVAL))
+    }
+}
+
+impl AutoscalerMetrics {
+    /// Returns the task that collects metrics whenever an autoscaler exists.
+    pub(crate) fn into_task(self) -> impl Task {
+        Sampling { snapshots: self.snapshots.clone(), metrics: Arc::new(self), meter: None, running: Running::new() }
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {

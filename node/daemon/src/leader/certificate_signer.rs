@@ -3,24 +3,38 @@
 use std::sync::Arc;
 
 use quorate_objects::{kinds::CERTIFICATESIGNINGREQUESTS, snapshot::Snapshot};
-use quorate_proto::task_health::TaskHandle;
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 
 use super::{LeaderTasks, if_changed};
-use crate::reconcile_loop::{self, Trigger};
+use crate::cache::Snapshots;
 
-/// Signs requests until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    let (snapshots, clock, idle_trigger) = (leader.snapshots.clone(), Arc::clone(&leader.clock), Trigger::new());
-    let leader = &leader;
-    let task = &task;
-    let mut seen = Arc::<Snapshot>::default();
-    let pass = move |snapshot: Arc<Snapshot>| {
-        let sign = || leader.api.sign_approved_requests(&snapshot);
-        let signed = if_changed(&seen, &snapshot, &[&CERTIFICATESIGNINGREQUESTS], sign);
+/// Signs the approved requests.
+pub(super) struct CertificateSigner {
+    leader: Arc<LeaderTasks>,
+    snapshots: Snapshots,
+    seen: Arc<Snapshot>,
+}
+
+impl CertificateSigner {
+    pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
+        Self { leader: Arc::clone(leader), snapshots: leader.snapshots.clone(), seen: Arc::default() }
+    }
+}
+
+impl Task for CertificateSigner {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        let sign = || self.leader.api.sign_approved_requests(&snapshot);
+        let signed = if_changed(&self.seen, &snapshot, &[&CERTIFICATESIGNINGREQUESTS], sign);
         // After a proposal, the next pass looks at all requests again.
-        seen = if signed.is_empty() { snapshot } else { Arc::default() };
-        leader.finish_pass(signed, task)
-    };
-    reconcile_loop::run(snapshots, idle_trigger.subscribe(), clock, end, pass).await;
+        self.seen = if signed.is_empty() { snapshot } else { Arc::default() };
+        self.leader.commit(signed).await?;
+        Ok(Next::OnWork)
+    }
 }

@@ -24,9 +24,13 @@ use quorate_objects::{
     snapshot::{DependencyTracker, Snapshot},
 };
 use quorate_offload::{offload, offload_if};
-use quorate_proto::{clock::Instant, error::chain, task_health::TaskHandle};
+use quorate_proto::{
+    clock::Instant,
+    error::{ApiError, chain},
+    limits::backoff::Backoff,
+};
 use quorate_routing::{ingress::Issuer, issuance_failure::IssuanceFailure, network_settings::NetworkSettings};
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 
 use self::{
     budget::OrderBudget,
@@ -34,7 +38,7 @@ use self::{
     plan::{DueCertificate, Plan},
 };
 use super::{LeaderTasks, RETRY_DELAY, pending_reasons::DecisionSource};
-use crate::{metrics, reconcile_loop::sleep_until};
+use crate::{cache::Snapshots, metrics};
 
 /// Maximum interval between checks of the renewal times, because the wall clock may jump.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);
@@ -44,56 +48,42 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const ATTEMPT_SPACING: Duration = Duration::from_secs(2);
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Issues certificates until `end` is cancelled. `task` reports that the issuers' loops have started or
-/// that no Ingress needs them. Each loop reports its certificates as a task of its own.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    let loops = async {
-        let mut snapshots = leader.snapshots.clone();
-        task.succeeded();
-        while snapshots.wait_for(|snapshot| has_ingress(snapshot)).await.is_ok() {
-            if !leader.confirm_leadership(&end).await || snapshots.has_changed().is_err() {
-                return;
-            }
-            task.succeeded();
-            let acme = Box::pin(IssuerLoop::new(&leader, Issuer::Acme).run());
-            let local = Box::pin(IssuerLoop::new(&leader, Issuer::ClusterCa).run());
-            let exporter = Box::pin(export_metrics(&leader));
-            tokio::select! {
-                biased;
-                () = acme => {}
-                () = local => {}
-                () = exporter => {}
-            }
-            metrics::certificates::clear();
-            task.succeeded();
-        }
-    };
-    end.run_until_cancelled(loops).await;
+/// Starts the tasks that issue certificates, one for each issuer, and the one that exports their metrics.
+pub(super) fn spawn(leader: &Arc<LeaderTasks>, term: &Runner) {
+    term.spawn("acme_certificates", IssuerLoop::new(leader, Issuer::Acme));
+    term.spawn("ingress_ca_certificates", IssuerLoop::new(leader, Issuer::ClusterCa));
+    term.spawn("ingress_certificates", MetricsExport { snapshots: leader.snapshots.clone(), tracker: None });
 }
 
 fn has_ingress(snapshot: &Snapshot) -> bool {
     snapshot.list(&INGRESSES).next().is_some()
 }
 
-/// Keeps the metrics current until no Ingress is left.
-async fn export_metrics(leader: &LeaderTasks) {
-    let mut snapshots = leader.snapshots.clone();
-    let mut tracker = DependencyTracker::<()>::default();
-    let mut is_first = true;
-    loop {
-        let snapshot = Arc::clone(&snapshots.borrow_and_update());
-        if !has_ingress(&snapshot) {
-            return;
-        }
-        let outdated = offload_if(tracker.is_far_behind(&snapshot), || tracker.advance(&snapshot, |_| {}));
-        if is_first || !outdated.is_empty() {
-            offload(|| tracker.run(&(), metrics::certificates::record));
-            is_first = false;
-        }
+struct MetricsExport {
+    snapshots: Snapshots,
+    /// `None` while there is no Ingress.
+    tracker: Option<DependencyTracker<()>>,
+}
+
+impl Task for MetricsExport {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
         tokio::time::sleep(METRICS_INTERVAL).await;
-        if snapshots.changed().await.is_err() {
-            return;
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        if has_ingress(&snapshot) {
+            let is_first = self.tracker.is_none();
+            let tracker = self.tracker.get_or_insert_default();
+            let outdated = offload_if(tracker.is_far_behind(&snapshot), || tracker.advance(&snapshot, |_| {}));
+            if is_first || !outdated.is_empty() {
+                offload(|| tracker.run(&(), metrics::certificates::record));
+            }
+        } else if self.tracker.take().is_some() {
+            metrics::certificates::clear();
         }
+        Ok(Next::OnWork)
     }
 }
 
@@ -105,12 +95,14 @@ struct Attempt {
 }
 
 /// Reconciles the certificates of one issuer.
-struct IssuerLoop<'a> {
-    leader: &'a LeaderTasks,
+struct IssuerLoop {
+    leader: Arc<LeaderTasks>,
     issuer: Issuer,
-    task: TaskHandle,
-    /// The last error that `task` has reported.
-    reported: Option<String>,
+    snapshots: Snapshots,
+    /// `None` while there is no Ingress.
+    tracker: Option<DependencyTracker<()>>,
+    /// When to plan again even if nothing changes.
+    wake_at: Option<Instant>,
     schedule: RenewalSchedule,
     /// Only ACME orders are charged to it.
     budget: OrderBudget,
@@ -123,19 +115,51 @@ struct IssuerLoop<'a> {
     turns: BTreeMap<String, Instant>,
 }
 
-impl<'a> IssuerLoop<'a> {
-    fn new(leader: &'a LeaderTasks, issuer: Issuer) -> Self {
-        let task = leader.task_registry.register(match issuer {
-            Issuer::Acme => "acme_certificates",
-            Issuer::ClusterCa => "ingress_ca_certificates",
-        });
-        let schedule = RenewalSchedule::default();
+impl Task for IssuerLoop {
+    /// An order waits for the CA, and for DNS records to spread.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        self.leader.catch_up().await;
+        Next::Now
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (snapshot, clock) = (Arc::clone(&self.snapshots.borrow_and_update()), Arc::clone(&self.leader.clock));
+        if !has_ingress(&snapshot) {
+            self.tracker = None;
+            return Ok(Next::OnWork);
+        }
+        let is_due = self.tracker.is_none() || self.wake_at.is_some_and(|at| at <= clock.now());
+        let tracker = self.tracker.get_or_insert_default();
+        let outdated = offload_if(tracker.is_far_behind(&snapshot), || tracker.advance(&snapshot, |_| {}));
+        if is_due || !outdated.is_empty() {
+            let plan =
+                offload(|| tracker.run(&(), |snapshot| Plan::new(snapshot, self.issuer, &self.schedule, clock.wall())));
+            // If the plan fails, the retry must plan again.
+            self.wake_at = Some(clock.now());
+            self.wake_at = Box::pin(self.execute(plan)).await?;
+        }
+        Ok(Next::by(self.wake_at, clock.now()))
+    }
+}
+
+impl IssuerLoop {
+    fn new(leader: &Arc<LeaderTasks>, issuer: Issuer) -> Self {
         Self {
-            leader,
+            leader: Arc::clone(leader),
             issuer,
-            task,
-            reported: None,
-            schedule,
+            snapshots: leader.snapshots.clone(),
+            tracker: None,
+            wake_at: None,
+            schedule: RenewalSchedule::default(),
             budget: OrderBudget::default(),
             attempts: BTreeMap::new(),
             unstored: BTreeMap::new(),
@@ -143,42 +167,9 @@ impl<'a> IssuerLoop<'a> {
         }
     }
 
-    /// Runs until no Ingress is left.
-    async fn run(mut self) {
-        let leader = self.leader;
-        let clock = &*leader.clock;
-        let mut snapshots = leader.snapshots.clone();
-        let mut tracker = DependencyTracker::<()>::default();
-        let mut wake_at = Some(clock.now());
-        loop {
-            let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            if !has_ingress(&snapshot) {
-                return;
-            }
-            let outdated = offload_if(tracker.is_far_behind(&snapshot), || tracker.advance(&snapshot, |_| {}));
-            if !outdated.is_empty() || wake_at.is_some_and(|at| at <= clock.now()) {
-                let plan = offload(|| {
-                    tracker.run(&(), |snapshot| Plan::new(snapshot, self.issuer, &self.schedule, clock.wall()))
-                });
-                wake_at = self.execute(plan).await;
-                if wake_at.is_some_and(|at| at <= clock.now()) {
-                    // The other issuer shares this task.
-                    tokio::task::yield_now().await;
-                    continue;
-                }
-            }
-            tokio::time::sleep(MIN_INTERVAL).await;
-            tokio::select! {
-                biased;
-                changed = snapshots.changed() => if changed.is_err() { return },
-                () = sleep_until(clock, wake_at) => {}
-            }
-        }
-    }
-
     /// Takes the next step of a plan. Returns when to plan again even if nothing changes.
-    async fn execute(&mut self, mut plan: Plan) -> Option<Instant> {
-        let leader = self.leader;
+    async fn execute(&mut self, mut plan: Plan) -> Result<Option<Instant>, ApiError> {
+        let leader = &*Arc::clone(&self.leader);
         self.merge_attempts(&mut plan.due);
         let wanted: BTreeSet<String> =
             plan.due.iter().map(|due| &due.request).chain(&plan.blocked).map(secret_name).collect();
@@ -187,10 +178,7 @@ impl<'a> IssuerLoop<'a> {
         self.schedule.track(plan.renewal_ids);
         let mut transactions = plan.cleanups;
         transactions.extend(failure::refusal_events(leader, &plan.reasons));
-        if let Err(error) = leader.commit(transactions).await {
-            self.report_health(Some(error.because));
-            return Some(leader.clock.now() + RETRY_DELAY);
-        }
+        leader.commit(transactions).await?;
 
         let now = leader.clock.now();
         let mut deadlines = Vec::from_iter(plan.next_renewal.map(|delay| now + delay.min(RECHECK_INTERVAL)));
@@ -220,10 +208,10 @@ impl<'a> IssuerLoop<'a> {
             Box::pin(self.attempt(due)).await;
         }
         if has_lookups || !ready.is_empty() {
-            return Some(now);
+            return Ok(Some(now));
         }
         deadlines.extend(self.schedule.next_lookup());
-        deadlines.into_iter().min()
+        Ok(deadlines.into_iter().min())
     }
 
     fn last_attempt(&self, due: &DueCertificate) -> Option<Instant> {
@@ -248,7 +236,7 @@ impl<'a> IssuerLoop<'a> {
 
     /// Publishes the reasons of the waiting Ingresses. A failing certificate is a problem of its Ingress, and not
     /// of the task, because a tenant can cause it.
-    fn report(&mut self, plan: &Plan) {
+    fn report(&self, plan: &Plan) {
         let mut reasons = plan.reasons.clone();
         for due in &plan.due {
             let CertificateRequest { namespace, secret, ingresses, .. } = &due.request;
@@ -264,21 +252,10 @@ impl<'a> IssuerLoop<'a> {
             Issuer::ClusterCa => DecisionSource::CaCertificates,
         };
         self.leader.reasons.record(source, reasons);
-        self.report_health(None);
-    }
-
-    /// Reports each error once, because the task counts them.
-    fn report_health(&mut self, error: Option<String>) {
-        match &error {
-            None => self.task.succeeded(),
-            Some(message) if error != self.reported => self.task.failed(message),
-            Some(_) => {}
-        }
-        self.reported = error;
     }
 
     async fn issue_and_store(&mut self, due: &DueCertificate, client: &Client) -> Result<(), IssueError> {
-        let leader = self.leader;
+        let leader = &*Arc::clone(&self.leader);
         let issuer = self.issuer;
         let CertificateRequest { namespace, secret, hosts, .. } = &due.request;
         let is_due =
@@ -301,7 +278,7 @@ impl<'a> IssuerLoop<'a> {
     }
 
     async fn attempt(&mut self, due: &DueCertificate) {
-        let leader = self.leader;
+        let leader = &*Arc::clone(&self.leader);
         let CertificateRequest { namespace, secret, .. } = &due.request;
         let client = acme_client(leader, &NetworkSettings::read(&leader.objects.latest()));
         let result = Box::pin(self.issue_and_store(due, &client)).await;

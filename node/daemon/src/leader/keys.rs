@@ -8,11 +8,11 @@ use quorate_offload::offload;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::txn::{CommandRejection, Txn},
-    task_health::TaskHandle,
+    limits::backoff::Backoff,
 };
 use quorate_raft::CommandError;
 use quorate_storage::backup_target;
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::LeaderTasks;
 use crate::{
@@ -23,7 +23,6 @@ use crate::{
         state::KeyState,
     },
     membership::roles,
-    task::Periodic,
 };
 
 /// Interval between checks while there is nothing to do.
@@ -31,20 +30,22 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const FAILED: &str = "failed to update the cluster's keys";
 
-/// Takes all due steps until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    if !leader.confirm_leadership(&end).await {
-        return;
+/// Takes all due steps.
+pub(super) struct KeyMaintenance(pub(super) Arc<LeaderTasks>);
+
+impl Task for KeyMaintenance {
+    /// A step may encrypt all Secrets again.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn start(&mut self) -> Next {
+        self.0.catch_up().await;
+        Next::Now
     }
-    let (mut passes, mut last_error) = (Periodic::immediate(POLL_INTERVAL, &end), None);
-    while passes.next_pass().await {
-        let Some(outcome) = end.run_until_cancelled(reconcile(&leader)).await else { return };
-        task.report(outcome.as_ref().map_err(|error| &error.because));
-        let error = outcome.err();
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(because = error.because, "{FAILED}; will retry");
-        }
-        last_error = error;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        reconcile(&self.0).await?;
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Notifications: the leader sends new and resolved problems to receivers, and calls heartbeat URLs.
 //!
-//! The leader's memory is the working copy of the [`State`], and the store hands it to the next
+//! The leader's memory is the working copy of their state, and the store hands it to the next
 //! leader. Notifications therefore continue while the store refuses writes, as on a full disk.
 //!
 //! Invariant: every pass begins with a read that a quorum confirms, so heartbeats stop without one.
@@ -11,17 +11,16 @@ pub(crate) mod quorum_loss;
 mod state;
 mod tracker;
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-pub use quorate_apiserver::notification_settings as settings;
+use quorate_apiserver::notification_settings as settings;
 use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
 use quorate_offload::offload;
-use quorate_problems::NO_QUORUM;
-use quorate_proto::{error::ApiError, kv::query::ReadConsistency, rpc::problem::Problem, task_health::TaskHandle};
-use tokio_util::sync::CancellationToken;
+use quorate_problems::{NO_QUORUM, notification_state::STATE_NAME, silence};
+use quorate_proto::{error::ApiError, kv::query::ReadConsistency, rpc::problem::Problem};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 
-pub use self::state::{ReceiverState, STATE_NAME, State, TestResult};
 use self::{
     notifier::Notifier,
     settings::{NAME, NAMESPACE, NotificationSettings, Receiver},
@@ -29,7 +28,7 @@ use self::{
     tracker::Now,
 };
 use super::LeaderTasks;
-use crate::{cache::Snapshots, task::Periodic};
+use crate::cache::Snapshots;
 
 /// Interval between passes, and the delay before a new leader's first.
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
@@ -38,37 +37,42 @@ const PASS_INTERVAL: Duration = Duration::from_secs(5);
 /// the next leader reads that record and does not repeat the message.
 const HANDOVER_GRACE: Duration = Duration::from_secs(2);
 
-/// Sends notifications until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    let cut_off = async {
-        end.cancelled().await;
-        tokio::time::sleep(HANDOVER_GRACE).await;
-    };
-    let passes = Box::pin(run_passes(&leader, &task, &end));
-    tokio::select! {
-        biased;
-        () = passes => {}
-        () = cut_off => {}
+/// Sends the notifications of the cluster's problems.
+pub(super) struct ProblemNotifier {
+    leader: Arc<LeaderTasks>,
+    snapshots: Snapshots,
+    notifier: Option<Notifier>,
+}
+
+impl ProblemNotifier {
+    pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
+        Self { leader: Arc::clone(leader), snapshots: leader.snapshots.clone(), notifier: None }
     }
 }
 
-async fn run_passes(leader: &LeaderTasks, task: &TaskHandle, end: &CancellationToken) {
-    let mut snapshots = leader.snapshots.clone();
-    let mut passes = Periodic::delayed(PASS_INTERVAL, end);
-    let mut notifier = None;
-    loop {
-        let is_idle = !is_in_use(&snapshots.borrow());
-        if is_idle {
-            notifier = None;
-            task.succeeded();
+impl Task for ProblemNotifier {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const FAILS_ROUTINELY: bool = true;
+    const SHUTDOWN_GRACE: Duration = HANDOVER_GRACE;
+
+    async fn start(&mut self) -> Next {
+        if is_in_use(&self.snapshots.borrow()) { Next::OnWork } else { Next::Now }
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until_in_use(&mut self.snapshots, PASS_INTERVAL).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let mut failures = Vec::new();
+        if is_in_use(&self.snapshots.borrow()) {
+            failures = Box::pin(notify(&self.leader, &mut self.notifier)).await?;
         }
-        if !wait_until_in_use(&mut snapshots, end).await || !passes.next_pass().await {
-            return;
+        if !is_in_use(&self.snapshots.borrow()) {
+            self.notifier = None;
+            failures.clear();
         }
-        match Box::pin(pass(leader, &mut notifier)).await {
-            Ok(failures) => report(task, &failures),
-            Err(error) => task.failed(error.because),
-        }
+        Ok(report(&failures, pass))
     }
 }
 
@@ -79,22 +83,23 @@ fn is_in_use(snapshot: &Snapshot) -> bool {
     has_receivers || snapshot.find(&SECRETS, Some(NAMESPACE), STATE_NAME).is_some()
 }
 
-/// Waits until [`is_in_use`] holds. Returns `false` if the task must end.
-async fn wait_until_in_use(snapshots: &mut Snapshots, end: &CancellationToken) -> bool {
-    let in_use = snapshots.wait_for(|snapshot| is_in_use(snapshot));
-    matches!(end.run_until_cancelled(in_use).await, Some(Ok(_)))
+/// Waits until notifications are set up, and then for `interval`.
+async fn wait_until_in_use(snapshots: &mut Snapshots, interval: Duration) -> Result<(), Closed> {
+    wait_until(snapshots, |snapshot| is_in_use(snapshot)).await?;
+    tokio::time::sleep(interval).await;
+    Ok(())
 }
 
-fn report(task: &TaskHandle, failures: &[String]) {
-    if failures.is_empty() {
-        task.succeeded();
-    } else {
-        task.failed(failures.join("; "));
+/// Ends a pass, which has failed if a receiver has.
+fn report(failures: &[String], pass: &Pass) -> Next {
+    if !failures.is_empty() {
+        pass.failed(failures.join("; "));
     }
+    Next::OnWork
 }
 
 /// Observes the problems and delivers what is due. Returns a phrase for everything that fails.
-async fn pass(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result<Vec<String>, ApiError> {
+async fn notify(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result<Vec<String>, ApiError> {
     let snapshot = leader.objects.snapshot(ReadConsistency::Linearizable).await?;
     let settings = NotificationSettings::read(&snapshot);
     let mut failures: Vec<String> =
@@ -108,7 +113,8 @@ async fn pass(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result<V
 
     let mut problems: Vec<Problem> = Vec::new();
     if settings.receivers.values().any(Receiver::wants_problems) {
-        let current = leader.cluster.problems().await?;
+        let mut current = leader.cluster.problems().await?.to_vec();
+        current.retain(|problem| silence::find(&snapshot, problem, leader.clock.wall()).is_none());
         // The list can be older than the read above, which has shown that there is a quorum.
         problems = current.iter().filter(|problem| problem.reason != NO_QUORUM).cloned().collect();
     }

@@ -19,8 +19,8 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_offload::offload;
-use quorate_proto::{clock::Instant, error::ApiError, task_health::TaskHandle};
-use tokio::time::sleep;
+use quorate_proto::{clock::Instant, error::ApiError};
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::LeaderTasks;
 
@@ -73,30 +73,51 @@ impl Attempt {
     }
 }
 
-/// Keeps the standby copies until the future is dropped.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle) {
-    let mut seen = Snapshot::default();
-    let mut needed: BTreeSet<StandbyImage> = BTreeSet::new();
-    let mut attempts: BTreeMap<Placement, Attempt> = BTreeMap::new();
-    loop {
-        sleep(INTERVAL + INTERVAL_PER_IMAGE.saturating_mul(u32::try_from(needed.len()).unwrap_or(u32::MAX))).await;
-        let snapshot = Arc::clone(&leader.snapshots.borrow());
-        let previous = needed.clone();
-        if has_changed(&seen, &snapshot) {
-            needed = offload(|| plan(&snapshot));
-            let wanted: BTreeSet<Placement> = needed.iter().flat_map(placements).collect();
-            attempts.retain(|placement, _| wanted.contains(placement));
-        }
-        seen = Snapshot::clone(&snapshot);
+/// Keeps the standby copies.
+pub(super) struct StandbyCopier {
+    leader: Arc<LeaderTasks>,
+    seen: Snapshot,
+    needed: BTreeSet<StandbyImage>,
+    attempts: BTreeMap<Placement, Attempt>,
+}
 
-        let mut outcome = Ok(());
+impl StandbyCopier {
+    pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
+        Self {
+            leader: Arc::clone(leader),
+            seen: Snapshot::default(),
+            needed: BTreeSet::new(),
+            attempts: BTreeMap::new(),
+        }
+    }
+}
+
+impl Task for StandbyCopier {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        Next::After(INTERVAL)
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.leader.snapshots.borrow());
+        let previous = self.needed.clone();
+        if has_changed(&self.seen, &snapshot) {
+            self.needed = offload(|| plan(&snapshot));
+            let wanted: BTreeSet<Placement> = self.needed.iter().flat_map(placements).collect();
+            self.attempts.retain(|placement, _| wanted.contains(placement));
+        }
+        self.seen = Snapshot::clone(&snapshot);
+
         // A need that lasts for only one pass comes from pods that are being scheduled or replaced.
-        for image in needed.intersection(&previous) {
-            if let Err(problem) = copy(&leader, image, &snapshot, &mut attempts).await {
-                outcome = Err(format!("no standby copy: {}: {}", problem.what, problem.because));
+        for image in self.needed.intersection(&previous) {
+            let _transfer = pass.exempt();
+            if let Err(problem) = copy(&self.leader, image, &snapshot, &mut self.attempts).await {
+                pass.failed(format!("no standby copy: {}: {}", problem.what, problem.because));
             }
         }
-        task.report(outcome);
+        let images = u32::try_from(self.needed.len()).unwrap_or(u32::MAX);
+        Ok(Next::After(INTERVAL + INTERVAL_PER_IMAGE.saturating_mul(images)))
     }
 }
 

@@ -18,10 +18,12 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_policy::admission::check_replacement;
-use quorate_proto::{error::ApiError, kv::txn::Txn, task_health::TaskHandle};
+use quorate_proto::{error::ApiError, kv::txn::Txn};
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use serde_json::json;
 
-use super::{LeaderTasks, RETRY_DELAY, if_changed, pending_reasons::DecisionSource, tenant_writes::TenantWriteError};
+use super::{LeaderTasks, if_changed, pending_reasons::DecisionSource, tenant_writes::TenantWriteError};
+use crate::cache::Snapshots;
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
@@ -30,28 +32,49 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Fills token Secrets as they appear.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle) {
-    let (mut snapshots, mut reconciled) = (leader.snapshots.clone(), Arc::<Snapshot>::default());
-    loop {
-        let snapshot = Arc::clone(&snapshots.borrow_and_update());
+pub(super) struct TokenFiller {
+    leader: Arc<LeaderTasks>,
+    snapshots: Snapshots,
+    reconciled: Arc<Snapshot>,
+    /// Whether the last pass has failed. A new snapshot then does not shorten the backoff.
+    is_failing: bool,
+}
+
+impl TokenFiller {
+    pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
+        Self {
+            leader: Arc::clone(leader),
+            snapshots: leader.snapshots.clone(),
+            reconciled: Arc::default(),
+            is_failing: false,
+        }
+    }
+}
+
+impl Task for TokenFiller {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        if self.is_failing {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(MIN_INTERVAL).await;
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
         // An upgraded node may enable tokens.
         let inputs = [&SECRETS, &SERVICEACCOUNTS, &NODES, &CLUSTERS];
-        let pending = if_changed(&reconciled, &snapshot, &inputs, || Some(secrets_without_token(&snapshot)));
-        let mut has_failed = false;
-        if let Some(pending) = pending
-            && let Err(error) = fill_all(&leader, pending, &snapshot).await
+        if let Some(pending) =
+            if_changed(&self.reconciled, &snapshot, &inputs, || Some(secrets_without_token(&snapshot)))
         {
-            task.failed(error.because);
-            has_failed = true;
+            fill_all(&self.leader, pending, &snapshot).await.inspect_err(|_| self.is_failing = true)?;
         }
-        tokio::time::sleep(if has_failed { RETRY_DELAY * 10 } else { MIN_INTERVAL }).await;
-        if !has_failed {
-            task.succeeded();
-            reconciled = snapshot;
-            if snapshots.changed().await.is_err() {
-                return;
-            }
-        }
+        self.is_failing = false;
+        self.reconciled = snapshot;
+        Ok(Next::OnWork)
     }
 }
 

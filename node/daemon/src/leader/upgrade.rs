@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -12,17 +13,17 @@ use quorate_proto::{
     clock::Instant,
     error::{ApiError, Reason, chain},
     ids::NodeId,
+    limits::backoff::Backoff,
     rpc::upgrade::NodeState,
-    task_health::TaskHandle,
 };
+use quorate_task::{Next, Pass, PassResult, Task};
 use quorate_upgrade::{
     plan::{self, Observations, Plan},
     progress::NodeFacts,
 };
-use tokio_util::sync::CancellationToken;
 
 use super::LeaderTasks;
-use crate::{keys::state::KeyState, task::Periodic};
+use crate::keys::state::KeyState;
 
 /// Interval between passes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -43,18 +44,35 @@ struct Timers {
     skipped: BTreeMap<NodeId, Instant>,
 }
 
-/// Takes all due steps until `end` is cancelled.
-pub(super) async fn run(leader: LeaderTasks, task: TaskHandle, end: CancellationToken) {
-    if !leader.confirm_leadership(&end).await {
-        return;
+/// Takes all due steps.
+pub(super) struct UpgradePlanner {
+    leader: Arc<LeaderTasks>,
+    timers: Timers,
+}
+
+impl UpgradePlanner {
+    pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
+        let now = leader.clock.now();
+        let timers =
+            Timers { turn: (String::new(), Vec::new()), turn_began: now, next_search: now, skipped: BTreeMap::new() };
+        Self { leader: Arc::clone(leader), timers }
     }
-    let now = leader.clock.now();
-    let mut timers =
-        Timers { turn: (String::new(), Vec::new()), turn_began: now, next_search: now, skipped: BTreeMap::new() };
-    let mut passes = Periodic::immediate(POLL_INTERVAL, &end);
-    while passes.next_pass().await {
-        let Some(outcome) = end.run_until_cancelled(Box::pin(reconcile(&leader, &mut timers))).await else { return };
-        task.report(outcome.as_ref().map_err(|error| &error.because));
+}
+
+impl Task for UpgradePlanner {
+    /// Each node that is down takes its timeout.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        self.leader.catch_up().await;
+        Next::Now
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        Box::pin(reconcile(&self.leader, &mut self.timers)).await?;
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 

@@ -11,10 +11,10 @@ use quorate_operations::{
         images::ImageArchives,
     },
 };
-use tokio_util::sync::CancellationToken;
+use quorate_task::Runner;
 
 use super::LeaderTasks;
-use crate::{recovery::backup_stream::SiteStore, task::Spawner};
+use crate::recovery::backup_stream::SiteStore;
 
 const KEEPER_TASK: &str = "volume_keeper";
 
@@ -29,17 +29,18 @@ pub(crate) struct VolumeDeps {
     pub model: Option<Arc<dyn quorate_operations::simulation::VolumeModel>>,
 }
 
-/// Starts the tasks, which end when `end` is cancelled.
-pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationToken) {
+/// Starts the tasks of one term.
+pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
     let VolumeDeps { calls, images, data_dir, .. } = leader.volumes.clone();
     let snapshots = leader.snapshots.clone();
     #[cfg(feature = "simulation")]
     if let Some(model) = &leader.volumes.model {
-        spawner.spawn_until(KEEPER_TASK, end, |_| model.run_steps(calls, None, snapshots));
+        let steps = model.run_steps(calls, None, snapshots);
+        term.spawn_server(KEEPER_TASK, |_| steps);
         return;
     }
     let Some(data_dir) = data_dir else {
-        spawner.spawn_until(KEEPER_TASK, end, |task| simulated::refuse_steps(calls, None, snapshots, task));
+        term.spawn(KEEPER_TASK, simulated::StepRefuser { calls, own: None, snapshots });
         return;
     };
     let import = ImageImport {
@@ -48,7 +49,7 @@ pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationT
         data_dir: data_dir.clone(),
         random: Arc::clone(&leader.random),
     };
-    spawner.spawn_until(image_import::TASK_NAME, end, |task| image_import::run(import, task));
+    image_import::spawn(import, term);
     let store = SiteStore { store: leader.store.clone(), sealer: leader.sealer.clone() };
     let keeper = Keeper {
         calls,
@@ -59,5 +60,5 @@ pub(super) fn spawn(leader: &LeaderTasks, spawner: &Spawner, end: &CancellationT
         random: Arc::clone(&leader.random),
         site: SiteSources { store: Arc::new(store), images },
     };
-    spawner.spawn_until(KEEPER_TASK, end, |task| keeper::run(keeper, task));
+    keeper::spawn(KEEPER_TASK, keeper, term);
 }

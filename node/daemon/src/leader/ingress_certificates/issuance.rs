@@ -11,12 +11,12 @@ use quorate_ingress::{
         ExternalAccountError, OrderRequest, ProxySettings, THUMBPRINT,
     },
     certificates::CertificateRequest,
-    secret_value,
 };
 use quorate_mesh::{IdentityError, WebCertificate, connect_outbound, normalize_pem};
 use quorate_objects::{
     kinds::{NAMESPACES, SECRETS},
     object::{Object, ObjectError},
+    secret::secret_value,
     settings::NAMESPACE,
     snapshot::Snapshot,
 };

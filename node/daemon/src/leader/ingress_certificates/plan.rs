@@ -6,12 +6,12 @@ use quorate_control::Reasons;
 use quorate_ingress::{
     certificates::{CertificateRequest, requests},
     renewal::{Advice, RenewalSchedule},
-    secret_value,
 };
 use quorate_mesh::{NamedCertificate, WebCertificate, WebCertificateInfo, renewal_id};
 use quorate_objects::{
     kinds::{INGRESSES, SECRETS},
     object::Object,
+    secret::secret_value,
     snapshot::Snapshot,
 };
 use quorate_proto::{

@@ -8,6 +8,7 @@ use quorate_apiserver::{
     notification_client::Payload,
     notification_settings::{Format, Receiver},
 };
+use quorate_problems::notification_state::Record;
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
     ids::ClusterId,
@@ -15,10 +16,7 @@ use quorate_proto::{
 };
 use serde_json::{Value, json};
 
-use super::{
-    state::Record,
-    tracker::{Report, truncate},
-};
+use super::tracker::{Report, truncate};
 
 /// Maximum size of a chat message's lines in bytes. Discord, which accepts Slack's format, allows
 /// 2,000 characters with the title and the last line.

@@ -9,11 +9,11 @@ use quorate_apiserver::{
     notification_client::{self, DeliveryError, Payload},
     notification_settings::Receiver,
 };
+use quorate_problems::notification_state::{State, TestResult};
 use quorate_proto::{clock::Instant, error::chain, ids::ClusterId, limits::backoff::Backoff, rpc::problem::Problem};
 
 use super::{
     message::{self, Content},
-    state::{State, TestResult},
     tracker::{Now, Tracker},
 };
 

@@ -9,20 +9,20 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_apiserver::notification_settings::NotificationSettings;
 use quorate_objects::kinds::NODES;
-use quorate_problems::NO_QUORUM;
+use quorate_problems::{NO_QUORUM, notification_state::State};
 use quorate_proto::{
     error::ApiError,
     kv::query::ReadConsistency,
+    limits::backoff::Backoff,
     rpc::{
         ClusterStatus,
         problem::{Problem, Severity, Subject},
     },
-    task_health::TaskHandle,
 };
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 
-use super::{is_in_use, notifier::Notifier, report, state::State, tracker::Now, wait_until_in_use};
-use crate::{leader::LeaderTasks, task::Periodic};
+use super::{is_in_use, notifier::Notifier, report, tracker::Now, wait_until_in_use};
+use crate::leader::LeaderTasks;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -32,24 +32,39 @@ const TOLERATED_FAILURES: u32 = 2;
 /// In a cluster with more members than this, only voters report, which bounds the number of messages.
 const MAX_REPORTING_MEMBERS: usize = 5;
 
-/// Watches this member's contact with a quorum until `shutdown` is cancelled.
-pub(crate) async fn run(member: LeaderTasks, task: TaskHandle, shutdown: CancellationToken) {
-    let mut snapshots = member.snapshots.clone();
-    let mut checks = Periodic::delayed(CHECK_INTERVAL, &shutdown);
-    let mut watch = QuorumWatch::default();
-    loop {
-        let is_idle = !is_in_use(&snapshots.borrow());
-        if is_idle {
-            watch = QuorumWatch::default();
-            task.succeeded();
+/// Watches this member's contact with a quorum.
+pub(crate) struct QuorumNotifier {
+    member: LeaderTasks,
+    watch: QuorumWatch,
+}
+
+impl QuorumNotifier {
+    pub(crate) fn new(member: LeaderTasks) -> Self {
+        Self { member, watch: QuorumWatch::default() }
+    }
+}
+
+impl Task for QuorumNotifier {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const RETRY: Backoff = Backoff::fixed(CHECK_INTERVAL);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn start(&mut self) -> Next {
+        if is_in_use(&self.member.snapshots.borrow()) { Next::OnWork } else { Next::Now }
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until_in_use(&mut self.member.snapshots, CHECK_INTERVAL).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if !is_in_use(&self.member.snapshots.borrow()) {
+            self.watch = QuorumWatch::default();
+            return Ok(Next::OnWork);
         }
-        if !wait_until_in_use(&mut snapshots, &shutdown).await || !checks.next_pass().await {
-            return;
-        }
-        match Box::pin(watch.check(&member)).await {
-            Ok(failures) => report(&task, &failures),
-            Err(error) => task.failed(error.because),
-        }
+        let next = report(&Box::pin(self.watch.check(&self.member)).await?, pass);
+        // If the last receiver was removed meanwhile, one more pass must end its failure.
+        Ok(if is_in_use(&self.member.snapshots.borrow()) { next } else { Next::Now })
     }
 }
 

@@ -12,15 +12,16 @@ use std::{
 };
 
 use quorate_apiserver::notification_settings::Receiver;
-use quorate_problems::{CLUSTER_KIND, OBJECTS_UNCHECKED};
+use quorate_problems::{
+    CLUSTER_KIND, OBJECTS_UNCHECKED,
+    notification_state::{ReceiverState, Record, State, TestResult},
+};
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     ids::ClusterId,
     limits::fair_queue::in_turns,
     rpc::problem::{Problem, Severity, Subject},
 };
-
-use super::state::{ReceiverState, Record, State, TestResult};
 
 /// A problem opens when it is seen again after this time. Problems with one cause then open together.
 const OPEN_DELAY: Duration = Duration::from_secs(10);
@@ -45,6 +46,9 @@ const MAX_OPEN_NAMESPACED: usize = 150;
 const MAX_RESOLVED: usize = 50;
 const MAX_CAUSE_SIZE: usize = 400;
 const MAX_HINT_SIZE: usize = 200;
+
+/// Maximum size of a cause or a hint in a message. The commands that repair a firewall must fit.
+const MAX_SENT_SIZE: usize = 2000;
 
 /// The reason of the problem that stands for those beyond the limits.
 const MORE_PROBLEMS: &str = "MoreProblems";
@@ -88,6 +92,8 @@ impl ProblemKey {
 struct Sighting {
     first_seen: Instant,
     absent_since: Option<Instant>,
+    /// The problem as it was last listed. A record keeps its first cause, shortened, because each change is a write.
+    latest: Option<Problem>,
 }
 
 impl Sighting {
@@ -150,7 +156,7 @@ impl Tracker {
         for (key, problem) in present {
             let sighting = self.sightings.get(&key);
             if sighting.is_some_and(|sighting| now.monotonic.since(sighting.first_seen) >= OPEN_DELAY) {
-                self.open(problem, &audience, now.wall.as_second());
+                self.open(shortened(&problem), &audience, now.wall.as_second());
             }
         }
         // A problem that nobody has looked for is not gone.
@@ -196,7 +202,7 @@ impl Tracker {
         for problem in in_turns(problems, |problem| problem.object.namespace.clone()) {
             let key = ProblemKey::new(problem);
             if open.contains(&key) || quota.admit(problem) {
-                tracked.insert(key, shortened(problem));
+                tracked.insert(key, problem.clone());
             } else {
                 excess += 1;
             }
@@ -220,11 +226,12 @@ impl Tracker {
         // A short absence does not restart the wait, or a problem that flaps quickly would never open.
         self.sightings.retain(|key, sighting| open.contains(key) || sighting.absent_for(now) < RESOLVE_DELAY);
         for key in present.keys().chain(&open) {
-            self.sightings.entry(key.clone()).or_insert(Sighting { first_seen: now, absent_since: None });
+            self.sightings.entry(key.clone()).or_insert(Sighting { first_seen: now, absent_since: None, latest: None });
         }
         for (key, sighting) in &mut self.sightings {
-            if present.contains_key(key) {
+            if let Some(problem) = present.get(key) {
                 sighting.absent_since = None;
+                sighting.latest = Some(problem.clone());
             } else if sighting.absent_since.is_none() {
                 sighting.absent_since = Some(now);
             }
@@ -299,7 +306,21 @@ impl Tracker {
             return None;
         }
         let owed = self.state.records.iter().filter(|record| record.owed.contains(name));
-        Some(Report { records: by_importance(owed.cloned().collect()), dropped: receiver.dropped })
+        Some(Report {
+            records: by_importance(owed.map(|record| self.refreshed(record)).collect()),
+            dropped: receiver.dropped,
+        })
+    }
+
+    /// Returns a record with the cause and the hint that `quorate problems` has last shown.
+    fn refreshed(&self, record: &Record) -> Record {
+        let mut record = record.clone();
+        let sighting = self.sightings.get(&ProblemKey::new(&record.problem));
+        if let Some(latest) = sighting.and_then(|sighting| sighting.latest.as_ref()) {
+            record.problem.cause = truncate(&latest.cause, MAX_SENT_SIZE);
+            record.problem.hint = latest.hint.as_deref().map(|hint| truncate(hint, MAX_SENT_SIZE));
+        }
+        record
     }
 
     /// Records that a receiver has confirmed the report that was due since the last observation.

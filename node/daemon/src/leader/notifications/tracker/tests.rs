@@ -240,3 +240,17 @@ fn resolved_problems_of_one_namespace_do_not_displace_those_of_another() {
     site.run(1400..1405, |_| Vec::new());
     assert!(site.messages[0].contains(" -web "), "{:?}", site.messages);
 }
+
+#[test]
+fn message_has_the_whole_cause_that_is_listed_when_it_is_sent() {
+    let mut site = Site::new();
+    site.is_receiver_up = false;
+    let found_later = format!("{}: run `repair`", "the firewall drops it".repeat(30));
+    site.run(0..60, |second| {
+        let cause = if second < 30 { "the cause is unknown" } else { &found_later };
+        vec![Problem { cause: cause.to_owned(), ..problem(None, "n1") }]
+    });
+    let report = site.tracker.due_report("ops", Duration::from_secs(60), Timestamp::from_second(START + 60).unwrap());
+    assert_eq!(report.unwrap().records[0].problem.cause, found_later);
+    assert_eq!(site.tracker.state().records[0].problem.cause, "the cause is unknown");
+}
