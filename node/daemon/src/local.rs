@@ -12,12 +12,14 @@ pub mod network;
 pub(crate) mod node_status;
 pub(crate) mod oidc_keys;
 pub(crate) mod probe_tls;
+pub(crate) mod reachability;
 mod resend_backoff;
 pub(crate) mod resolv_conf;
 pub(crate) mod revocation;
 pub(crate) mod self_test;
 pub(crate) mod service_sync;
 pub(crate) mod status_reporter;
+pub(crate) mod volume_writes;
 
 use std::net::SocketAddr;
 

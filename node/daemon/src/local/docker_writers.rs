@@ -22,12 +22,12 @@ use quorate_objects::{
     pod::run_state,
     snapshot::Snapshot,
 };
-use quorate_proto::task_health::TaskHandle;
+use quorate_proto::limits::backoff::Backoff;
 use quorate_runtime::{RuntimeError, host::blocking};
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
 
 use super::faults::NodeFaults;
-use crate::{cache::Snapshots, task::Periodic};
+use crate::cache::Snapshots;
 
 /// Interval between two checks of all pods.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -50,31 +50,29 @@ struct ServicePath {
     written: WrittenPath,
 }
 
-impl DockerWriters {
-    /// Keeps [`NodeFault::HostPathConflict`] current until `shutdown` is cancelled.
-    pub(crate) async fn run(
-        self,
-        node: String,
-        snapshots: Snapshots,
-        faults: NodeFaults,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        let mut passes = Periodic::immediate(CHECK_INTERVAL, &shutdown);
-        while passes.next_pass().await {
-            let snapshot = Arc::clone(&snapshots.borrow());
-            let paths = paths_in_use(&snapshot, &node);
-            drop(snapshot);
-            match self.find_conflicts(paths, |_, _| true).await {
-                Ok(message) => {
-                    faults.set(NodeFault::HostPathConflict, message);
-                    task.succeeded();
-                }
-                Err(error) => task.failed(error),
-            }
-        }
-    }
+/// Keeps [`NodeFault::HostPathConflict`] current.
+pub(crate) struct ConflictMonitor {
+    pub(crate) writers: DockerWriters,
+    pub(crate) node: String,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) faults: NodeFaults,
+}
 
+impl Task for ConflictMonitor {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const RETRY: Backoff = Backoff::fixed(CHECK_INTERVAL);
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let paths = paths_in_use(&snapshot, &self.node);
+        drop(snapshot);
+        let message = self.writers.find_conflicts(paths, |_, _| true).await.map_err(TaskError::new)?;
+        self.faults.set(NodeFault::HostPathConflict, message);
+        Ok(Next::After(CHECK_INTERVAL))
+    }
+}
+
+impl DockerWriters {
     /// Fails if Docker Compose runs one of the pod's own services on the same data. Other services may share a
     /// directory on purpose, so they do not hold the pod back.
     pub(crate) async fn check_start(&self, pod: &Object) -> Result<(), RuntimeError> {

@@ -11,17 +11,17 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::future::join_all;
 use quorate_agent::EndpointDrain;
 use quorate_network::proxy::Proxy;
 use quorate_objects::live_nodes::live_members;
 use quorate_peer::{self as peer, LinkError, PeerTransport, StreamHeader};
-use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision, task_health::TaskHandle};
+use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{cache::Snapshots, worker_sync::hub::WorkerHub};
 
@@ -85,36 +85,41 @@ pub(crate) struct DrainCoordinator {
     pub(crate) links: Arc<dyn PeerTransport>,
     pub(crate) snapshots: Snapshots,
     requests: mpsc::Receiver<DrainRequest>,
+    /// The requests for the next round.
+    batch: Vec<DrainRequest>,
+    runner: Runner,
+}
+
+impl Task for DrainCoordinator {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        let count = self.requests.recv_many(&mut self.batch, QUEUE_CAPACITY).await;
+        if count == 0 { Err(Closed) } else { Ok(()) }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        // A round ends by its own deadline, and must not delay the next.
+        let batch = std::mem::take(&mut self.batch);
+        if !batch.is_empty() {
+            self.runner.tracker.spawn(self.runner.shutdown.clone().run_until_cancelled_owned(self.round(batch)));
+        }
+        Ok(Next::OnWork)
+    }
 }
 
 impl DrainCoordinator {
-    /// Creates the coordinator and the handle that the agent uses.
-    pub(crate) fn new(
+    /// Starts the task that processes drain requests, and returns the handle that makes them.
+    pub(crate) fn spawn(
         local_id: NodeId,
         routed: RouteProgress,
         links: Arc<dyn PeerTransport>,
         snapshots: Snapshots,
-    ) -> (Self, DrainHandle) {
+        runner: &Runner,
+    ) -> DrainHandle {
         let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
-        (Self { local_id, routed, links, snapshots, requests }, DrainHandle(sender))
-    }
-
-    /// Processes drain requests until `shutdown` is cancelled.
-    pub(crate) async fn run(mut self, task: TaskHandle, shutdown: CancellationToken) {
-        let mut in_flight = FuturesUnordered::new();
-        let mut batch = Vec::new();
-        loop {
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                Some(()) = in_flight.next() => task.succeeded(),
-                count = self.requests.recv_many(&mut batch, QUEUE_CAPACITY) => {
-                    if count == 0 {
-                        return;
-                    }
-                    in_flight.push(self.round(std::mem::take(&mut batch)));
-                }
-            }
-        }
+        let coordinator =
+            Self { local_id, routed, links, snapshots, requests, batch: Vec::new(), runner: runner.clone() };
+        runner.spawn("endpoint_drain", coordinator);
+        DrainHandle(sender)
     }
 
     /// Queries every node once for a batch of requests.
@@ -163,13 +168,13 @@ mod tests {
     use std::collections::BTreeMap;
 
     use parking_lot::Mutex;
-
     use quorate_objects::{kinds::NODES, object::Object, snapshot::Snapshot};
     use quorate_peer::{ConnectionClass, Reader, StreamPriority, Writer};
     use quorate_proto::{ids::ClusterId, kv::txn::Txn};
+    use quorate_task::TaskRegistry;
     use serde_json::json;
     use tokio::io::AsyncWriteExt as _;
-    use tokio_util::task::TaskTracker;
+    use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
     use super::*;
 
@@ -233,9 +238,9 @@ mod tests {
         let own = watch::Sender::new(Revision(1));
         let (snapshots, seen) = watch::channel(snapshot(nodes));
         let routed = RouteProgress { revision: own.subscribe(), proxy: None, workers: None };
-        let (asking, withdrawals) = DrainCoordinator::new(NodeId(1), routed, Arc::clone(&others) as _, seen);
         let stop = CancellationToken::new();
-        others.tasks.spawn(asking.run(TaskHandle::default(), stop.clone()));
+        let runner = Runner::new(&others.tasks, &TaskRegistry::default(), &stop);
+        let withdrawals = DrainCoordinator::spawn(NodeId(1), routed, Arc::clone(&others) as _, seen, &runner);
         Fixture { others, own, withdrawals: Arc::new(withdrawals), _snapshots: snapshots, _stop: stop.drop_guard() }
     }
 

@@ -7,10 +7,17 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_peer::PeerTransport;
-use quorate_proto::{error::chain, ids::NodeId, rpc::Request, task_health::TaskHandle};
-use quorate_raft::{Store, Timing};
-use tokio_util::sync::CancellationToken;
+use quorate_proto::{
+    clock::{Clock, Instant},
+    error::chain,
+    ids::NodeId,
+    rpc::Request,
+};
+use quorate_raft::{Status, Timing};
+use quorate_task::{Next, Pass, PassResult, Task};
+use tokio::sync::watch;
 
+use super::LocalNode;
 use crate::peer::api_call::{self, CallError};
 
 /// Interval between heartbeats.
@@ -27,56 +34,39 @@ pub(crate) fn lost_after(elections: Timing) -> Duration {
     })
 }
 
-/// The task that sends this node's heartbeats.
+/// Sends this node's heartbeats to the leader, or records them if it leads.
 pub(crate) struct HeartbeatSender {
-    /// Shows the leader.
-    pub store: Store,
-    /// Transport to the leader.
+    pub status: watch::Receiver<Status>,
     pub links: Arc<dyn PeerTransport>,
-    /// This node.
-    pub own: NodeId,
-    /// The number of this node's start.
-    pub incarnation: u64,
+    pub local: LocalNode,
+    /// Records a heartbeat of this node while it leads.
+    pub record_local: Box<dyn Fn(Instant) + Send + Sync>,
+    /// Receives the leader, and when it last responded.
+    pub leader_contact: watch::Sender<Option<(NodeId, Instant)>>,
+    pub clock: Arc<dyn Clock>,
 }
 
-impl HeartbeatSender {
-    /// Sends heartbeats until `shutdown` is cancelled. On the leader it calls `record_local`
-    /// instead. Other nodes call `on_response` when the leader responds.
-    pub(crate) async fn run(
-        self,
-        record_local: impl Fn(),
-        on_response: impl Fn(NodeId),
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        let status = self.store.status();
-        let request = Request::Heartbeat { incarnation: self.incarnation };
-        let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        while shutdown.run_until_cancelled(ticks.tick()).await.is_some() {
-            let Some(leader) = status.borrow().leader else {
-                task.failed("this node knows no leader");
-                continue;
-            };
-            if leader == self.own {
-                record_local();
-                task.succeeded();
-                continue;
-            }
-            let call = api_call::call(&*self.links, leader, &request, HEARTBEAT_INTERVAL);
-            let Some(outcome) = shutdown.run_until_cancelled(call).await else { return };
-            // A rejection also shows that the leader is alive.
-            if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
-                on_response(leader);
-            }
-            match outcome {
-                Ok(_) => task.succeeded(),
-                Err(error) => {
-                    tracing::debug!(%error, %leader, "failed to send heartbeat");
-                    task.failed(format!("the leader did not record the heartbeat: {}", chain(&error)));
+impl Task for HeartbeatSender {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let (began, leader) = (self.clock.now(), self.status.borrow().leader);
+        match leader {
+            None => pass.failed("this node knows no leader"),
+            Some(leader) if leader == self.local.node => (self.record_local)(began),
+            Some(leader) => {
+                let request = Request::Heartbeat { incarnation: self.local.incarnation };
+                let outcome = api_call::call(&*self.links, leader, &request, HEARTBEAT_INTERVAL).await;
+                // A rejection also shows that the leader is alive.
+                if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
+                    self.leader_contact.send_replace(Some((leader, self.clock.now())));
+                }
+                if let Err(error) = outcome {
+                    pass.failed(format!("the leader did not record the heartbeat: {}", chain(&error)));
                 }
             }
         }
+        Ok(Next::by(Some(began + HEARTBEAT_INTERVAL), self.clock.now()))
     }
 }
 

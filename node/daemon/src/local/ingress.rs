@@ -31,9 +31,9 @@ use quorate_proto::{
     clock::{Clock, Instant},
     kv::txn::Revision,
     limits::duty_cycle::DutyCycle,
-    task_health::TaskHandle,
 };
 use quorate_routing::{ingress::is_builtin, network_settings::NetworkSettings};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use thiserror::Error;
 use tokio::{sync::watch, time::sleep};
 
@@ -53,6 +53,9 @@ const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A failure within this time of the previous one counts as repeated.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
+
+/// Maximum number of Ingresses in the node's condition.
+const MAX_FAILING_INGRESSES: usize = 64;
 
 /// The reason why the node has no working proxy.
 #[derive(Debug, Error)]
@@ -77,7 +80,9 @@ pub(crate) struct Supervisor {
     pub blocked_ports: watch::Sender<BTreeSet<u16>>,
     /// Receives what the proxy leaves out because of its crashes.
     pub faults: NodeFaults,
-    pub task: TaskHandle,
+    pub last_failure: Option<Instant>,
+    /// Whether the last pass found neither an Ingress nor a proxy.
+    pub is_idle: bool,
 }
 
 /// Stops the proxies of a node that will not start again soon. They stop listening within a second.
@@ -87,42 +92,54 @@ pub(crate) fn stop_proxies(data_dir: &Path) {
     }
 }
 
-impl Supervisor {
-    /// Runs until it is dropped, or the snapshots end.
-    pub(crate) async fn run(mut self) {
-        let path = self.data_dir.join(DIRECTORY);
-        let mut last_failure = None;
+impl Task for Supervisor {
+    /// Longer than [`CATCH_UP_TIMEOUT`].
+    const STALL_TIMEOUT: Duration = Duration::from_mins(3);
+
+    async fn start(&mut self) -> Next {
         resumed(Component::Views).await;
-        while self.snapshots.has_changed().is_ok() {
-            if !has_ingress(&self.snapshots.borrow()) && !Directory::has_socket(&path) {
-                // A failure to serve ends with the last Ingress.
-                self.report(&ProxyStatus::default());
-                if self.snapshots.wait_for(has_ingress).await.is_err() {
-                    return;
-                }
-            }
-            let opened = Directory::open(&path).and_then(|directory| Ok((log::open(&directory)?, directory)));
-            let (log, directory) = match opened {
-                Ok(opened) => opened,
-                Err(error) => {
-                    self.back_off(&ProxyError::Directory(error), &mut last_failure).await;
-                    continue;
-                }
-            };
-            let supervised = async {
-                if let Err(error) = Box::pin(self.supervise(&directory)).await {
-                    self.back_off(&error, &mut last_failure).await;
-                }
-            };
-            tokio::select! {
-                () = supervised => {}
-                never = log::copy_to_stderr(log) => match never {},
-            }
-        }
+        Next::Now
     }
 
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| self.is_idle && has_ingress(snapshot)).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let path = self.data_dir.join(DIRECTORY);
+        self.is_idle = !has_ingress(&self.snapshots.borrow()) && !Directory::has_socket(&path);
+        if self.is_idle {
+            // A failure to serve ends with the last Ingress.
+            self.report(&ProxyStatus::default(), pass);
+            self.faults.set(NodeFault::IngressesFailing, None);
+            return Ok(Next::OnWork);
+        }
+        let (log, directory) =
+            match Directory::open(&path).and_then(|directory| Ok((log::open(&directory)?, directory))) {
+                Ok(opened) => opened,
+                Err(error) => {
+                    pass.failed(ProxyError::Directory(error));
+                    return Ok(Next::After(self.restart_delay()));
+                }
+            };
+        // The log is still copied during the delay, since it has the last lines of a proxy that has crashed.
+        let supervise = async {
+            if let Err(error) = Box::pin(self.supervise(&directory, pass)).await {
+                tracing::error!(%error, "restarting the Ingress proxy");
+                pass.failed(error);
+                tokio::time::sleep(self.restart_delay()).await;
+            }
+        };
+        tokio::select! {
+            () = supervise => Ok(Next::Now),
+            never = log::copy_to_stderr(log) => match never {},
+        }
+    }
+}
+
+impl Supervisor {
     /// Adopts or starts a proxy, and feeds it until the last Ingress is gone.
-    async fn supervise(&mut self, directory: &Directory) -> Result<(), ProxyError> {
+    async fn supervise(&mut self, directory: &Directory, pass: &Pass) -> Result<(), ProxyError> {
         let running = self.catch_up(directory).await?;
         if !has_ingress(&self.snapshots.borrow()) {
             return directory.stop_proxies().map_err(ProxyError::Directory);
@@ -132,7 +149,7 @@ impl Supervisor {
             Some(adopted) => adopted,
             None => launch::start(directory, &self.arguments).await.map_err(ProxyError::Start)?,
         };
-        self.feed(connection, directory).await.map_err(|error| ProxyError::Lost(process.kill_if_hung(error)))
+        self.feed(connection, directory, pass).await.map_err(|error| ProxyError::Lost(process.kill_if_hung(error)))
     }
 
     /// Returns the running proxy, if any, once this node's objects are at least as new as the proxy's.
@@ -158,7 +175,7 @@ impl Supervisor {
         }
     }
 
-    async fn feed(&mut self, connection: Connection, directory: &Directory) -> io::Result<()> {
+    async fn feed(&mut self, connection: Connection, directory: &Directory, pass: &Pass) -> io::Result<()> {
         let mut feed = connection.into_feed(self.instance.clone()).await?;
         let mut view = ProxyView::new();
         let mut duty = DutyCycle::default();
@@ -174,7 +191,9 @@ impl Supervisor {
             // Most writes of a busy cluster change nothing that the proxy sees.
             if !changes.is_empty() || started >= next_poll {
                 let status = feed.commit(changes, snapshot.revision(), self.clock.wall()).await?;
-                self.report(&status);
+                self.report(&status, pass);
+                let failing: Vec<&str> = feed.outcomes.failing(started).take(MAX_FAILING_INGRESSES).collect();
+                self.faults.set(NodeFault::IngressesFailing, (!failing.is_empty()).then(|| failing.join(" ")));
                 next_poll = started + POLL_INTERVAL;
             }
             sleep(duty.record_work(started, self.clock.now()).since(self.clock.now())).await;
@@ -186,12 +205,12 @@ impl Supervisor {
         }
     }
 
-    fn report(&self, ProxyStatus { blocked_ports: blocked, notices }: &ProxyStatus) {
+    fn report(&self, ProxyStatus { blocked_ports: blocked, notices }: &ProxyStatus, pass: &Pass) {
         self.faults.set(NodeFault::IngressDegraded, notices.safe_mode.clone().or_else(|| notices.skipped.clone()));
         self.set_blocked_ports(blocked.iter().map(|port| port.number).collect());
         match blocked.first() {
-            Some(port) => self.task.failed(format!("failed to bind port {}: {}", port.number, port.cause)),
-            None => self.task.succeeded(),
+            Some(port) => pass.failed(format!("failed to bind port {}: {}", port.number, port.cause)),
+            None => pass.succeeded(),
         }
     }
 
@@ -199,18 +218,17 @@ impl Supervisor {
         self.blocked_ports.send_if_modified(|current| mem::replace(current, blocked) != *current);
     }
 
-    /// Reports a failure, and waits until the next attempt is due.
-    async fn back_off(&self, error: &ProxyError, last_failure: &mut Option<Instant>) {
-        tracing::error!(%error, "restarting the Ingress proxy");
-        self.task.failed(error);
+    /// Records a failure, and returns the delay until the next attempt.
+    fn restart_delay(&mut self) -> Duration {
         let now = self.clock.now();
-        let is_repeated = last_failure.replace(now).is_some_and(|last| now.since(last) < STABLE_PERIOD);
-        if is_repeated {
-            // This moves the `cluster-address` to a node whose proxy works.
-            let ports = NetworkSettings::read(&self.snapshots.borrow()).ingress_ports();
-            self.set_blocked_ports(ports.into());
+        let is_repeated = self.last_failure.replace(now).is_some_and(|last| now.since(last) < STABLE_PERIOD);
+        if !is_repeated {
+            return FIRST_RETRY_DELAY;
         }
-        sleep(if is_repeated { RETRY_DELAY } else { FIRST_RETRY_DELAY }).await;
+        // This moves the `cluster-address` to a node whose proxy works.
+        let ports = NetworkSettings::read(&self.snapshots.borrow()).ingress_ports();
+        self.set_blocked_ports(ports.into());
+        RETRY_DELAY
     }
 }
 

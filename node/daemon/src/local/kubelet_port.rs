@@ -10,9 +10,9 @@ use quorate_objects::{
     daemon_ports::may_publish_kubelet_port, kinds::CONFIGMAPS, node_fault::NodeFault, settings::NAMESPACE,
     snapshot::Snapshot,
 };
-use quorate_proto::task_health::TaskHandle;
 use quorate_routing::network_settings::{NAME, NetworkSettings};
-use tokio::{sync::watch, time::sleep};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
+use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use super::faults::NodeFaults;
@@ -42,39 +42,37 @@ pub(crate) struct KubeletPortKeeper {
     pub faults: NodeFaults,
     /// Receives the port for the Node's status.
     pub served: watch::Sender<Option<KubeletPort>>,
+    pub open: Option<OpenPort>,
+    /// The text of the setting in the last pass.
+    pub seen_setting: Option<String>,
 }
 
 /// A running server.
-struct OpenPort {
+pub(crate) struct OpenPort {
     number: u16,
     _server: DropGuard,
 }
 
-impl KubeletPortKeeper {
-    /// Runs for as long as the snapshots continue.
-    pub(crate) async fn run(mut self, task: TaskHandle) {
-        let mut open = None;
-        loop {
-            let snapshot = Arc::clone(&self.snapshots.borrow());
-            let wanted = NetworkSettings::read(&snapshot).kubelet_port;
-            open = self.reconcile(open, wanted);
-            let served = open
-                .as_ref()
-                .map(|open| KubeletPort { number: open.number, is_published: may_publish_kubelet_port(&snapshot) });
-            self.served.send_if_modified(|known| std::mem::replace(known, served) != served);
-            // A port that is taken is a fault of the node, and not of this task.
-            task.succeeded();
-
-            let seen = setting_text(&snapshot).map(str::to_owned);
-            drop(snapshot);
-            let changed = async { self.snapshots.wait_for(|next| setting_text(next) != seen.as_deref()).await.is_ok() };
-            tokio::select! {
-                is_running = changed => if !is_running { return },
-                () = sleep(POLL_INTERVAL), if wanted.is_some() => {}
-            }
-        }
+/// A port that is taken is a fault of the node, and not of this task.
+impl Task for KubeletPortKeeper {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| setting_text(snapshot) != self.seen_setting.as_deref()).await
     }
 
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        self.seen_setting = setting_text(&snapshot).map(str::to_owned);
+        let (wanted, open) = (NetworkSettings::read(&snapshot).kubelet_port, self.open.take());
+        self.open = self.reconcile(open, wanted);
+        let describe =
+            |open: &OpenPort| KubeletPort { number: open.number, is_published: may_publish_kubelet_port(&snapshot) };
+        let served = self.open.as_ref().map(describe);
+        self.served.send_if_modified(|known| std::mem::replace(known, served) != served);
+        Ok(if wanted.is_some() { Next::After(POLL_INTERVAL) } else { Next::OnWork })
+    }
+}
+
+impl KubeletPortKeeper {
     /// Returns the server for the wanted port, and reports the fault if there can be none.
     fn reconcile(&self, open: Option<OpenPort>, wanted: Option<u16>) -> Option<OpenPort> {
         let mut open = open.filter(|open| Some(open.number) == wanted);

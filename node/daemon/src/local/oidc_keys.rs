@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_apiserver::Api;
 use quorate_objects::{kinds::CONFIGMAPS, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_policy::security_settings::NAME;
-use quorate_proto::{kv::txn::Revision, limits::backoff::Backoff, task_health::TaskHandle};
+use quorate_proto::{kv::txn::Revision, limits::backoff::Backoff};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError, wait_until};
 
 use crate::cache::Snapshots;
 
@@ -18,36 +19,28 @@ const INTERVAL: Duration = Duration::from_secs(5 * 60);
 const INITIAL_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Fetches the keys periodically, after each change of the settings, and for a token with an unknown
-/// key. Runs for as long as the snapshots continue.
-pub(crate) async fn run(api: Api, mut snapshots: Snapshots, task: TaskHandle) {
-    let mut backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
-    let mut was_failing = false;
-    loop {
-        let seen = settings_revision(&snapshots.borrow());
-        let result = api.refresh_provider_keys().await;
-        let delay = match &result {
-            Ok(()) => {
-                backoff.reset();
-                INTERVAL
-            }
-            Err(error) => {
-                if !was_failing {
-                    tracing::warn!(%error, "failed to refresh the keys for single sign-on; will retry");
-                }
-                backoff.next_delay()
-            }
-        };
-        was_failing = result.is_err();
-        task.report(result);
+/// Fetches the keys periodically, after each change of the settings, and for a token with an unknown key.
+pub(crate) struct KeyRefresh {
+    pub(crate) api: Api,
+    pub(crate) snapshots: Snapshots,
+    /// The revision of the settings in the last pass.
+    pub(crate) seen: Option<Revision>,
+}
 
-        let settings_changed =
-            async { snapshots.wait_for(|snapshot| settings_revision(snapshot) != seen).await.is_ok() };
+impl Task for KeyRefresh {
+    const RETRY: Backoff = Backoff::new(INITIAL_RETRY_DELAY, MAX_RETRY_DELAY);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
         tokio::select! {
-            () = tokio::time::sleep(delay) => {}
-            () = api.provider_keys_requested() => {}
-            is_open = settings_changed => if !is_open { return },
+            () = self.api.provider_keys_requested() => Ok(()),
+            changed = wait_until(&mut self.snapshots, |snapshot| settings_revision(snapshot) != self.seen) => changed,
         }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        self.seen = settings_revision(&self.snapshots.borrow());
+        self.api.refresh_provider_keys().await.map_err(TaskError::new)?;
+        Ok(Next::After(INTERVAL))
     }
 }
 

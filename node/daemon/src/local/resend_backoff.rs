@@ -14,7 +14,7 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 
 /// The last report that a member accepted.
 #[derive(Debug, Default)]
-pub(super) struct ResendBackoff(Option<Accepted>);
+pub(crate) struct ResendBackoff(Option<Accepted>);
 
 #[derive(Debug)]
 struct Accepted {

@@ -17,12 +17,12 @@ use std::{
 use quorate_dns::{Responder, UpstreamMonitor};
 use quorate_fs::if_exists;
 use quorate_objects::node_fault::NodeFault;
-use quorate_proto::{error::chain, task_health::TaskHandle};
+use quorate_proto::{error::chain, limits::backoff::Backoff};
+use quorate_task::{Next, Pass, PassResult, Task};
 use thiserror::Error;
-use tokio_util::sync::CancellationToken;
 
 use super::faults::NodeFaults;
-use crate::{peer::local_addresses, task::Periodic};
+use crate::peer::local_addresses;
 
 /// Path of resolv.conf(5).
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -88,32 +88,46 @@ fn outage_message(servers: &[SocketAddr]) -> String {
     format!("its pods cannot resolve names outside the cluster: no DNS server answers ({})", addresses.join(", "))
 }
 
-/// Polls `file` and updates the DNS forwarder when the nameservers differ from `current`. Also
-/// polls `hosts` in the same directory. Runs until `shutdown` is cancelled.
-pub(crate) async fn run(
-    file: &Path,
-    mut current: Vec<SocketAddr>,
+/// Polls `resolv.conf` and the `hosts` beside it, and updates the DNS forwarder.
+pub(crate) struct ResolverFiles {
+    file: PathBuf,
+    nameservers: Vec<SocketAddr>,
+    hosts: String,
     names: Responder,
     faults: NodeFaults,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let hosts_file = file.with_file_name("hosts");
-    let mut hosts = String::new();
-    let mut monitor = UpstreamMonitor::default();
-    let mut passes = Periodic::immediate(POLL_INTERVAL, &shutdown);
-    while passes.next_pass().await {
-        let hosts_outcome = sync_hosts(&hosts_file, &mut hosts, &names);
-        let nameservers_outcome = sync_nameservers(file, &mut current, &names);
-        // A machine without name servers is offline on purpose, even if the previous ones are still tried.
-        let is_offline = matches!(nameservers_outcome, Ok(false));
-        task.report(nameservers_outcome.and(hosts_outcome).map_err(|error| chain(&error)));
-        if is_offline {
-            monitor = UpstreamMonitor::default();
-            faults.set(NodeFault::UpstreamDnsUnavailable, None);
-        } else if let Some(is_down) = shutdown.run_until_cancelled(Box::pin(monitor.check(&names))).await {
-            faults.set(NodeFault::UpstreamDnsUnavailable, is_down.then(|| outage_message(&current)));
+    monitor: UpstreamMonitor,
+}
+
+impl ResolverFiles {
+    /// `nameservers` are those that the forwarder has.
+    pub(crate) fn new(file: &Path, nameservers: Vec<SocketAddr>, names: Responder, faults: NodeFaults) -> Self {
+        Self {
+            file: file.to_owned(),
+            nameservers,
+            hosts: String::new(),
+            names,
+            faults,
+            monitor: UpstreamMonitor::default(),
         }
+    }
+}
+
+impl Task for ResolverFiles {
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let hosts_outcome = sync_hosts(&self.file.with_file_name("hosts"), &mut self.hosts, &self.names);
+        let nameservers_outcome = sync_nameservers(&self.file, &mut self.nameservers, &self.names);
+        // A machine without name servers is offline on purpose, even if the previous ones are still tried.
+        if matches!(nameservers_outcome, Ok(false)) {
+            self.monitor = UpstreamMonitor::default();
+            self.faults.set(NodeFault::UpstreamDnsUnavailable, None);
+        } else {
+            let is_down = Box::pin(self.monitor.check(&self.names)).await;
+            self.faults.set(NodeFault::UpstreamDnsUnavailable, is_down.then(|| outage_message(&self.nameservers)));
+        }
+        nameservers_outcome.and(hosts_outcome).map_err(|error| chain(&error))?;
+        Ok(Next::After(POLL_INTERVAL))
     }
 }
 
@@ -123,8 +137,9 @@ mod tests {
 
     use quorate_dns::{Config, Limits, Settings, Transport};
     use quorate_host::clock::SystemRandom;
-    use quorate_proto::{task_health::TaskRegistry, testing::FakeClock};
-    use tokio_util::task::TaskTracker;
+    use quorate_proto::testing::FakeClock;
+    use quorate_task::{Runner, TaskRegistry};
+    use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
     use super::*;
 
@@ -160,10 +175,9 @@ mod tests {
         };
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let names = quorate_dns::server::start(config, &SystemRandom, &tasks, &stop).unwrap();
-        let (watched, names_too, stopped) = (file.clone(), names.clone(), stop.clone());
         let registry = TaskRegistry::new(Arc::new(FakeClock::default()));
-        let task = registry.register("resolv_conf");
-        tasks.spawn(async move { run(&watched, Vec::new(), names_too, NodeFaults::default(), task, stopped).await });
+        let task = ResolverFiles::new(&file, Vec::new(), names.clone(), NodeFaults::default());
+        Runner::new(&tasks, &registry, &stop).spawn("resolv_conf", task);
         let minute = Duration::from_secs(60);
         tokio::time::sleep(minute).await;
         assert!(!forwards(&names).await);

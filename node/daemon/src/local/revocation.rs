@@ -3,26 +3,27 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_apiserver::AccessControl;
-use quorate_proto::task_health::TaskHandle;
-use tokio_util::sync::CancellationToken;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 
-use crate::{cache::Snapshots, task::OnChange};
+use crate::cache::Snapshots;
 
 /// Minimum interval between checks, which bounds their cost under a high write rate.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Checks the credentials of all long-running requests after each change, until `shutdown` is
-/// cancelled.
-pub(crate) async fn run(
-    access: Arc<AccessControl>,
-    mut snapshots: Snapshots,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(snapshots.changed()).await {
-        access.end_revoked_streams();
-        task.succeeded();
-        shutdown.run_until_cancelled(tokio::time::sleep(MIN_INTERVAL)).await;
+/// Checks the credentials of all long-running requests after each change.
+pub(crate) struct Revocation {
+    pub(crate) access: Arc<AccessControl>,
+    pub(crate) snapshots: Snapshots,
+}
+
+impl Task for Revocation {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::time::sleep(MIN_INTERVAL).await;
+        Ok(self.snapshots.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        self.access.end_revoked_streams();
+        Ok(Next::OnWork)
     }
 }
