@@ -14,17 +14,11 @@ use quorate_operations::{
     replicated::{Machine, MachineShutdown},
 };
 use quorate_peer::{PeerTransport, Upstream};
-use quorate_proto::{
-    clock::Clock, error::chain, ids::NodeId, random::Random, rpc::cluster_status::MemberState,
-    task_health::TaskRegistry,
-};
+use quorate_proto::{clock::Clock, ids::NodeId, random::Random, rpc::cluster_status::MemberState};
 use quorate_raft::Store;
-use quorate_runtime::Runtime;
-use quorate_upgrade::{
-    UpgradeSettings,
-    installer::{self, Installer},
-    service::UpgradeService,
-};
+use quorate_runtime::{Runtime, host::volume::volumes_dir};
+use quorate_task::{Runner, TaskRegistry};
+use quorate_upgrade::{UpgradeSettings, installer::Installer, service::UpgradeService};
 use thiserror::Error;
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -41,6 +35,7 @@ use crate::{
     },
     cache::{self, ObjectCache, SnapshotPublisher, Snapshots, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
+    data_dir,
     keys::{sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{
         LeaderTasks, heartbeats::NodeHeartbeats, notifications::quorum_loss, pending_reasons::PendingReasons,
@@ -54,14 +49,14 @@ use crate::{
         kubelet_port::KubeletPort,
         network::NetworkSetup,
         node_status, revocation,
-        status_reporter::{self, ApiReporter},
+        status_reporter::{AgentlessStatus, ApiReporter},
+        volume_writes::VolumeWrites,
     },
     membership::member_state,
     metrics::reports::NodeReports,
     problems::HEARTBEAT_TASK,
-    reconcile_loop::Trigger,
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
-    task::{OnChange, Spawner},
+    trigger::Trigger,
     volume_usage,
     worker_sync::hub::WorkerHub,
 };
@@ -173,11 +168,11 @@ impl Node {
         shutdown: &CancellationToken,
     ) -> Result<Self, StartError> {
         let Replica { store, sealer, is_witness, backups } = replica;
-        let spawner = &Spawner::new(tasks, &deps.task_registry);
-        let (snapshots, objects) = start_cache(&store, &sealer, spawner, shutdown)?;
-        let upstream = watch_leader(&store, spawner, shutdown);
+        let runner = &Runner::new(tasks, &deps.task_registry, shutdown);
+        let (snapshots, objects) = start_cache(&store, &sealer, runner)?;
+        let upstream = watch_leader(&store, runner);
         let NodeDeps { local, settings, links, clock, random, .. } = &deps;
-        let (member_state, rejected) = member_state::spawn(local.node, snapshots.clone(), spawner, shutdown);
+        let (member_state, rejected) = member_state::spawn(local.node, snapshots.clone(), runner);
         let planner = VoterPlanner::new(
             store.clone(),
             snapshots.clone(),
@@ -188,11 +183,10 @@ impl Node {
         let (trigger, timing_source) = (Trigger::new(), store.clone());
         let heartbeats =
             Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
-        let host =
-            PodHost::new(&deps, snapshots.clone(), upstream.clone(), Arc::new(objects.clone()), spawner, shutdown);
+        let host = PodHost::new(&deps, snapshots.clone(), upstream.clone(), Arc::new(objects.clone()), runner);
         let (agent, images) = (Arc::clone(&host.agent), host.images.clone());
         let reports =
-            NodeReports::new(host.metrics.clone(), Some(store.clone()), spawner.registry.clone(), Arc::clone(clock));
+            NodeReports::new(host.metrics.clone(), Some(store.clone()), runner.registry.clone(), Arc::clone(clock));
         let volume_host = Arc::clone(&host.volume_host);
         let volume_calls = CallService::new(Arc::new(objects.clone()), Arc::clone(clock), Arc::clone(random));
         let reasons = Arc::new(PendingReasons::default());
@@ -208,7 +202,7 @@ impl Node {
         if let Some(installer) =
             Installer::new(&upgrades, settings.cluster_id, snapshots.clone(), upstream.clone(), outcomes)
         {
-            spawner.spawn_until(installer::TASK_NAME, shutdown, |task| installer.run(task));
+            installer.spawn(runner);
         }
         let cluster_backend = NodeClusterBackend {
             cluster: settings.cluster_id,
@@ -241,7 +235,7 @@ impl Node {
             },
             images: images.clone(),
             upgrades: upgrades.clone(),
-            task_registry: spawner.registry.clone(),
+            task_registry: runner.registry.clone(),
             clock: Arc::clone(clock),
             random: Arc::clone(random),
         };
@@ -258,9 +252,10 @@ impl Node {
                 service_range: (settings.service_range.network(), settings.service_range.prefix_len()),
             },
         );
-        spawner.spawn("revocation", |task| {
-            revocation::run(Arc::clone(api.access()), snapshots.clone(), task, shutdown.clone())
-        });
+        runner.spawn(
+            "revocation",
+            revocation::Revocation { access: Arc::clone(api.access()), snapshots: snapshots.clone() },
+        );
         let reporter: Arc<dyn Reporter> = Arc::new(ApiReporter::new(
             api.clone(),
             Caller::Node { id: local.node, name: Some(local.name.clone()) },
@@ -299,31 +294,25 @@ impl Node {
                 model: deps.volume_model.clone(),
             },
             verify_incremental: deps.verify_incremental,
-            task_registry: spawner.registry.clone(),
             clock: Arc::clone(clock),
             random: Arc::clone(random),
         };
         // A witness cannot decrypt the settings.
         if !is_witness {
-            spawner.spawn_until("quorum_notifications", shutdown, |task| {
-                quorum_loss::run(leader_tasks.clone(), task, shutdown.clone())
-            });
+            runner.spawn("quorum_notifications", quorum_loss::QuorumNotifier::new(leader_tasks.clone()));
         }
-        spawner.spawn("leader", |task| leader_tasks.run(task, shutdown.clone()));
+        leader_tasks.spawn(runner);
 
-        let (beats, time, name) = (Arc::clone(&heartbeats), Arc::clone(clock), local.name.clone());
-        let record_heartbeat = move || beats.record_heartbeat(&name, time.now());
-        let time = Arc::clone(clock);
-        let on_leader_response = move |leader| {
-            leader_contact.send_replace(Some((leader, time.now())));
-        };
+        let (beats, name) = (Arc::clone(&heartbeats), local.name.clone());
         let sender = HeartbeatSender {
-            store: store.clone(),
+            status: store.status(),
             links: Arc::clone(links),
-            own: local.node,
-            incarnation: local.incarnation,
+            local: local.clone(),
+            record_local: Box::new(move |now| beats.record_heartbeat(&name, now)),
+            leader_contact,
+            clock: Arc::clone(clock),
         };
-        spawner.spawn(HEARTBEAT_TASK, |task| sender.run(record_heartbeat, on_leader_response, task, shutdown.clone()));
+        runner.spawn(HEARTBEAT_TASK, sender);
 
         let pods = PodStreams {
             api: api.clone(),
@@ -334,25 +323,16 @@ impl Node {
         };
         let (own, links, clock, workers) = (local.node, Arc::clone(links), Arc::clone(clock), WorkerHub::default());
         let (overlay, route_progress) = if is_witness {
-            spawner.spawn("node_status", |task| {
-                status_reporter::sync_agentless_status(
-                    status_reporter::AgentlessSources {
-                        own: deps.local,
-                        faults: deps.faults.clone(),
-                        kubelet_port: deps.kubelet_port.subscribe(),
-                        patch: node_status::witness_patch,
-                    },
-                    snapshots.clone(),
-                    reporter,
-                    Arc::clone(&clock),
-                    task,
-                    shutdown.clone(),
-                )
-            });
+            let status =
+                AgentlessStatus::new(deps.status_sender(snapshots.clone(), reporter), node_status::witness_patch);
+            runner.spawn("node_status", status);
             host.start_without_pods()
         } else {
             if let Some(data_dir) = &deps.data_dir {
-                volume_usage::spawn(&reports, data_dir, Arc::clone(&reporter), spawner, shutdown);
+                volume_usage::spawn(&reports, data_dir, Arc::clone(&reporter), &deps.faults, runner);
+                let volumes = volumes_dir(&data_dir::pods_dir(data_dir));
+                let writes = VolumeWrites::new(volumes, store.clone(), snapshots.clone(), Arc::clone(&deps.random));
+                runner.spawn("volume_writes", writes);
             }
             let calls = VolumeCalls::for_member(volume_calls.clone(), own);
             host.start(deps, member_state.clone(), (reporter, Arc::clone(&tokens) as _), calls, Some(workers.clone()))?
@@ -380,7 +360,7 @@ impl Node {
             watch_limiter: WatchLimiter::default(),
             frames: FrameCache::default(),
         };
-        spawner.spawn("workers", |task| services.clone().run_worker_hub(own, upstream.clone(), task, shutdown.clone()));
+        services.spawn_worker_hub(own, upstream.clone(), runner);
         Ok(Self { services, snapshots, overlay, objects, upstream, member_state, rejected, agent })
     }
 }
@@ -389,37 +369,24 @@ impl Node {
 fn start_cache(
     store: &Store,
     sealer: &SecretSealer,
-    spawner: &Spawner,
-    shutdown: &CancellationToken,
+    runner: &Runner,
 ) -> Result<(Snapshots, RaftObjectStore), StartError> {
     let mut cache = ObjectCache::new(store.clone(), sealer.clone());
     let first = cache.load()?;
     let (revision, reached) = watch::channel(first.revision());
     let (sender, snapshots) = watch::channel(Arc::new(first));
     let watches = cache::watch_router::WatchRouter::default();
-    let (publisher, shutdown) =
-        (SnapshotPublisher { snapshots: sender, revision, watches: watches.clone() }, shutdown.clone());
-    spawner.spawn("object_cache", |task| async move {
-        if let Err(error) = cache::run(cache, publisher, task, shutdown.clone()).await {
-            // The downstream watches close, which stops everything that acts on the snapshots.
-            tracing::error!(error = %chain(&error), "object cache failed; shutting down");
-            shutdown.cancel();
-        }
-    });
+    let publisher = SnapshotPublisher { snapshots: sender, revision, watches: watches.clone() };
+    runner.spawn("object_cache", cache::CacheTask { cache, publisher, shutdown: runner.shutdown.clone() });
     Ok((snapshots.clone(), RaftObjectStore::new(store.clone(), snapshots, reached, watches, sealer.clone())))
 }
 
 /// Returns a channel that changes only when the leader does.
-fn watch_leader(store: &Store, spawner: &Spawner, shutdown: &CancellationToken) -> Upstream {
-    let (mut status, shutdown) = (store.status(), shutdown.clone());
+fn watch_leader(store: &Store, runner: &Runner) -> Upstream {
     let (sender, leader) = watch::channel::<Option<NodeId>>(None);
-    spawner.spawn("leader_watch", |task| async move {
-        let mut passes = OnChange::new(&shutdown);
-        while passes.next_pass(status.changed()).await {
-            let leader = status.borrow_and_update().leader;
-            sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
-            task.succeeded();
-        }
+    runner.spawn_on_change("leader_watch", store.status(), move |status| {
+        let leader = status.borrow_and_update().leader;
+        sender.send_if_modified(|known| std::mem::replace(known, leader) != leader);
     });
     leader
 }

@@ -8,6 +8,7 @@
 
 use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use quorate_apiserver::ObjectStore;
 use quorate_mesh::{
     Identity, Mesh, RegisteredAt, fingerprint,
@@ -22,12 +23,14 @@ use quorate_peer::Upstream;
 use quorate_proto::{
     clock::{Clock, TimeQuality, Timestamp},
     error::chain,
+    ids::NodeId,
+    kv::txn::{Document, Revision},
     limits::backoff::Backoff,
     random::Random,
     rpc::handshake::Epoch,
-    task_health::TaskHandle,
 };
-use tokio::time::{Instant, sleep};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
+use tokio::{sync::oneshot, time::Instant};
 
 use super::sealed_files::SealedFiles;
 use crate::{
@@ -39,7 +42,7 @@ use crate::{
         state::{self, KeyState},
     },
     membership::{join_approval::JoinSettings, roles},
-    metrics::credentials::record_node_certificate,
+    metrics::credentials::{RENEWAL_TASK, record_node_certificate},
 };
 
 /// Validity of a new certificate.
@@ -77,66 +80,103 @@ pub(super) struct CredentialKeeper {
     pub random: Arc<dyn Random>,
 }
 
-impl CredentialKeeper {
-    /// Runs until a member grants credentials that take effect only with a restart of the node:
-    /// another role, another epoch, or a cluster key that this member has missed.
-    pub(super) async fn run(mut self, task: TaskHandle) -> JoinGrant {
-        let (mut backoff, mut ask_at) = (Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF), Instant::now());
-        let (mut cut_off_since, mut last_error) = (None, None);
-        loop {
-            let snapshot = Arc::clone(&self.snapshots.borrow());
-            cut_off_since =
-                self.upstream.borrow_and_update().is_none().then(|| cut_off_since.unwrap_or_else(Instant::now));
-            let is_cut_off = cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
-            let mut result = self.update_locally(&snapshot).await;
-            let is_outdated = matches!(result, Ok(false));
-            // Release 0.1 counts a renewal as a failed join.
-            let must_ask = (is_outdated || is_cut_off) && rotation::old_member(&snapshot).is_none();
-            if !must_ask {
-                backoff.reset();
-                ask_at = Instant::now();
-            } else if Instant::now() >= ask_at {
-                match Box::pin(self.ask_members(&snapshot)).await {
-                    Ok(Some(grant)) => return grant,
-                    Err(error) if is_outdated => result = Err(error),
-                    Err(error) => tracing::debug!(error = %chain(&*error), "no member renewed the certificate"),
-                    Ok(None) => {}
-                }
-                ask_at = Instant::now() + backoff.next_delay();
-            }
-            let error = result.err().map(|error| chain(&*error));
-            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-                tracing::warn!(error, "failed to renew the node certificate; will retry");
-            }
-            match &error {
-                Some(error) => task.failed(error),
-                // The credentials are still outdated, and this pass only waited for the backoff.
-                None if is_outdated && must_ask => {}
-                None => task.succeeded(),
-            }
-            let is_settled = !must_ask && cut_off_since.is_none() && error.is_none();
-            last_error = error;
-            self.wait_for_change(snapshot, if is_settled { POLL_INTERVAL } else { INITIAL_BACKOFF }).await;
+/// The parts of a snapshot on which the credentials depend.
+#[derive(Default, PartialEq)]
+struct Inputs {
+    /// Its revision does not change in a worker's view.
+    cluster: Option<Document>,
+    own_node: Option<Revision>,
+}
+
+impl Inputs {
+    fn read(snapshot: &Snapshot, own: NodeId) -> Self {
+        let cluster = state::cluster(snapshot).map(|cluster| cluster.object.to_document());
+        Self { cluster, own_node: snapshot.node_by_id(own).map(|node| node.modified) }
+    }
+}
+
+struct Renewal {
+    keeper: CredentialKeeper,
+    grant: Option<oneshot::Sender<JoinGrant>>,
+    seen: Inputs,
+    backoff: Backoff,
+    ask_at: Instant,
+    cut_off_since: Option<Instant>,
+}
+
+impl Task for Renewal {
+    /// Each member that is down takes its timeout.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+    const RETRY: Backoff = Backoff::fixed(INITIAL_BACKOFF);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        let CredentialKeeper { snapshots, upstream, mesh, .. } = &mut self.keeper;
+        tokio::select! {
+            Ok(()) = wait_until(snapshots, |snapshot| Inputs::read(snapshot, mesh.node()) != self.seen) => Ok(()),
+            Ok(()) = upstream.changed() => Ok(()),
+            else => Err(Closed),
         }
     }
 
-    /// Waits until the `Cluster` object, this Node or the upstream changes, or `at_most` has passed.
-    async fn wait_for_change(&mut self, seen: Arc<Snapshot>, at_most: Duration) {
-        let own = self.mesh.node();
-        let inputs = |snapshot: &Snapshot| {
-            // The revision of the `Cluster` object does not change in a worker's view.
-            (
-                state::cluster(snapshot).map(|cluster| cluster.object.to_document()),
-                snapshot.node_by_id(own).map(|node| node.modified),
-            )
-        };
-        let known = inputs(&seen);
-        drop(seen);
-        tokio::select! {
-            true = async { self.snapshots.wait_for(|snapshot| inputs(snapshot) != known).await.is_ok() } => {}
-            Ok(()) = self.upstream.changed() => {}
-            () = sleep(at_most) => {}
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let keeper = &mut self.keeper;
+        let snapshot = Arc::clone(&keeper.snapshots.borrow());
+        self.seen = Inputs::read(&snapshot, keeper.mesh.node());
+        let has_upstream = keeper.upstream.borrow_and_update().is_some();
+        self.cut_off_since = (!has_upstream).then(|| self.cut_off_since.unwrap_or_else(Instant::now));
+        let is_cut_off = self.cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
+        let mut result = keeper.update_locally(&snapshot).await;
+        let is_outdated = matches!(result, Ok(false));
+        // Release 0.1 counts a renewal as a failed join.
+        let must_ask = (is_outdated || is_cut_off) && rotation::old_member(&snapshot).is_none();
+        if !must_ask {
+            self.backoff.reset();
+            self.ask_at = Instant::now();
+        } else if Instant::now() >= self.ask_at {
+            match Box::pin(keeper.ask_members(&snapshot)).await {
+                Ok(Some(grant)) => {
+                    // The receiver outlives this task.
+                    if let Some(sender) = self.grant.take() {
+                        drop(sender.send(grant));
+                    }
+                    return Ok(Next::Done);
+                }
+                Err(error) if is_outdated => result = Err(error),
+                Err(error) => tracing::debug!(error = %chain(&*error), "no member renewed the certificate"),
+                Ok(None) => {}
+            }
+            self.ask_at = Instant::now() + self.backoff.next_delay();
         }
+        result.map_err(|error| chain(&*error))?;
+        if is_outdated && must_ask {
+            pass.inconclusive();
+        }
+        Ok(Next::After(if !must_ask && has_upstream { POLL_INTERVAL } else { INITIAL_BACKOFF }))
+    }
+}
+
+impl CredentialKeeper {
+    /// Maintains the credentials while the result is polled. It completes when a member grants some that take
+    /// effect only with a restart of the node: another role, another epoch, or a cluster key that it has missed.
+    pub(super) fn run(self, runner: &Runner) -> BoxFuture<'static, JoinGrant> {
+        let (grant, granted) = oneshot::channel();
+        let renewal = Renewal {
+            seen: Inputs::default(),
+            keeper: self,
+            grant: Some(grant),
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
+            ask_at: Instant::now(),
+            cut_off_since: None,
+        };
+        let renewal = runner.run(RENEWAL_TASK, renewal);
+        Box::pin(async move {
+            renewal.await;
+            match granted.await {
+                Ok(grant) => grant,
+                // The node is stopping.
+                Err(_) => std::future::pending().await,
+            }
+        })
     }
 
     /// Does what needs no other node. Returns whether the credentials are then up to date.

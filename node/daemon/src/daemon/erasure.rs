@@ -5,35 +5,49 @@ use std::{error::Error, sync::Arc, time::Duration};
 
 use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload;
-use quorate_proto::{error::chain, kv::txn::Revision, task_health::TaskHandle};
+use quorate_proto::{error::chain, kv::txn::Revision, limits::backoff::Backoff};
 use quorate_raft::Store;
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 
 use crate::{cache::Snapshots, data_dir::DataDir, keys::state};
 
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Erases what the `Cluster` object calls for, for as long as the snapshots continue.
-pub(super) async fn run(store: Store, mut snapshots: Snapshots, data_dir: Arc<DataDir>, task: TaskHandle) {
-    // An unreadable record only causes one erasure more.
-    let mut erased = data_dir.erased_before().unwrap_or_default();
-    loop {
-        let due = snapshots
-            .wait_for(|snapshot| erase_before(snapshot) > erased)
-            .await
-            .map(|snapshot| erase_before(&snapshot));
-        let Ok(before) = due else { return };
-        match erase(&store, &data_dir, before).await {
-            Ok(()) => {
-                tracing::info!(%before, "erased the store's earlier history from disk");
-                erased = before;
-                task.succeeded();
-            }
-            Err(error) => {
-                tracing::warn!(error = %chain(&*error), "failed to erase the store's earlier history; will retry");
-                task.failed(chain(&*error));
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
+/// Erases what the `Cluster` object calls for.
+pub(super) struct Eraser {
+    store: Store,
+    snapshots: Snapshots,
+    data_dir: Arc<DataDir>,
+    /// The revision of the last attempt.
+    attempted: Revision,
+}
+
+impl Eraser {
+    pub(super) fn new(store: Store, snapshots: Snapshots, data_dir: Arc<DataDir>) -> Self {
+        // An unreadable record only causes one erasure more.
+        Self { store, snapshots, attempted: data_dir.erased_before().unwrap_or_default(), data_dir }
+    }
+}
+
+impl Task for Eraser {
+    /// It rewrites the whole store.
+    const STALL_TIMEOUT: Duration = Duration::from_hours(1);
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| erase_before(snapshot) > self.attempted).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let before = erase_before(&self.snapshots.borrow());
+        self.attempted = before;
+        erase(&self.store, &self.data_dir, before).await.map_err(|error| chain(&*error))?;
+        tracing::info!(%before, "erased the store's earlier history from disk");
+        Ok(Next::OnWork)
     }
 }
 

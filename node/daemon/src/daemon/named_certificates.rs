@@ -5,10 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_ingress::secret_value;
 use quorate_mesh::{Https, NamedCertificate, NamedCertificateError, NamedCertificates};
 use quorate_objects::{
     kinds::{CONFIGMAPS, SECRETS},
+    secret::secret_value,
     settings::NAMESPACE,
     snapshot::Snapshot,
 };
@@ -16,10 +16,10 @@ use quorate_policy::security_settings::{self, SecuritySettings};
 use quorate_proto::{
     clock::{Clock, Timestamp},
     kv::txn::Revision,
-    task_health::TaskHandle,
+    limits::backoff::Backoff,
 };
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use thiserror::Error;
-use tokio::time::timeout;
 
 use super::serving_certificate::api_service_names;
 use crate::cache::Snapshots;
@@ -47,29 +47,32 @@ pub(super) struct NamedCertificateLoader {
     https: Https,
     snapshots: Snapshots,
     clock: Arc<dyn Clock>,
+    /// The Secrets of the last pass, and the revisions that it saw.
+    secrets: Vec<String>,
+    seen: Vec<Option<Revision>>,
+}
+
+impl Task for NamedCertificateLoader {
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| revisions(&self.secrets, snapshot) != self.seen).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        self.secrets.clone_from(&SecuritySettings::read(&snapshot).api_tls_secrets);
+        self.seen = revisions(&self.secrets, &snapshot);
+        match self.install(&self.secrets, &snapshot).as_slice() {
+            [] => Ok(Next::After(POLL_INTERVAL)),
+            problems => Err(problems.join("; ").into()),
+        }
+    }
 }
 
 impl NamedCertificateLoader {
     pub(super) fn new(zone: &str, https: Https, snapshots: Snapshots, clock: Arc<dyn Clock>) -> Self {
-        Self { reserved: api_service_names(zone), https, snapshots, clock }
-    }
-
-    /// Runs for as long as the snapshots continue.
-    pub(super) async fn run(mut self, task: TaskHandle) {
-        loop {
-            let snapshot = Arc::clone(&self.snapshots.borrow());
-            let secrets = SecuritySettings::read(&snapshot).api_tls_secrets.clone();
-            match self.install(&secrets, &snapshot).as_slice() {
-                [] => task.succeeded(),
-                problems => task.failed(problems.join("; ")),
-            }
-            let seen = revisions(&secrets, &snapshot);
-            drop(snapshot);
-            let changed = self.snapshots.wait_for(|snapshot| revisions(&secrets, snapshot) != seen);
-            if let Ok(Err(_)) = timeout(POLL_INTERVAL, changed).await {
-                return;
-            }
-        }
+        Self { reserved: api_service_names(zone), https, snapshots, clock, secrets: Vec::new(), seen: Vec::new() }
     }
 
     /// Installs the usable certificates. Returns a message for each Secret that needs attention.

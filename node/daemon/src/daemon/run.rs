@@ -25,12 +25,12 @@ use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason, chain},
     rpc::cluster_status::MemberState,
-    task_health::TaskRegistry,
 };
 use quorate_raft::{FLOOR, Fault, Store, check_free_space};
+use quorate_task::{Runner, TaskRegistry, either_changed};
 use tokio::{
     signal::unix::{SignalKind, signal},
-    sync::watch,
+    sync::{SetOnce, watch},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -54,7 +54,6 @@ use crate::{
     membership::join_approval::{self, JoinSettings},
     peer::local_addresses,
     server::unix_socket,
-    task::either_changed,
 };
 
 /// Time for which a node that has left still serves local requests.
@@ -68,6 +67,8 @@ enum ExitReason {
     Fenced,
     /// The disk had failed, and accepts writes again.
     DiskRecovered,
+    /// The objects that were skipped after crashes are to be tried again.
+    SkipsExpired,
     /// Peers have seen a later incarnation of this node.
     Superseded(NewerIncarnation),
     /// The machine's addresses differ from the advertised ones.
@@ -189,6 +190,7 @@ async fn supervise(daemon: &mut Daemon, record: &mut NodeRecord, shutdown: &Canc
             }
             ExitReason::Fenced => {}
             ExitReason::DiskRecovered => tracing::warn!("the disk accepts writes again; restarting the node"),
+            ExitReason::SkipsExpired => tracing::warn!("trying the skipped objects again; restarting the node"),
             ExitReason::Regranted(grant) => {
                 tracing::info!(role = %grant.identity.role, "received new credentials; restarting the node");
                 adopt(daemon, record, &grant)?;
@@ -261,8 +263,8 @@ async fn run_once(
     }
     record.incarnation = next_incarnation(record.incarnation, daemon.clock.wall());
     daemon.data_dir.save_record(record).map_err(|error| error.to_api_error(NOT_STARTED))?;
-    let task_registry = TaskRegistry::new(Arc::clone(&daemon.clock));
-    let handles = ShutdownHandles { task_registry, ..ShutdownHandles::default() };
+    let runner = Runner { registry: TaskRegistry::new(Arc::clone(&daemon.clock)), ..Runner::default() };
+    let handles = ShutdownHandles { runner, store: SetOnce::new() };
     let started = start(daemon, record, identity.clone(), &handles, shutdown).await;
     if started.is_err()
         && let Some(store) = handles.store.get()
@@ -272,7 +274,8 @@ async fn run_once(
     let result = match started {
         Ok(started) => {
             tracing::info!(node = record.name, cluster = %record.cluster.cluster_id, "the node is up");
-            let ended = Box::pin(wait_for_exit(daemon, record, &identity, started, &handles.stop, shutdown)).await;
+            let ended =
+                Box::pin(wait_for_exit(daemon, record, &identity, started, &handles.runner.shutdown, shutdown)).await;
             tracing::info!("stopping the node; running containers are left untouched");
             OptionFuture::from(handles.store.get().map(Store::shutdown)).await;
             ended
@@ -333,7 +336,8 @@ async fn wait_for_exit(
         Box::pin(disk_rollback::reclaim_node(daemon, identity, store, members, member_state.clone()))
     }));
     let disk_monitor = disk_failure::monitor(&daemon.data_dir, &faults);
-    tokio::pin!(disk_monitor, moved, superseded_epoch, failed, promoted);
+    let retry = backstop::retry_is_due(snapshots.clone());
+    tokio::pin!(retry, disk_monitor, moved, superseded_epoch, failed, promoted);
     snapshots.mark_changed();
     let fault = loop {
         tokio::select! {
@@ -352,6 +356,7 @@ async fn wait_for_exit(
             }
             () = shutdown.cancelled() => return Ok(ExitReason::Stopped),
             never = &mut disk_monitor => match never {},
+            () = &mut retry => return Ok(ExitReason::SkipsExpired),
             addresses = &mut moved => return Ok(ExitReason::AddressChanged(addresses)),
             later_start = wait_for_later_start(&mut later_start) => return Ok(ExitReason::Superseded(later_start)),
             () = stop.cancelled() => return Err(fatal_error("a component of the node failed; see the daemon log")),
@@ -386,6 +391,7 @@ async fn wait_for_exit(
             }
         }
     };
+    drop(credentials);
     if let Some(message) = disk_failure::diagnose(&daemon.data_dir, fault.as_ref()).await {
         tokio::select! {
             () = shutdown.cancelled() => return Ok(ExitReason::Stopped),

@@ -13,11 +13,12 @@ use quorate_objects::{
 use quorate_proto::{
     clock::{Clock, Timestamp, distance},
     error::chain,
+    kv::txn::Revision,
+    limits::backoff::Backoff,
     random::Random,
-    task_health::TaskHandle,
 };
 use quorate_routing::network_settings::NetworkSettings;
-use tokio::time::timeout;
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 
 use super::{
     Daemon,
@@ -50,6 +51,49 @@ pub(super) struct ServingCertificate {
     snapshots: Snapshots,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
+    /// The revision of the `Cluster` object in the last pass.
+    seen: Option<Revision>,
+    issued: Option<Issued>,
+}
+
+/// The current certificate, and what it was issued from.
+struct Issued {
+    names: Vec<String>,
+    cluster: Option<Revision>,
+    not_after: Timestamp,
+}
+
+fn cluster_revision(snapshot: &Snapshot) -> Option<Revision> {
+    state::cluster(snapshot).map(|cluster| cluster.modified)
+}
+
+impl Task for ServingCertificate {
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| cluster_revision(snapshot) != self.seen).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        self.seen = cluster_revision(&snapshot);
+        // A node that has just joined, or has missed a rotation, gets the CA with the cluster's state.
+        let Some(state) = KeyState::read(&snapshot).ok().filter(|state| self.sealer.is_current(state)) else {
+            pass.inconclusive();
+            return Ok(Next::After(POLL_INTERVAL));
+        };
+        let (names, wall) = (self.current_names(&snapshot), self.clock.wall());
+        let is_current = |issued: &Issued| {
+            // The clock was ahead when a certificate was issued that outlasts a new one.
+            let is_too_long = distance(issued.not_after, wall) > LIFETIME + POLL_INTERVAL;
+            issued.names == names && issued.cluster == self.seen && !is_due(issued.not_after, wall) && !is_too_long
+        };
+        if !self.issued.as_ref().is_some_and(is_current) {
+            let not_after = self.issue(&snapshot, &state, &names, wall).map_err(|error| chain(&*error))?;
+            self.issued = Some(Issued { names, cluster: self.seen, not_after });
+        }
+        Ok(Next::After(POLL_INTERVAL))
+    }
 }
 
 impl ServingCertificate {
@@ -68,48 +112,15 @@ impl ServingCertificate {
         names.extend(daemon.settings.tls_names.iter().cloned());
         // A node name such as `1` is not a valid DNS name.
         names.retain(|name| quorate_mesh::check_serving_name(name).is_ok());
-        Self { names, https, sealer, snapshots, clock: Arc::clone(&daemon.clock), random: Arc::clone(&daemon.random) }
-    }
-
-    /// Keeps the certificate current for as long as the snapshots continue.
-    pub(super) async fn run(mut self, task: TaskHandle) {
-        let revision = |snapshot: &Snapshot| state::cluster(snapshot).map(|cluster| cluster.modified);
-        let (mut current, mut was_failing) = (None, false);
-        loop {
-            let snapshot = Arc::clone(&self.snapshots.borrow());
-            // A node that has just joined, or has missed a rotation, gets the CA with the cluster's state.
-            if let Some(state) = KeyState::read(&snapshot).ok().filter(|state| self.sealer.is_current(state)) {
-                let (inputs, wall) = ((self.current_names(&snapshot), revision(&snapshot)), self.clock.wall());
-                // The clock was ahead when a certificate was issued that outlasts a new one.
-                let is_too_long = |not_after: Timestamp| distance(not_after, wall) > LIFETIME + POLL_INTERVAL;
-                if current.as_ref().is_none_or(|(issued_for, not_after)| {
-                    *issued_for != inputs || is_due(*not_after, wall) || is_too_long(*not_after)
-                }) {
-                    match self.issue(&snapshot, &state, &inputs.0, wall) {
-                        Ok(not_after) => {
-                            current = Some((inputs, not_after));
-                            was_failing = false;
-                            task.succeeded();
-                        }
-                        Err(error) => {
-                            let error = chain(&*error);
-                            if !std::mem::replace(&mut was_failing, true) {
-                                tracing::warn!(%error, "failed to issue the serving certificate; will retry");
-                            }
-                            task.failed(error);
-                        }
-                    }
-                } else {
-                    task.succeeded();
-                }
-            }
-            let seen = revision(&snapshot);
-            drop(snapshot);
-            if let Ok(Err(_)) =
-                timeout(POLL_INTERVAL, self.snapshots.wait_for(|snapshot| revision(snapshot) != seen)).await
-            {
-                return;
-            }
+        Self {
+            names,
+            https,
+            sealer,
+            snapshots,
+            clock: Arc::clone(&daemon.clock),
+            random: Arc::clone(&daemon.random),
+            seen: None,
+            issued: None,
         }
     }
 

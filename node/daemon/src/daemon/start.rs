@@ -29,6 +29,7 @@ use quorate_proto::{
     rpc::{cluster_status::MemberState, nodes::NodeMarker},
 };
 use quorate_raft::Store;
+use quorate_task::Runner;
 use quorate_upgrade::UpgradeSettings;
 use tokio::{
     net::{TcpListener, UnixListener},
@@ -58,7 +59,7 @@ use crate::{
         join_approval::{DeferredJoinApprover, JoinApprover},
         roster::{OwnRegistration, Roster},
     },
-    metrics::{credentials::RENEWAL_TASK, reports::NodeReports},
+    metrics::reports::{HistorySampler, NodeReports},
     node::NodeDeps,
     peer::{
         mdns::MdnsDiscovery,
@@ -72,7 +73,6 @@ use crate::{
         quic::{DoqHandler, NodeServices, StreamAcceptor},
         unix_socket,
     },
-    task::Spawner,
 };
 
 /// A simulated container start only waits, so the number of cores does not limit the concurrency.
@@ -209,8 +209,7 @@ pub(super) async fn start(
     let Running { snapshots, upstream, member_state, rejected, agent, reports, services, keys, replica, clients } =
         running;
     let Daemon { clock, random, .. } = daemon;
-    let spawner = handles.spawner();
-    let stop = &handles.stop;
+    let runner = &handles.runner;
     let sources = match &replica {
         Some((store, _)) => {
             ClockSources::Group { status: store.status(), known: record.peers.iter().map(|peer| peer.node).collect() }
@@ -226,7 +225,7 @@ pub(super) async fn start(
         faults: faults.clone(),
         directory: daemon.data_dir.path().to_owned(),
     };
-    spawner.spawn_until("clock", stop, |task| clock_sync.run(task));
+    clock_sync.spawn(runner);
     if role != NodeRole::Witness {
         daemon.shutdown_target.send_replace(Some(ShutdownTarget {
             name: record.name.clone(),
@@ -236,17 +235,22 @@ pub(super) async fn start(
         }));
     }
     if backstop::has_notices() {
-        spawner.spawn("backstop", |task| backstop_faults::run(faults.clone(), snapshots.clone(), task, stop.clone()));
+        runner.spawn(
+            "backstop",
+            backstop_faults::NoticePublisher { faults: faults.clone(), snapshots: snapshots.clone() },
+        );
     }
-    spawner.spawn("usage_history", |task| reports.record_history(task, stop.clone()));
+    runner.spawn("usage_history", HistorySampler(reports));
     let keeper = KubeletPortKeeper {
         address: mesh.local_address().ip(),
         listen: kubelet::listen(&clients, record, handles),
         snapshots: snapshots.clone(),
         faults: faults.clone(),
         served: kubelet_port,
+        open: None,
+        seen_setting: None,
     };
-    spawner.spawn_until("kubelet_port", stop, |task| keeper.run(task));
+    runner.spawn("kubelet_port", keeper);
     if runs_pods {
         let arguments = daemon.settings.ingress_arguments.clone();
         let instance = Instance {
@@ -254,41 +258,40 @@ pub(super) async fn start(
             node: record.name.clone(),
             history: format!("{} {}", record.cluster.cluster_id, record.epoch.number),
         };
-        spawner.spawn_until("ingress", stop, |task| {
-            let supervisor = ingress::Supervisor {
-                data_dir: daemon.data_dir.path().to_owned(),
-                arguments,
-                instance,
-                snapshots: snapshots.clone(),
-                clock: Arc::clone(clock),
-                blocked_ports,
-                faults: faults.clone(),
-                task,
-            };
-            supervisor.run()
-        });
+        let supervisor = ingress::Supervisor {
+            data_dir: daemon.data_dir.path().to_owned(),
+            arguments,
+            instance,
+            snapshots: snapshots.clone(),
+            clock: Arc::clone(clock),
+            blocked_ports,
+            faults: faults.clone(),
+            last_failure: None,
+            is_idle: false,
+        };
+        runner.spawn("ingress", supervisor);
     }
-    spawner.spawn("peer_rejections", |task| {
-        mesh::watch_rejections(mesh.clone(), snapshots.clone(), rejected, task, stop.clone())
-    });
-    let raft = (replica.as_ref().map(|(store, _)| store.status()), upstream.clone());
-    spawner.spawn("peer_maintenance", |task| {
-        mesh::maintain_peers(mesh.clone(), links, raft, snapshots.clone(), task, stop.clone())
-    });
-    spawner.spawn("seed_probe", |task| {
-        mesh::probe_seeds(mesh.clone(), daemon.settings.peers.clone(), upstream.clone(), task, stop.clone())
-    });
+    runner.spawn("peer_rejections", mesh::RejectionWatch::new(&mesh, snapshots.clone(), rejected));
+    if let Some((store, _)) = &replica {
+        mesh::spawn_allow_list(mesh.clone(), Arc::clone(&links), store.status(), snapshots.clone(), runner);
+    }
+    let lookup =
+        mesh::PeerLookup { mesh: mesh.clone(), links, upstream: upstream.clone(), snapshots: snapshots.clone() };
+    runner.spawn("peer_maintenance", lookup);
+    let seeds = daemon.settings.peers.clone();
+    runner.spawn("seed_probe", mesh::SeedProbe { mesh: mesh.clone(), seeds, upstream: upstream.clone() });
     let discovery = MdnsDiscovery {
         cluster: record.cluster.cluster_id,
         addresses: daemon.addresses.clone(),
         mesh: mesh.clone(),
         upstream: upstream.clone(),
+        daemon: None,
     };
-    spawner.spawn("mdns", |task| discovery.run(task, stop.clone()));
+    runner.spawn("mdns", discovery);
     // The state must decide whom the mesh admits before that task checks the open connections.
     let is_first = deferred.snapshots.set(snapshots.clone()).is_ok();
     debug_assert!(is_first, "each slot is set exactly once");
-    spawner.spawn("peer_addresses", |task| mesh::sync_addresses(mesh.clone(), snapshots.clone(), task, stop.clone()));
+    mesh::spawn_address_sync(mesh.clone(), snapshots.clone(), runner);
     let marker = NodeMarker { cluster: record.cluster.cluster_id, name: record.name.clone() };
     let has_engine = role != NodeRole::Witness && daemon.settings.engine != Engine::Simulated;
     if let Err(error) = node_marker::update(&daemon.settings.socket, has_engine.then_some(&marker)) {
@@ -308,7 +311,7 @@ pub(super) async fn start(
         clock: Arc::clone(clock),
         random: Arc::clone(random),
     };
-    let credentials = Box::pin(keeper.run(spawner.registry.register(RENEWAL_TASK)));
+    let credentials = keeper.run(runner);
     Ok(StartedNode { replica, snapshots, member_state, later_start, upstream, faults, credentials })
 }
 
@@ -331,14 +334,8 @@ async fn prepare(
     };
     let kubelet_dir = if host.is_some() { claim_kubelet_dir(daemon) } else { None };
     let faults = NodeFaults::default();
-    let (responder, dns_settings) = start_dns(
-        daemon,
-        record,
-        host.as_ref().map(HostNetwork::dns_listen_address),
-        faults.clone(),
-        &handles.spawner(),
-        &handles.stop,
-    )?;
+    let (responder, dns_settings) =
+        start_dns(daemon, record, host.as_ref().map(HostNetwork::dns_listen_address), faults.clone(), &handles.runner)?;
     // A witness carries no packets, but it relays for two members that cannot reach each other.
     let packets = (!simulated).then(|| host.as_ref().map_or_else(network::relay_only_sink, HostNetwork::packet_sink));
     let mesh = start_mesh(daemon, record, identity, &deferred, (responder.clone(), packets), handles)?;
@@ -383,7 +380,7 @@ async fn prepare(
             is_allowed: daemon.settings.allow_upgrades,
             store_format: quorate_raft::STORE_FORMAT,
         }),
-        task_registry: handles.task_registry.clone(),
+        task_registry: handles.runner.registry.clone(),
         faults,
         kubelet_port: watch::Sender::new(None),
         clock: Arc::clone(&daemon.clock),
@@ -421,18 +418,13 @@ fn serve_clients(
     deferred: &DeferredComponents,
     handles: &ShutdownHandles,
 ) {
-    let (tasks, stop, services) = (handles.tasks.clone(), handles.stop.clone(), record.cluster.service_range);
-    let spawner = handles.spawner();
+    let (runner, services) = (handles.runner.clone(), record.cluster.service_range);
     let serve: Box<ServeTcp> = match clients {
         Clients::Api(api, https_server) => {
-            spawner.spawn("unix_socket_server", |task| {
-                unix_socket::serve(listeners.socket, *api, tasks.clone(), task, stop.clone())
-            });
+            unix_socket::spawn(listeners.socket, *api, &runner);
             // Each listener has its own connection pool, so that outside clients cannot evict the connections of pods.
             Box::new(move |listener, frontend| {
-                spawner.spawn("https_server", |task| {
-                    https_server().with_frontend(frontend).serve(listener, tasks.clone(), task, stop.clone())
-                });
+                https_server().with_frontend(frontend).spawn("https_server", listener, &runner);
             })
         }
         Clients::Gateway(api) => {
@@ -440,14 +432,8 @@ fn serve_clients(
             let gateway = Gateway::new(local.node, links, snapshots, upstream);
             let is_first = deferred.gateway.set(gateway.clone()).is_ok();
             debug_assert!(is_first, "each slot is set exactly once");
-            spawner.spawn("unix_socket_server", |task| {
-                unix_socket::serve(listeners.socket, *api, tasks.clone(), task, stop.clone())
-            });
-            Box::new(move |listener, _| {
-                spawner.spawn("https_gateway", |task| {
-                    gateway.clone().serve(listener, services, tasks.clone(), task, stop.clone())
-                });
-            })
+            unix_socket::spawn(listeners.socket, *api, &runner);
+            Box::new(move |listener, _| gateway.clone().spawn("https_gateway", listener, services, &runner))
         }
     };
     if let Some(listener) = listeners.https {
@@ -458,7 +444,7 @@ fn serve_clients(
     } else if runs_pods {
         let address = api_service_address(services.network());
         let serve = move |listener| serve(listener, None);
-        handles.spawner().spawn("api_service", |task| api_service::run(address, serve, task, handles.stop.clone()));
+        handles.runner.spawn("api_service", api_service::ApiService::new(address, serve));
     }
 }
 
@@ -468,8 +454,7 @@ fn start_dns(
     record: &NodeRecord,
     listen: Option<SocketAddr>,
     faults: NodeFaults,
-    spawner: &Spawner,
-    stop: &CancellationToken,
+    runner: &Runner,
 ) -> Result<(Responder, Arc<DnsSettings>), ApiError> {
     let cluster = &record.cluster;
     let (service, pods) = (cluster.service_range, cluster.pod_range);
@@ -485,16 +470,16 @@ fn start_dns(
         upstreams: upstreams.clone(),
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),
-        task_registry: spawner.registry.clone(),
+        task_registry: runner.registry.clone(),
     };
-    let responder = quorate_dns::server::start(config, &*daemon.random, &spawner.tracker, stop).map_err(|error| {
-        ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error)).hint(
-            "configure any other DNS server that listens on port 53 of all addresses (dnsmasq, bind) to exclude \
+    let responder =
+        quorate_dns::server::start(config, &*daemon.random, &runner.tracker, &runner.shutdown).map_err(|error| {
+            ApiError::new(Reason::Invalid, NOT_STARTED, chain(&error)).hint(
+                "configure any other DNS server that listens on port 53 of all addresses (dnsmasq, bind) to exclude \
              this address",
-        )
-    })?;
-    let names = responder.clone();
-    spawner.spawn("resolv_conf", |task| resolv_conf::run(file, upstreams, names, faults, task, stop.clone()));
+            )
+        })?;
+    runner.spawn("resolv_conf", resolv_conf::ResolverFiles::new(file, upstreams, responder.clone(), faults));
     Ok((responder, settings))
 }
 
@@ -518,7 +503,7 @@ fn start_mesh(
     (responder, packets): (Responder, Option<Arc<dyn PacketSink>>),
     handles: &ShutdownHandles,
 ) -> Result<Mesh, ApiError> {
-    let ShutdownHandles { tasks, stop, .. } = handles;
+    let Runner { tracker: tasks, shutdown: stop, .. } = &handles.runner;
     let acceptor = Arc::new(StreamAcceptor::new(Arc::clone(&deferred.services)));
     let is_member = identity.role == NodeRole::Member;
     let handlers = Handlers {
@@ -539,7 +524,7 @@ fn start_mesh(
         build: env!("CARGO_PKG_VERSION").to_owned(),
         link: LinkClass::Lan,
         segmentation_offload: true,
-        task_registry: handles.task_registry.clone(),
+        task_registry: handles.runner.registry.clone(),
     };
     let (clock, random) = (Arc::clone(&daemon.clock), Arc::clone(&daemon.random));
     let peers = record.peers.iter().map(|peer| peer.node).collect();

@@ -17,38 +17,36 @@ use quorate_operations::{
     VolumeHost,
     calls::{VolumeCalls, simulated},
     replicated::{HostMachine, Replicator},
-    runner,
+    runner as steps,
 };
 use quorate_peer::Upstream;
-use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState, task_health::TaskHandle};
+use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState};
 use quorate_runtime::{ReplicatedMounts, host::volume::volumes_dir};
+use quorate_task::Runner;
 use tokio::sync::{OnceCell, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::{NodeDeps, StartError};
 use crate::{
     backend::images::{ImageService, ImageServiceDeps},
     backstop,
-    cache::{Snapshots, agent_view, local_overlay::LocalOverlay},
+    cache::{Snapshots, agent_view::AgentView, local_overlay::LocalOverlay},
     data_dir,
     local::{
+        docker_writers::ConflictMonitor,
         endpoint_drain::{DrainCoordinator, RouteProgress},
         host_path_space,
         network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork, first_of_each_family},
         node_status,
+        reachability::Reachability,
         self_test::{SelfTest, Subject},
         service_sync::ServiceSync,
-        status_reporter::{self, AgentlessSources, StatusSources, sync_agentless_status},
+        status_reporter::{AgentStatus, AgentlessStatus, StatusSender},
     },
     membership::registration,
     metrics::MetricsReader,
     peer::proxy_tunnel::LinkTunnel,
-    task::{OnChange, Spawner},
     worker_sync::hub::WorkerHub,
 };
-
-/// The name of the task that runs a node's steps of volume operations.
-const VOLUME_TASK: &str = "volume_steps";
 
 /// The handles that other subsystems need before the agent can start.
 pub(crate) struct PodHost<'a> {
@@ -60,8 +58,7 @@ pub(crate) struct PodHost<'a> {
     pub self_test: SelfTest,
     snapshots: Snapshots,
     upstream: Upstream,
-    spawner: &'a Spawner,
-    shutdown: &'a CancellationToken,
+    runner: &'a Runner,
 }
 
 impl<'a> PodHost<'a> {
@@ -70,8 +67,7 @@ impl<'a> PodHost<'a> {
         snapshots: Snapshots,
         upstream: Upstream,
         objects: Arc<dyn ObjectStore>,
-        spawner: &'a Spawner,
-        shutdown: &'a CancellationToken,
+        runner: &'a Runner,
     ) -> Self {
         let (agent, NodeDeps { local, links, .. }) = (Arc::new(OnceCell::new()), deps);
         let metrics = MetricsReader {
@@ -94,14 +90,13 @@ impl<'a> PodHost<'a> {
         };
         Self {
             agent,
-            images: ImageService::new(images, &spawner.tracker, shutdown),
+            images: ImageService::new(images, &runner.tracker, &runner.shutdown),
             metrics,
             volume_host: Arc::default(),
             self_test: SelfTest::default(),
             snapshots,
             upstream,
-            spawner,
-            shutdown,
+            runner,
         }
     }
 
@@ -114,12 +109,12 @@ impl<'a> PodHost<'a> {
         volume_calls: VolumeCalls,
         workers: Option<WorkerHub>,
     ) -> Result<(LocalOverlay, RouteProgress), StartError> {
-        let Self { agent, images, volume_host, self_test, snapshots, upstream, spawner, shutdown, .. } = self;
+        let Self { agent, images, volume_host, self_test, snapshots, upstream, runner, .. } = self;
         let NodeDeps { local, links, .. } = &deps;
         let (data_plane, proxy, network) = match &deps.pod_network {
             Some(setup) => {
                 let streams = LinkTunnel::new(Arc::clone(links), snapshots.clone());
-                let started = setup.start(local, &deps.faults, streams, Arc::clone(&deps.random), spawner, shutdown);
+                let started = setup.start(local, &deps.faults, streams, Arc::clone(&deps.random), runner);
                 let (data_plane, proxy, status) = started.map_err(StartError::Proxy)?;
                 (Some(data_plane), Some(proxy), Some(status))
             }
@@ -129,18 +124,45 @@ impl<'a> PodHost<'a> {
         let firewall = network.is_some().then(|| enforced_rx.clone());
         let gate = |status| {
             let docker_writers = deps.docker_writers.clone();
-            Arc::new(PolicyGate { snapshots: snapshots.clone(), enforced: enforced_rx, status, docker_writers }) as _
+            let volumes = deps.data_dir.as_deref().map(quorate_volume::layout::Layout::new);
+            Arc::new(PolicyGate {
+                snapshots: snapshots.clone(),
+                enforced: enforced_rx,
+                status,
+                docker_writers,
+                volumes,
+            }) as _
         };
         let network_gate = network.clone().map(gate);
         if let Some(writers) = deps.docker_writers.clone() {
-            spawner.spawn_until("docker_writers", shutdown, |task| {
-                writers.run(local.name.clone(), snapshots.clone(), deps.faults.clone(), task, shutdown.clone())
-            });
+            let (node, snapshots, faults) = (local.name.clone(), snapshots.clone(), deps.faults.clone());
+            runner.spawn("docker_writers", ConflictMonitor { writers, node, snapshots, faults });
         }
-        if !deps.simulated && deps.data_dir.is_some() {
-            spawner.spawn_until("host_path_space", shutdown, |task| {
-                host_path_space::run(local.name.clone(), snapshots.clone(), deps.faults.clone(), task)
-            });
+        if let Some(data_dir) = deps.data_dir.as_ref().filter(|_| !deps.simulated) {
+            let (node, snapshots, faults) = (local.name.clone(), snapshots.clone(), deps.faults.clone());
+            runner.spawn(
+                "host_path_space",
+                host_path_space::SpaceCheck {
+                    node,
+                    snapshots,
+                    faults,
+                    pods_dir: data_dir::pods_dir(data_dir),
+                    full: Default::default(),
+                    once_writable: Default::default(),
+                },
+            );
+        }
+        let (unreachable, disconnected) = watch::channel(Default::default());
+        if data_plane.is_some() {
+            let reachability = Reachability {
+                node: local.name.clone(),
+                snapshots: snapshots.clone(),
+                links: Arc::clone(links),
+                upstream: upstream.clone(),
+                unreachable,
+                suspects: Default::default(),
+            };
+            runner.spawn("reachability", reachability);
         }
         let (route, revision) = watch::channel(Revision(0));
         let routed = RouteProgress { revision, proxy, workers };
@@ -166,26 +188,22 @@ impl<'a> PodHost<'a> {
                     enforced,
                     self_test: self_test.clone(),
                     clock,
+                    disconnected,
                 };
-                let registered = wait_until_registered(local.node, snapshots.clone());
-                spawner.spawn("service_sync", |task| {
-                    service_sync.run(overlay.clone(), registered, task, shutdown.clone())
-                });
+                let registered = Box::pin(wait_until_registered(local.node, snapshots.clone()));
+                runner.spawn("service_sync", service_sync.into_task(overlay.clone(), registered));
             }
             // Without DNS and routes, the routed revision is simply the snapshot's revision.
-            None => spawner
-                .spawn("route_progress", |task| publish_revisions(snapshots.clone(), route, task, shutdown.clone())),
+            None => publish_revisions(snapshots.clone(), route, runner),
         }
-        let (drain_coordinator, drain_handle) =
-            DrainCoordinator::new(local.node, routed.clone(), Arc::clone(links), snapshots.clone());
-        spawner.spawn("endpoint_drain", |task| drain_coordinator.run(task, shutdown.clone()));
+        let drain_handle =
+            DrainCoordinator::spawn(local.node, routed.clone(), Arc::clone(links), snapshots.clone(), runner);
 
         let (sender, agent_snapshots) = watch::channel(Arc::clone(&snapshots.borrow()));
-        spawner.spawn("agent_view", |task| {
-            agent_view::run(local.name.clone(), snapshots.clone(), member_state, sender, task, shutdown.clone())
-        });
+        let view = AgentView { own: local.name.clone(), snapshots: snapshots.clone(), member_state, agent: sender };
+        runner.spawn("agent_view", view);
         let (withdrawal, peers) = (Arc::new(drain_handle), Arc::new(images));
-        let agent_task = AgentTask {
+        let launch = AgentLaunch {
             tokens,
             reporter,
             withdrawal,
@@ -200,18 +218,16 @@ impl<'a> PodHost<'a> {
             volume_host,
             self_test,
             upstream,
-            spawner: spawner.clone(),
+            runner: runner.clone(),
         };
-        spawner.spawn("node_status", |task| agent_task.run(deps, snapshots, task, shutdown.clone()));
+        runner.tracker.spawn(runner.shutdown.clone().run_until_cancelled_owned(Box::pin(launch.run(deps, snapshots))));
         Ok((overlay, routed))
     }
 
     /// Starts nothing, for a witness. It has no routes, so they are always current.
     pub(crate) fn start_without_pods(self) -> (LocalOverlay, RouteProgress) {
         let (route, revision) = watch::channel(Revision(0));
-        self.spawner.spawn("route_progress", |task| {
-            publish_revisions(self.snapshots.clone(), route, task, self.shutdown.clone())
-        });
+        publish_revisions(self.snapshots.clone(), route, self.runner);
         (
             LocalOverlay::new(self.snapshots, watch::channel(Vec::new()).1),
             RouteProgress { revision, proxy: None, workers: None },
@@ -220,6 +236,18 @@ impl<'a> PodHost<'a> {
 }
 
 impl NodeDeps {
+    pub(super) fn status_sender(&self, snapshots: Snapshots, reporter: Arc<dyn Reporter>) -> StatusSender {
+        StatusSender {
+            own: self.local.clone(),
+            snapshots,
+            faults: self.faults.subscribe(),
+            kubelet_port: self.kubelet_port.subscribe(),
+            reporter,
+            clock: Arc::clone(&self.clock),
+            resends: Default::default(),
+        }
+    }
+
     fn agent_config(&self) -> quorate_agent::Config {
         let dual_stack = self.pod_network.as_ref().map(|setup| setup.network.dual_stack).unwrap_or_default();
         let (host_address, host) = match first_of_each_family(&self.local.addresses)[..] {
@@ -243,8 +271,8 @@ impl NodeDeps {
     }
 }
 
-/// Dependencies of the agent task.
-struct AgentTask {
+/// What the agent, and the tasks that need it, start with.
+struct AgentLaunch {
     tokens: Arc<dyn TokenSource>,
     reporter: Arc<dyn Reporter>,
     withdrawal: Arc<dyn EndpointDrain>,
@@ -261,27 +289,23 @@ struct AgentTask {
     volume_host: Arc<OnceCell<VolumeHost>>,
     self_test: SelfTest,
     upstream: Upstream,
-    spawner: Spawner,
+    runner: Runner,
 }
 
-impl AgentTask {
-    /// Waits until this node is registered, then runs the agent and reports the node's status.
-    async fn run(self, deps: NodeDeps, snapshots: Snapshots, task: TaskHandle, shutdown: CancellationToken) {
-        let registered = wait_until_registered(deps.local.node, self.agent_snapshots.clone());
-        if shutdown.run_until_cancelled(registered).await != Some(true) {
+impl AgentLaunch {
+    /// Waits until this node is registered and safe mode has ended, and starts the tasks.
+    async fn run(self, deps: NodeDeps, snapshots: Snapshots) {
+        if !wait_until_registered(deps.local.node, self.agent_snapshots.clone()).await {
             return;
         }
+        let runner = &self.runner;
         if backstop::is_paused(Component::Agent) {
-            let sources = AgentlessSources {
-                own: deps.local.clone(),
-                faults: deps.faults.clone(),
-                kubelet_port: deps.kubelet_port.subscribe(),
-                patch: node_status::safe_mode_patch,
-            };
-            let (reporter, clock) = (Arc::clone(&self.reporter), Arc::clone(&deps.clock));
+            let reporter = Arc::clone(&self.reporter);
+            let status =
+                AgentlessStatus::new(deps.status_sender(snapshots.clone(), reporter), node_status::safe_mode_patch);
             tokio::select! {
                 () = backstop::resumed(Component::Agent) => {}
-                () = sync_agentless_status(sources, snapshots.clone(), reporter, clock, task.clone(), shutdown.clone()) => return,
+                () = runner.run("node_status", status) => return,
             }
         }
         let (mounts, replicated_mounts) = watch::channel(ReplicatedMounts::new());
@@ -297,7 +321,7 @@ impl AgentTask {
                 mounts,
                 shutdown: deps.machine_shutdown.clone(),
             };
-            self.spawner.spawn_until("replicated_volumes", &shutdown, |task| replicator.run(task));
+            replicator.spawn(runner);
         }
         let for_agent = quorate_agent::AgentDependencies {
             replicated_mounts: replicated_mounts.clone(),
@@ -315,7 +339,7 @@ impl AgentTask {
             clock: Arc::clone(&deps.clock),
             random: Arc::clone(&deps.random),
         };
-        let agent = Agent::start(for_agent, &self.spawner.tracker, &shutdown);
+        let agent = Agent::start(for_agent, &runner.tracker, &runner.shutdown);
         let agent = self.agent.get_or_init(async || agent).await;
         if let (Some(setup), Some(data_dir), Some(enforced)) = (&deps.pod_network, &deps.data_dir, self.firewall) {
             let subject = Subject {
@@ -331,7 +355,7 @@ impl AgentTask {
                 links: Arc::clone(&deps.links),
                 faults: deps.faults.clone(),
             };
-            self.spawner.spawn_until("self_test", &shutdown, |task| self.self_test.run(subject, task));
+            runner.spawn_server("self_test", |_| self.self_test.run(subject));
         }
         if let Some(data_dir) = deps.data_dir.clone() {
             let host = VolumeHost {
@@ -346,35 +370,30 @@ impl AgentTask {
                 clock: Arc::clone(&deps.clock),
             };
             let host = self.volume_host.get_or_init(|| std::future::ready(host)).await;
-            self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| runner::run(host.clone(), task));
+            steps::spawn(host.clone(), runner);
         } else {
-            self.spawner.spawn_until(VOLUME_TASK, &shutdown, |task| {
-                #[cfg(feature = "simulation")]
-                if let Some(model) = &deps.volume_model {
-                    return model.run_steps(self.volume_calls, Some(deps.local.node), self.agent_snapshots);
-                }
-                simulated::refuse_steps(self.volume_calls, Some(deps.local.node), self.agent_snapshots, task)
-            });
+            spawn_simulated_steps(&deps, self.volume_calls, self.agent_snapshots, runner);
         }
-        let kubelet_port = deps.kubelet_port.subscribe();
-        let sources =
-            StatusSources { own: &deps.local, agent, network: self.network, faults: &deps.faults, kubelet_port };
-        status_reporter::sync_node_status(sources, snapshots, &*self.reporter, &*deps.clock, &task, &shutdown).await;
+        runner
+            .spawn("node_status", AgentStatus::new(deps.status_sender(snapshots, self.reporter), agent, self.network));
     }
 }
 
-/// Publishes the revision of each new snapshot.
-async fn publish_revisions(
-    mut snapshots: Snapshots,
-    revision: watch::Sender<Revision>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(snapshots.changed()).await {
-        revision.send_replace(snapshots.borrow_and_update().revision());
-        task.succeeded();
+fn spawn_simulated_steps(deps: &NodeDeps, calls: VolumeCalls, snapshots: Snapshots, runner: &Runner) {
+    let own = Some(deps.local.node);
+    #[cfg(feature = "simulation")]
+    if let Some(model) = &deps.volume_model {
+        let run_steps = model.run_steps(calls, own, snapshots);
+        return runner.spawn_server(steps::TASK_NAME, |_| run_steps);
     }
+    runner.spawn(steps::TASK_NAME, simulated::StepRefuser { calls, own, snapshots });
+}
+
+/// Starts the task that publishes the revision of each new snapshot.
+fn publish_revisions(snapshots: Snapshots, revision: watch::Sender<Revision>, runner: &Runner) {
+    runner.spawn_on_change("route_progress", snapshots, move |snapshots| {
+        revision.send_replace(snapshots.borrow_and_update().revision());
+    });
 }
 
 /// Waits until a snapshot contains this node's Node object. Returns `false` if the channel closes

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use quorate_task::Runner;
+
 use super::Clients;
 use crate::{
     daemon::shutdown::ShutdownHandles,
@@ -29,22 +31,16 @@ pub(super) fn listen(clients: &Clients, record: &NodeRecord, handles: &ShutdownH
             KubeletServer::Gateway(Box::new(Gateway::new(local.node, links, snapshots, upstream).for_kubelet()))
         }
     };
-    let (spawner, shutdown, services) = (handles.spawner(), handles.stop.clone(), record.cluster.service_range);
+    let (node_runner, services) = (handles.runner.clone(), record.cluster.service_range);
     Box::new(move |address: SocketAddr| {
         let listener = https::open(address)?;
-        let (tasks, stop) = (spawner.tracker.clone(), shutdown.child_token());
+        let runner = Runner { shutdown: node_runner.shutdown.child_token(), ..node_runner.clone() };
         match &server {
-            KubeletServer::Member(server) => {
-                spawner.spawn("kubelet_server", |task| {
-                    HttpsServer::clone(server).serve(listener, tasks, task, stop.clone())
-                });
-            }
+            KubeletServer::Member(server) => HttpsServer::clone(server).spawn("kubelet_server", listener, &runner),
             KubeletServer::Gateway(gateway) => {
-                spawner.spawn("kubelet_gateway", |task| {
-                    Gateway::clone(gateway).serve(listener, services, tasks, task, stop.clone())
-                });
+                Gateway::clone(gateway).spawn("kubelet_gateway", listener, services, &runner);
             }
         }
-        Ok(stop.drop_guard())
+        Ok(runner.shutdown.drop_guard())
     })
 }

@@ -9,6 +9,7 @@ use quorate_proto::{
     rpc::cluster::NodeRole,
 };
 use quorate_raft::{BALLAST, Config as StoreConfig, Fault, OpenError, Storage, Store, Timing};
+use quorate_task::Runner;
 use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
 
@@ -91,7 +92,7 @@ pub(super) async fn start(
     handles: &ShutdownHandles,
     shutdown: &CancellationToken,
 ) -> Result<Running, LaunchError> {
-    let ShutdownHandles { tasks, stop, .. } = handles;
+    let Runner { tracker: tasks, shutdown: stop, .. } = &handles.runner;
     let (local, links, simulated) = (deps.local.clone(), Arc::clone(&deps.links), deps.simulated);
     let keys = daemon.data_dir.cluster_keys().map_err(|error| error.to_api_error(NOT_STARTED))?;
     let sealer =
@@ -104,7 +105,7 @@ pub(super) async fn start(
     let node = local.node;
     let config = StoreConfig {
         ballast: BALLAST,
-        task_registry: handles.task_registry.clone(),
+        task_registry: handles.runner.registry.clone(),
         ..StoreConfig::new(record.cluster.cluster_id, node, Timing::QUICK)
     };
     let opening = Store::open(
@@ -135,9 +136,8 @@ pub(super) async fn start(
         corruption
             .map_or_else(|| LaunchError::Failed(startup_error(&error)), |fault| LaunchError::Corrupt(fault.to_string()))
     })?;
-    handles.spawner().spawn_until("erasure", stop, |task| {
-        erasure::run(store.clone(), running.snapshots.clone(), Arc::clone(&daemon.data_dir), task)
-    });
+    let eraser = erasure::Eraser::new(store.clone(), running.snapshots.clone(), Arc::clone(&daemon.data_dir));
+    handles.runner.spawn("erasure", eraser);
     let (keys, clients) = if is_witness {
         let Node { snapshots, upstream, member_state, .. } = running.clone();
         let cluster = record.cluster.cluster_id;
@@ -152,7 +152,7 @@ pub(super) async fn start(
                 member_state,
                 links,
                 self_test: running.services.self_test.clone(),
-                task_registry: handles.task_registry.clone(),
+                task_registry: handles.runner.registry.clone(),
             })),
         )
     } else {
@@ -183,40 +183,38 @@ fn start_member_tasks(
     (mesh, deferred): (&Mesh, &DeferredComponents),
     handles: &ShutdownHandles,
 ) -> Clients {
-    let spawner = handles.spawner();
-    let stop = &handles.stop;
+    let runner = &handles.runner;
     let (Daemon { data_dir, clock, random, .. }, Node { services, snapshots, objects, .. }) = (daemon, node);
-    spawner.spawn("volume_adoption", |task| {
-        volume_adoption::run(
-            mesh.node(),
-            data_dir.path().to_owned(),
-            objects.clone(),
-            Arc::clone(random),
-            task,
-            stop.clone(),
-        )
-    });
+    let adoption = volume_adoption::VolumeAdoption {
+        own: mesh.node(),
+        data_dir: data_dir.path().to_owned(),
+        objects: objects.clone(),
+        random: Arc::clone(random),
+    };
+    runner.spawn("volume_adoption", adoption);
     let audit_log =
         AuditLog::new(data_dir.path().join("audit"), snapshots.clone(), Arc::clone(clock), Arc::clone(random));
-    audit_log.start(&spawner, objects.clone(), stop);
+    audit_log.start(runner, objects.clone());
     services.api.access().enable_audit(audit_log);
-    spawner.spawn_until("oidc_keys", stop, |task| oidc_keys::run(services.api.clone(), snapshots.clone(), task));
-    spawner.spawn("scheduled_backup", |task| {
-        scheduled_backup::run(
-            services.store.clone(),
-            sealer.clone(),
-            snapshots.clone(),
-            data_dir.backups(),
-            Arc::clone(clock),
-            task,
-            stop.clone(),
-        )
-    });
+    runner.spawn(
+        "oidc_keys",
+        oidc_keys::KeyRefresh { api: services.api.clone(), snapshots: snapshots.clone(), seen: None },
+    );
+    let backups = scheduled_backup::ScheduledBackups {
+        store: services.store.clone(),
+        sealer: sealer.clone(),
+        snapshots: snapshots.clone(),
+        directory: data_dir.backups(),
+        clock: Arc::clone(clock),
+        shutdown: runner.shutdown.clone(),
+        seen: None,
+    };
+    runner.spawn("scheduled_backup", backups);
     let tls = mesh.https();
     let certificate = ServingCertificate::new(daemon, record, tls.clone(), sealer.clone(), snapshots.clone());
-    spawner.spawn_until("serving_certificate", stop, |task| certificate.run(task));
+    runner.spawn("serving_certificate", certificate);
     let loader = NamedCertificateLoader::new(&record.cluster.zone, tls.clone(), snapshots.clone(), Arc::clone(clock));
-    spawner.spawn_until("api_certificates", stop, |task| loader.run(task));
+    runner.spawn("api_certificates", loader);
     let approver = JoinApprover::new(
         Arc::new(objects.clone()),
         services.store.status(),
@@ -231,7 +229,7 @@ fn start_member_tasks(
     let https_server =
         move || HttpsServer::new(tls.clone(), pods.clone(), range, Arc::clone(&clock), Arc::clone(&random));
     let https = https_server().with_frontend(daemon.settings.frontend.clone());
-    let tunnels = TunnelServer { mesh: mesh.downgrade(), https, certificates, shutdown: stop.clone() };
+    let tunnels = TunnelServer { mesh: mesh.downgrade(), https, certificates, shutdown: runner.shutdown.clone() };
     let is_first = services.tunnels.set(tunnels).is_ok() & deferred.approver.set(approver).is_ok();
     debug_assert!(is_first, "each slot is set exactly once");
     Clients::Api(Box::new(services.clone()), Box::new(https_server))

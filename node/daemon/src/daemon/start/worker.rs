@@ -33,7 +33,8 @@ pub(super) fn start(
     let seeds = record.peers.iter().map(|peer| peer.node).collect();
     let filter = daemon.settings.view_filter;
     let storage = filter.is_none().then(|| Arc::clone(&files) as _);
-    let worker = Worker::start(deps, WorkerDeps { seeds, storage, filter }, &handles.tasks, &handles.stop);
+    let worker =
+        Worker::start(deps, WorkerDeps { seeds, storage, filter }, &handles.runner.tracker, &handles.runner.shutdown);
     let Worker { services, snapshots, upstream, member_state, rejected, agent, .. } =
         worker.map_err(|error| startup_error(&error))?;
     Ok(Running {
