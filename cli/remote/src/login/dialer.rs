@@ -1,19 +1,16 @@
-//! The API server's OpenID Connect client with the mesh's TLS, for the CLI.
+//! The CLI's connections to an identity provider.
 
 use std::{io, pin::Pin, sync::Arc};
 
 use async_trait::async_trait;
-pub use quorate_apiserver::oidc::{MAX_TOKEN_SIZE, Metadata, Provider, ProviderError, Tokens};
-use quorate_apiserver::{Connection, Destination, Security, oidc::Dialer};
+use quorate_apiserver::{Connection, Destination, Security, oidc::Dialer, tolerate_missing_close};
 use quorate_host::clock::SystemClock;
 use quorate_http::dial::{self, AddressPolicy};
 use quorate_mesh::connect_outbound;
 
-use crate::backend::egress::tolerate_missing_close;
-
 /// Connects from this machine, with its resolver.
 #[derive(Debug, Clone, Copy)]
-pub struct HostDialer;
+pub(super) struct HostDialer;
 
 #[async_trait]
 impl Dialer for HostDialer {

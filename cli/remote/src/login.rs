@@ -6,6 +6,7 @@
 //! Invariant: a refresh token is sent only to the provider that issued it, and only under the lock
 //! of its file. Providers that rotate it end the session when they see one twice.
 
+mod dialer;
 pub(crate) mod token_file;
 
 use std::{
@@ -14,13 +15,13 @@ use std::{
 };
 
 use async_trait::async_trait;
+use quorate_apiserver::oidc::{Provider, ProviderError};
 use quorate_client::{
     config::{Config, Context},
     transport::{TokenSource, bearer},
 };
 use quorate_host::clock::SystemClock;
 use quorate_mesh::{ClusterAuthorities, ClusterTrust, UserIdentity};
-use quorate_node::oidc::{HostDialer, Provider, ProviderError};
 use quorate_proto::{
     clock::{Clock as _, Timestamp},
     error::{ApiError, Reason, chain},
@@ -28,6 +29,7 @@ use quorate_proto::{
 };
 use thiserror::Error;
 
+use self::dialer::HostDialer;
 use self::token_file::{SavedLogin, TokenFile};
 
 /// The summary line of the errors of a missing or expired login.

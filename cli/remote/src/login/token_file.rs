@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
+use quorate_apiserver::oidc::Tokens;
 use quorate_fs::{atomic_file, if_exists};
-use quorate_node::oidc::Tokens;
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
