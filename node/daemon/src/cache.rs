@@ -20,8 +20,9 @@ use std::sync::Arc;
 
 use quorate_objects::snapshot::{Snapshot, SnapshotError};
 use quorate_offload::{offload, offload_if};
-use quorate_proto::{kv::txn::Revision, rpc::kv::PREFIX, task_health::TaskHandle};
+use quorate_proto::{error::chain, kv::txn::Revision, rpc::kv::PREFIX};
 use quorate_raft::{Store, WatchError};
+use quorate_task::{Next, Pass, PassResult, Task};
 use thiserror::Error;
 use tokio::{
     sync::watch,
@@ -103,16 +104,25 @@ impl ObjectCache {
     }
 }
 
-/// Applies store changes and publishes each new snapshot until the node stops.
-///
-/// # Errors
-/// Fails if the store can no longer be read, which is fatal for the node.
-pub(crate) async fn run(
-    mut cache: ObjectCache,
-    publisher: SnapshotPublisher,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) -> Result<(), CacheError> {
+/// Applies store changes, and publishes each new snapshot.
+pub(crate) struct CacheTask {
+    pub(crate) cache: ObjectCache,
+    pub(crate) publisher: SnapshotPublisher,
+    /// Stops the node if the store can no longer be read.
+    pub(crate) shutdown: CancellationToken,
+}
+
+impl Task for CacheTask {
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if let Err(error) = follow(&mut self.cache, &self.publisher, pass).await {
+            tracing::error!(error = %chain(&error), "object cache failed; shutting down");
+            self.shutdown.cancel();
+        }
+        Ok(Next::Done)
+    }
+}
+
+async fn follow(cache: &mut ObjectCache, publisher: &SnapshotPublisher, pass: &Pass) -> Result<(), CacheError> {
     let store = cache.store.clone();
     let mut snapshot = Snapshot::clone(&publisher.snapshots.borrow());
     let mut sweeper = Sweeper::default();
@@ -133,8 +143,7 @@ pub(crate) async fn run(
             Err(_) if is_fenced(&store) => {
                 // The agent, DNS and the proxy continue with the last known state.
                 publisher.publish(&snapshot, wake_ups.deadline().is_some());
-                shutdown.cancelled().await;
-                return Ok(());
+                return pass.serve(std::future::pending()).await;
             }
             Err(error) => return Err(CacheError::Watch(error)),
         };
@@ -143,9 +152,9 @@ pub(crate) async fn run(
         // earlier changes.
         loop {
             let deadline = wake_ups.deadline();
+            let waiting = pass.exempt();
             let batch = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => return Ok(()),
                 () = sweeper.due() => {
                     if sweeper.step(&mut snapshot) {
                         // Readers release the old objects only when they move to this snapshot.
@@ -160,6 +169,7 @@ pub(crate) async fn run(
                 }
                 batch = changes.next_batch_outside(PREFIX) => batch,
             };
+            drop(waiting);
             let batch = match batch {
                 Ok(batch) => batch,
                 // Retrying would fail immediately and spin forever.
@@ -173,7 +183,7 @@ pub(crate) async fn run(
             offload_if(is_long, || changes.try_for_each(|change| snapshot.apply(&cache.decryptor.change(change))))?;
             snapshot.advance(batch.upto);
             publisher.publish(&snapshot, must_wake);
-            task.succeeded();
+            pass.succeeded();
             if !batch.revisions.is_empty() {
                 sweeper.schedule();
             }

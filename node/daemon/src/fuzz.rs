@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64;
+use quorate_backup::encryption::{DecryptionKey, KeyError, decrypt, generate_identity};
 use quorate_host::clock::SystemRandom;
+use quorate_launcher::package::signature;
 use quorate_mesh::ClusterKey;
 use quorate_objects::kinds::{CONFIGMAPS, SECRETS};
 use quorate_options::recipient::Recipient;
@@ -17,7 +19,6 @@ use crate::{
         sealer::SecretSealer,
         state::{DataKey, Encryption, KeyState, SealedAuthority},
     },
-    recovery::backup_encryption::{DecryptionKey, KeyError, decrypt, generate_identity},
     worker::local_copy,
     worker_sync::protocol::Entry,
 };
@@ -77,6 +78,10 @@ pub fn read_package(bytes: &[u8]) {
     if quorate_launcher::package::contents::read_tarball(&mut &*bytes, &mut program).is_ok() {
         assert!(program.starts_with(b"\x7fELF") && program.len() < bytes.len());
     }
+    let armored = format!("-----BEGIN SSH SIGNATURE-----{}-----END SSH SIGNATURE-----", BASE64.encode(bytes));
+    if let Ok(key) = signature::signer(bytes, &armored) {
+        assert_eq!(signature::ReleaseKey::parse(&key.to_string()), Ok(key));
+    }
 }
 
 /// Returns inputs for [`read_package`].
@@ -85,7 +90,8 @@ pub fn package_seeds() -> Vec<Vec<u8>> {
     let program = b"\x7fELF\x02\x01............\x3e\0\x04\0\0\0\x06\0\0\0\x03\0\0\0GNU\0abcdef";
     let mut archive = quorate_tar::Writer::new(Vec::new());
     let appended = archive.append_file("quorate-1.2.3-linux-amd64/bin/quorate", 0o755, program);
-    appended.and_then(|()| archive.finish()).into_iter().collect()
+    let signature = [&b"SSHSIG\0\0\0\x01\0\0\0\x33\0\0\0\x0bssh-ed25519\0\0\0\x20"[..], &[0; 48]].concat();
+    appended.and_then(|()| archive.finish()).into_iter().chain([signature]).collect()
 }
 
 /// Returns a sealer with a fixed data key.
@@ -179,7 +185,7 @@ mod tests {
         assert_eq!(secret_seeds().len(), 2);
         run_mutations(open_secret, secret_seeds());
         run_mutations(decode_local_copy, local_copy_seeds());
-        assert_eq!(package_seeds().len(), 1);
+        assert_eq!(package_seeds().len(), 2);
         run_mutations(read_package, package_seeds());
         run_mutations(read_restic_output, restic_output_seeds());
         run_mutations(parse_backup_location, backup_location_seeds());

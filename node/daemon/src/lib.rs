@@ -10,7 +10,7 @@
 //! | `server`, `backend`, `peer` | The listeners, the API server's traits, and the adapters to the mesh |
 //! | `cache` | The informer, which maintains the latest snapshot and wakes the object watches |
 //! | `leader`, `local` | The loops that only the leader runs, and those that every node runs |
-//! | `reconcile_loop`, `task` | The drivers of the controllers and of the other background tasks |
+//! | `trigger` | Wakes the leader's tasks |
 //! | `membership`, `recovery`, `keys` | Joins and roles; restores and quorum loss; sealing and rotation |
 //! | `worker`, `worker_sync` | A worker's local copy, and the views that a member derives for it |
 //! | `cluster_time`, `metrics`, `problems` | The wall time, Prometheus' endpoints, and the cluster's health |
@@ -34,21 +34,17 @@ pub mod local;
 pub mod membership;
 mod metrics;
 pub mod node;
-pub mod oidc;
 pub mod peer;
 mod problems;
-mod reconcile_loop;
 pub mod recovery;
 pub mod server;
-mod task;
 #[cfg(test)]
 mod testing;
+mod trigger;
 mod volume_usage;
 pub mod worker;
 mod worker_sync;
 
-pub use self::problems::read_certificate;
+pub use backstop::was_oom_killed;
 pub use quorate_agent::apply_fs_group;
-pub use quorate_apiserver::offline as check;
-pub use quorate_control::{node_rejected_for_pressure, rebalance};
 pub use quorate_runtime::host::copy::serve as serve_copy;

@@ -3,8 +3,7 @@
 
 mod tls_settings;
 
-use quorate_ingress::secret_value;
-use quorate_mesh::{KeyPairError, WebCertificateInfo, check_key_pair};
+use quorate_mesh::WebCertificateInfo;
 use quorate_objects::{
     backstop::{self, Component},
     diagnosis::Finding,
@@ -93,17 +92,10 @@ fn explain_unchecked(snapshot: &Snapshot, cluster: &Subject, own_node: &str) -> 
     found
 }
 
-/// Reads the certificate of a TLS Secret.
-///
-/// # Errors
-/// Returns the reason why the certificate and its key cannot be presented.
-pub fn read_certificate(secret: &Object) -> Result<Certificate, CertificateError> {
-    let value = |key: &'static str| secret_value(secret, key).ok_or(CertificateError::MissingEntry(key));
-    let rejected = |error: KeyPairError| CertificateError::Rejected(Box::new(error));
-    let (chain, key) = (value("tls.crt")?, value("tls.key")?);
-    check_key_pair(&chain, &key).map_err(rejected)?;
+fn read_certificate(secret: &Object) -> Result<Certificate, CertificateError> {
+    let (chain, key) = certificate::key_pair(secret)?;
     let WebCertificateInfo { hosts, not_before, not_after, .. } =
-        WebCertificateInfo::parse(&chain).ok_or_else(|| rejected(KeyPairError::MalformedCertificate))?;
+        WebCertificateInfo::of_key_pair(&chain, &key).map_err(|error| CertificateError::Rejected(Box::new(error)))?;
     Ok(Certificate { hosts, not_before, not_after })
 }
 
@@ -133,7 +125,7 @@ fn check_quorum(health: &ClusterHealth) -> Option<Finding> {
     };
     let remedy = match disk_failure(health, &health.answered) {
         Some(_) => "repair its disk, or ask another member",
-        None => "start or reconnect the other members",
+        None => "start or reconnect the other members; if they are lost for good, run `quorate cluster recover`",
     };
     let hint = format!("{} cannot confirm the cluster's state: {remedy}", health.answered);
     Some(Finding::error(NO_QUORUM, cause).hint(hint))
@@ -188,7 +180,10 @@ mod tests {
             read_certificate(&Object::from_value(secret).unwrap())
         };
         assert!(read_with(&issued.key).unwrap().hosts.contains("shop.test"));
-        assert_eq!(read_with(&authority.key).unwrap_err().to_string(), KeyPairError::KeyMismatch.to_string());
+        assert_eq!(
+            read_with(&authority.key).unwrap_err().to_string(),
+            quorate_mesh::KeyPairError::KeyMismatch.to_string()
+        );
 
         // A certificate of X.509 version 1, or one for an address, has no DNS name either.
         let data = json!({

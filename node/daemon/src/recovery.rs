@@ -1,9 +1,6 @@
 //! Disaster recovery commands: backup, restore and recovery from quorum loss.
 
 pub mod backup;
-pub mod backup_encryption;
-pub mod backup_file;
-pub mod backup_schedule;
 pub(crate) mod backup_stream;
 pub(crate) mod member_cleanup;
 mod peer_check;

@@ -15,10 +15,10 @@ use quorate_proto::{
     kv::{query::ReadConsistency, txn::Txn},
     random::Random,
     rpc::{OutputFormat, Request, Selection, handshake::Epoch},
-    task_health::TaskRegistry,
 };
 use quorate_raft::{Config, MemoryEngine, Storage, Store, Timing};
 use quorate_runtime::simulated::{Config as RuntimeConfig, Simulated};
+use quorate_task::TaskRegistry;
 use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

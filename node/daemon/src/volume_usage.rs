@@ -17,32 +17,33 @@ use std::{
 
 use quorate_agent::Reporter;
 use quorate_objects::{
-    capability::Capability, feature_gate, kinds::PERSISTENTVOLUMES, object::Object, snapshot::Snapshot,
+    capability::Capability, feature_gate, kinds::PERSISTENTVOLUMES, node_fault::NodeFault, object::Object,
+    snapshot::Snapshot,
 };
 use quorate_proto::{
     clock::Instant,
     error::chain,
     kv::txn::Document,
+    limits::backoff::Backoff,
     rpc::{StatusUpdate, storage::SpaceReport},
-    task_health::TaskHandle,
 };
 use quorate_storage::{
     persistent_volume,
     replicated_volume::{DIRECTORY, MOUNTS, Slot},
     volume_space,
 };
+use quorate_task::{Next, Pass, PassResult, Runner, Task};
 use quorate_volume::{error::VolumeError, files, space::Space};
 use serde_json::json;
-use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::listing::list;
 use crate::{
+    local::faults::NodeFaults,
     metrics::{
         MetricsReader,
         reports::NodeReports,
         volume_meter::{FileSystem, VolumeMeter, place_of},
     },
-    task::Spawner,
 };
 
 /// Interval at which the free space is measured and compared.
@@ -54,13 +55,16 @@ const JOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of updates in one report. The others follow with the next pass.
 const MAX_UPDATES: usize = 256;
 
+/// Maximum number of claims in a condition of the Node.
+const MAX_LISTED_CLAIMS: usize = 16;
+
 /// Starts the task. A simulated node has no volumes to measure.
 pub(crate) fn spawn(
     reports: &NodeReports,
     data_dir: &Path,
     reporter: Arc<dyn Reporter>,
-    spawner: &Spawner,
-    shutdown: &CancellationToken,
+    faults: &NodeFaults,
+    runner: &Runner,
 ) {
     if reports.reader.simulated {
         return;
@@ -70,8 +74,14 @@ pub(crate) fn spawn(
         meter: reports.volume_meter.clone(),
         data_dir: data_dir.to_owned(),
         reporter,
+        faults: faults.clone(),
+        warned_at: BTreeMap::new(),
     };
-    spawner.spawn_until("volume_space", shutdown, |task| monitor.run(task));
+    let (reader, meter, data_dir) = (monitor.reader.clone(), monitor.meter.clone(), monitor.data_dir.clone());
+    runner.spawn_server("volume_meter", move |_| async move {
+        meter.run(&data_dir, reader.local.node, &reader.snapshots, &*reader.clock).await;
+    });
+    runner.spawn("volume_space", monitor);
 }
 
 struct SpaceMonitor {
@@ -79,30 +89,28 @@ struct SpaceMonitor {
     meter: VolumeMeter,
     data_dir: PathBuf,
     reporter: Arc<dyn Reporter>,
+    faults: NodeFaults,
+    warned_at: BTreeMap<String, Instant>,
+}
+
+impl Task for SpaceMonitor {
+    const RETRY: Backoff = Backoff::new(JOIN_INTERVAL, INTERVAL);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let has_joined = self.reader.snapshots.borrow().node_by_id(self.reader.local.node).is_some();
+        let without_room = list_claims(&self.reader.snapshots.borrow(), &self.meter.without_room_for_copy());
+        self.faults.set(NodeFault::RestoreSpaceLacking, without_room);
+        let reported = self.report().await;
+        let mut warned_at = std::mem::take(&mut self.warned_at);
+        let warned = self.warn_of_failures(&mut warned_at).await;
+        self.warned_at = warned_at;
+        reported.and(warned).map_err(|error| chain(&*error))?;
+        Ok(Next::After(if has_joined { INTERVAL } else { JOIN_INTERVAL }))
+    }
 }
 
 impl SpaceMonitor {
-    async fn run(self, task: TaskHandle) {
-        let MetricsReader { local, snapshots, clock, .. } = &self.reader;
-        let reporting = async {
-            let mut warned_at = BTreeMap::new();
-            loop {
-                let has_joined = snapshots.borrow().node_by_id(local.node).is_some();
-                let reported = self.report().await;
-                let warned = self.warn_of_failures(&mut warned_at).await;
-                match reported.and(warned) {
-                    Ok(()) => task.succeeded(),
-                    Err(error) => task.failed(chain(&*error)),
-                }
-                tokio::time::sleep(if has_joined { INTERVAL } else { JOIN_INTERVAL }).await;
-            }
-        };
-        tokio::select! {
-            () = self.meter.run(&self.data_dir, local.node, snapshots, &**clock) => {}
-            () = reporting => {}
-        }
-    }
-
     /// Records an event for each claim whose volume cannot be measured, unless `warned_at` has a recent one.
     async fn warn_of_failures(
         &self,
@@ -142,6 +150,16 @@ impl SpaceMonitor {
         let updates = reports.into_iter().take(MAX_UPDATES).map(StatusUpdate::VolumeSpace).collect();
         self.reporter.report(updates).await.map_err(|error| error.0)
     }
+}
+
+/// Returns the claims of volumes as the message of a fault lists them, or `None` if there are none.
+fn list_claims(snapshot: &Snapshot, volumes: &[String]) -> Option<String> {
+    let claim_of = |volume: &String| {
+        let claim = snapshot.find(&PERSISTENTVOLUMES, None, volume)?.object.as_volume().claim_ref();
+        Some(format!("{}/{}", claim.namespace()?, claim.name()?))
+    };
+    let claims: Vec<String> = volumes.iter().filter_map(claim_of).take(MAX_LISTED_CLAIMS).collect();
+    (!claims.is_empty()).then(|| claims.join(" "))
 }
 
 /// Returns the event that a volume cannot be measured, if it has a claim.

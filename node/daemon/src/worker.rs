@@ -18,10 +18,8 @@ use quorate_proto::{
     kv::{key::Key, txn::Document},
     rpc::cluster_status::MemberState,
 };
-use quorate_upgrade::{
-    installer::{self, Installer},
-    service::UpgradeService,
-};
+use quorate_task::Runner;
+use quorate_upgrade::{installer::Installer, service::UpgradeService};
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -33,7 +31,6 @@ use crate::{
     metrics::reports::NodeReports,
     node::{NodeDeps, StartError, pod_host::PodHost},
     server::worker_services::WorkerServices,
-    task::Spawner,
     volume_usage,
 };
 
@@ -83,11 +80,11 @@ impl Worker {
         shutdown: &CancellationToken,
     ) -> Result<Self, StartError> {
         let (own, links) = (deps.local.node, Arc::clone(&deps.links));
-        let spawner = &Spawner::new(tasks, &deps.task_registry);
+        let runner = &Runner::new(tasks, &deps.task_registry, shutdown);
         let copy = LocalCopy::load(storage.clone());
         let (views, snapshots) = watch::channel(Arc::new(copy.snapshot().clone()));
         let (member, upstream) = watch::channel(None);
-        let (member_state, rejected) = member_state::spawn(own, snapshots.clone(), spawner, shutdown);
+        let (member_state, rejected) = member_state::spawn(own, snapshots.clone(), runner);
         let client = MemberClient::new(
             Arc::clone(&links),
             upstream.clone(),
@@ -96,25 +93,19 @@ impl Worker {
             Arc::clone(&deps.clock),
         );
         let client = Arc::new(client);
-        let host = PodHost::new(
-            &deps,
-            snapshots.clone(),
-            upstream.clone(),
-            Arc::new(ViewStore(snapshots.clone())),
-            spawner,
-            shutdown,
-        );
+        let host =
+            PodHost::new(&deps, snapshots.clone(), upstream.clone(), Arc::new(ViewStore(snapshots.clone())), runner);
         let (agent, images, metrics) = (Arc::clone(&host.agent), host.images.clone(), host.metrics.clone());
-        let reports = NodeReports::new(metrics.clone(), None, spawner.registry.clone(), Arc::clone(&deps.clock));
+        let reports = NodeReports::new(metrics.clone(), None, runner.registry.clone(), Arc::clone(&deps.clock));
         let (local, cluster, simulated) = (deps.local.clone(), deps.settings.cluster_id, deps.simulated);
         let upgrades = UpgradeService::new(local.node, local.version, Arc::clone(&links), deps.upgrades.clone(), None);
         let self_test = host.self_test.clone();
         let outcomes = deps.pod_network.is_some().then(|| self_test.settled());
         if let Some(installer) = Installer::new(&upgrades, cluster, snapshots.clone(), upstream.clone(), outcomes) {
-            spawner.spawn_until(installer::TASK_NAME, shutdown, |task| installer.run(task));
+            installer.spawn(runner);
         }
         if let Some(data_dir) = &deps.data_dir {
-            volume_usage::spawn(&reports, data_dir, Arc::clone(&client) as _, spawner, shutdown);
+            volume_usage::spawn(&reports, data_dir, Arc::clone(&client) as _, &deps.faults, runner);
         }
         let volume_host = Arc::clone(&host.volume_host);
         let calls = VolumeCalls::for_worker(Arc::clone(&links), upstream.clone());
@@ -130,8 +121,9 @@ impl Worker {
             member,
             routes: routes.clone(),
             saved_at: tokio::time::Instant::now(),
+            backoff: subscription::BACKOFF,
         };
-        spawner.spawn("subscription", |task| subscription.run(task, shutdown.clone()));
+        runner.spawn("subscription", subscription);
         let limited = crate::server::limited_api::LimitedApi {
             local,
             cluster,
@@ -141,7 +133,7 @@ impl Worker {
             member_state: member_state.clone(),
             links,
             self_test,
-            task_registry: spawner.registry.clone(),
+            task_registry: runner.registry.clone(),
         };
         let services = WorkerServices {
             limited,

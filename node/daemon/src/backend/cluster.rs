@@ -34,9 +34,9 @@ use quorate_proto::{
         image::{ImageRequest, ImageResponse},
         problem::Problem,
     },
-    task_health::TaskRegistry,
 };
 use quorate_raft::{Status, Store};
+use quorate_task::TaskRegistry;
 use quorate_upgrade::service::UpgradeService;
 use tokio::sync::{OnceCell, watch};
 
@@ -245,6 +245,16 @@ impl ClusterBackend for NodeClusterBackend {
         if let Some(message) = self.faults.message(NodeFault::DiskFailed) {
             cluster_status::add_own_disk_failure(&mut overview, &message);
         }
+        // If the store is on the same disk, the condition cannot be written.
+        let fault = NodeFault::VolumeDiskFailing;
+        let is_stored = snapshot.node_by_id(self.own).is_some_and(|node| fault.message(&node.object).is_some());
+        if let Some(message) = self.faults.message(fault).filter(|_| !is_stored) {
+            let (node, reason) = (self.name.clone(), fault.condition_type().to_owned());
+            cluster_status::add_node_alarm(
+                &mut overview,
+                NodeAlarm { message: format!("{node}: {message}"), node, reason },
+            );
+        }
         task_status::add_local(&mut overview, &self.task_registry);
         let because = |error: serde_json::Error| {
             ApiError::new(Reason::Internal, "failed to encode the cluster status", error.to_string())
@@ -271,8 +281,12 @@ impl ClusterBackend for NodeClusterBackend {
         let health: ClusterHealth = serde_json::from_slice(&self.overview(false).await?.0).map_err(internal)?;
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let encoded = match node {
-            Some(name) => serde_json::to_vec(&self.loss_predictor.node(name, &snapshot, &health, &*self.clock).await?),
-            None => serde_json::to_vec(&self.loss_predictor.summary(&snapshot, &health, &*self.clock).await),
+            Some(name) => serde_json::to_vec(
+                &self.loss_predictor.node(name, &snapshot, &health, &*self.clock, &*self.random).await?,
+            ),
+            None => {
+                serde_json::to_vec(&self.loss_predictor.summary(&snapshot, &health, &*self.clock, &*self.random).await)
+            }
         };
         Ok(Document(encoded.map_err(internal)?.into()))
     }
@@ -446,8 +460,10 @@ mod tests {
     #[tokio::test]
     async fn overview_shows_the_tasks_of_the_responding_node() {
         let alone = SingleNode::start().await;
-        let task = alone.task_registry.register("example");
-        task.failed("the disk is full");
+        let runner = quorate_task::Runner { registry: alone.task_registry.clone(), ..Default::default() };
+        runner.spawn_server("example", async |pass| pass.failed_permanently("the disk is full"));
+        runner.tracker.close();
+        runner.tracker.wait().await;
         let mut responses =
             alone.node.services.api.handle(Caller::local("ada"), Request::Overview { forwarded: false });
         let Some(Response::Overview(document)) = within(responses.next()).await else { panic!() };

@@ -3,21 +3,18 @@
 //! The host reaches cluster IPs and pod addresses like any pod does, so a plain socket suffices.
 
 use std::{
-    future::ready,
     io,
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
 };
 
-use futures_util::StreamExt as _;
-use quorate_apiserver::{Connection, Destination, Security};
+use quorate_apiserver::{Connection, Destination, Security, tolerate_missing_close};
 use quorate_http::dial::{self, AddressPolicy};
 use quorate_mesh::{Credentials, connect_outbound};
 use quorate_objects::identity::FRONT_PROXY_NAME;
 use quorate_proto::address_scope::{LoopbackAccess, check_destination};
 use tokio::net::TcpStream;
-use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::cluster::NodeClusterBackend;
 use crate::cluster_config::ClusterSettings;
@@ -70,17 +67,6 @@ fn is_in_cluster_network(host: &str, settings: &ClusterSettings) -> bool {
         }
         Err(_) => false,
     }
-}
-
-/// Treats the end of a TLS stream without a `close_notify` as a normal end.
-///
-/// Servers such as Python's end a response that way, which Go clients accept. HTTP still detects the
-/// truncation of a body whose length is declared.
-pub(crate) fn tolerate_missing_close(stream: impl Connection + 'static) -> Pin<Box<dyn Connection>> {
-    let (reader, writer) = tokio::io::split(stream);
-    let is_closed = |error: &io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
-    let chunks = ReaderStream::new(reader).take_while(move |chunk| ready(!chunk.as_ref().is_err_and(is_closed)));
-    Box::pin(tokio::io::join(StreamReader::new(chunks), writer))
 }
 
 #[cfg(test)]

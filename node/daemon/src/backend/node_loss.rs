@@ -5,12 +5,20 @@
 
 use std::time::Duration;
 
-use quorate_control::node_loss::{keeps_quorum, predict, summarize};
-use quorate_objects::{kinds::NODES, snapshot::Snapshot};
+use quorate_control::{
+    ReconcileContext,
+    node_loss::{keeps_quorum, predict, summarize},
+};
+use quorate_objects::{
+    backstop::{self, Component},
+    kinds::NODES,
+    snapshot::Snapshot,
+};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::{Clock, Instant},
     error::{ApiError, Reason},
+    random::Random,
     rpc::{
         cluster_status::ClusterHealth,
         node_loss::{LossSummary, NodeLoss},
@@ -38,7 +46,13 @@ struct CachedSummary {
 
 impl LossPredictor {
     /// Returns a recent verdict on all nodes.
-    pub(crate) async fn summary(&self, snapshot: &Snapshot, health: &ClusterHealth, clock: &dyn Clock) -> LossSummary {
+    pub(crate) async fn summary(
+        &self,
+        snapshot: &Snapshot,
+        health: &ClusterHealth,
+        clock: &dyn Clock,
+        random: &dyn Random,
+    ) -> LossSummary {
         if health.tolerates.is_none() {
             return LossSummary { survives: None, message: "not predicted without a quorum".to_owned() };
         }
@@ -48,7 +62,8 @@ impl LossPredictor {
         if let Some(cached) = latest.as_ref().filter(is_current) {
             return cached.summary.clone();
         }
-        let summary = offload(|| summarize(snapshot, |node| keeps_quorum(health, node), clock.wall()));
+        let summary = rehearse(|| summarize(snapshot, |node| keeps_quorum(health, node), &context(clock, random)))
+            .unwrap_or_else(|| LossSummary { survives: None, message: "not predicted in safe mode".to_owned() });
         let finished = clock.now();
         let expires = finished + MIN_LIFETIME.max(finished.since(started) * LIFETIME_PER_COST);
         *latest = Some(CachedSummary { summary: summary.clone(), tolerates: health.tolerates, expires });
@@ -62,12 +77,26 @@ impl LossPredictor {
         snapshot: &Snapshot,
         health: &ClusterHealth,
         clock: &dyn Clock,
+        random: &dyn Random,
     ) -> Result<NodeLoss, ApiError> {
+        let what = format!("failed to predict the loss of node/{name:.253}");
         let Some(node) = snapshot.find(&NODES, None, name) else {
-            let what = format!("failed to predict the loss of node/{name:.253}");
             return Err(ApiError::new(Reason::NotFound, what, "there is no such node").hint("run `quorate get nodes`"));
         };
         let _turn = self.latest.lock().await;
-        Ok(offload(|| predict(snapshot, node, keeps_quorum(health, name), clock.wall())))
+        rehearse(|| predict(snapshot, node, keeps_quorum(health, name), &context(clock, random))).ok_or_else(|| {
+            ApiError::new(Reason::Unavailable, what, "safe mode pauses the controllers or the scheduler on this node")
+                .hint("run `quorate problems`")
+        })
     }
+}
+
+/// Runs a prediction as work of the controllers and the scheduler. Returns `None` while safe mode pauses either.
+fn rehearse<T>(prediction: impl FnOnce() -> T) -> Option<T> {
+    offload(|| backstop::run_pass(Component::Controllers, || backstop::run_pass(Component::Scheduler, prediction)))
+        .flatten()
+}
+
+fn context<'a>(clock: &dyn Clock, random: &'a dyn Random) -> ReconcileContext<'a> {
+    ReconcileContext { now: clock.now(), wall: clock.wall(), is_wall_confirmed: true, random }
 }

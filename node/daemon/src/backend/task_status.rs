@@ -11,8 +11,8 @@ use quorate_proto::{
     error::chain,
     ids::NodeId,
     rpc::cluster_status::{ClusterHealth, TaskStatus},
-    task_health::TaskRegistry,
 };
+use quorate_task::TaskRegistry;
 
 use crate::peer::api_call;
 

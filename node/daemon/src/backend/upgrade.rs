@@ -12,12 +12,13 @@ use quorate_proto::{
     },
     rpc::{
         Response,
-        upgrade::{StartUpgrade, UpgradeRequest, UpgradeStatus},
+        upgrade::{SignedChecksums, StartUpgrade, UpgradeRequest, UpgradeStatus},
     },
 };
 use quorate_upgrade::{
     commands::{self, Context},
     progress::{self, NodeFacts},
+    trust::TrustedKeys,
 };
 
 use super::cluster::NodeClusterBackend;
@@ -33,19 +34,39 @@ impl NodeClusterBackend {
                 return self.upgrades.upload(sha256, size, offset, chunk).await.map(Response::Uploaded);
             }
             UpgradeRequest::Status => self.upgrade_status().await?,
-            UpgradeRequest::Start(start) if start.dry_run => self.check_upgrade(&start).await?,
-            UpgradeRequest::Start(start) => {
-                let id = self.new_upgrade_id();
-                self.change_upgrade(|context| commands::start(context, &start, id.clone())).await?
+            UpgradeRequest::Start(start) => self.start_upgrade(&start, None).await?,
+            UpgradeRequest::StartSigned(start, signed) => self.start_upgrade(&start, Some(&signed)).await?,
+            UpgradeRequest::Trust(keys) => {
+                self.commit(|snapshot| TrustedKeys::replace(snapshot, &keys)).await?;
+                self.upgrade_status().await?
             }
-            UpgradeRequest::Abort => self.change_upgrade(commands::abort).await?,
-            UpgradeRequest::Rollback => self.change_upgrade(commands::rollback).await?,
-            UpgradeRequest::Finalize => self.change_upgrade(commands::finalize).await?,
+            UpgradeRequest::Abort => self.change_upgrade(|_, context| commands::abort(context)).await?,
+            UpgradeRequest::Rollback => self.change_upgrade(|_, context| commands::rollback(context)).await?,
+            UpgradeRequest::Finalize => self.change_upgrade(|_, context| commands::finalize(context)).await?,
         };
         let json = serde_json::to_vec(&status).map_err(|error| {
             ApiError::new(Reason::Internal, "failed to encode the upgrade's status", error.to_string())
         })?;
         Ok(Response::Upgrade(Document(json.into())))
+    }
+
+    async fn start_upgrade(
+        &self,
+        start: &StartUpgrade,
+        signed: Option<&SignedChecksums>,
+    ) -> Result<UpgradeStatus, ApiError> {
+        let id = self.new_upgrade_id();
+        let command = |snapshot: &Snapshot, context: &Context<'_>| {
+            TrustedKeys::read(snapshot)?.check(&start.packages, signed)?;
+            commands::start(context, start, id.clone())
+        };
+        if !start.dry_run {
+            return self.change_upgrade(command).await;
+        }
+        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
+        let upgrade = self.decide_upgrade(&snapshot, &nodes, command)?;
+        Ok(UpgradeStatus { resumes: upgrade.id != id, ..progress::status(&upgrade, &nodes) })
     }
 
     fn new_upgrade_id(&self) -> String {
@@ -58,32 +79,27 @@ impl NodeClusterBackend {
             Ok(Ok(snapshot)) => (snapshot, false),
             _ => (self.objects.latest(), true),
         };
+        let trusted_keys = TrustedKeys::read(&snapshot)?.keys;
         let Some(upgrade) = Upgrade::read(&snapshot)? else {
-            return Ok(UpgradeStatus { stale, ..UpgradeStatus::default() });
+            return Ok(UpgradeStatus { stale, trusted_keys, ..UpgradeStatus::default() });
         };
         let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
-        Ok(UpgradeStatus { stale, ..progress::status(&upgrade, &nodes) })
-    }
-
-    /// Returns the status with which an upgrade would start.
-    async fn check_upgrade(&self, start: &StartUpgrade) -> Result<UpgradeStatus, ApiError> {
-        let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
-        let id = self.new_upgrade_id();
-        let upgrade = self.decide_upgrade(&snapshot, &nodes, |context| commands::start(context, start, id.clone()))?;
-        Ok(UpgradeStatus { resumes: upgrade.id != id, ..progress::status(&upgrade, &nodes) })
+        Ok(UpgradeStatus { stale, trusted_keys, ..progress::status(&upgrade, &nodes) })
     }
 
     /// Commits the record that a command results in, and returns its status.
     async fn change_upgrade(
         &self,
-        command: impl Fn(&Context<'_>) -> Result<Upgrade, ApiError> + Send + Sync,
+        command: impl Fn(&Snapshot, &Context<'_>) -> Result<Upgrade, ApiError> + Send + Sync,
     ) -> Result<UpgradeStatus, ApiError> {
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
         let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
         let plan = |snapshot: &Snapshot| {
             let upgrade = self.decide_upgrade(snapshot, &nodes, &command)?;
-            if Upgrade::read(snapshot)?.as_ref() == Some(&upgrade) { Ok(Txn::new()) } else { upgrade.write(snapshot) }
+            if Upgrade::read(snapshot)?.as_ref() == Some(&upgrade) {
+                return Ok(Txn::new());
+            }
+            TrustedKeys::expect_unchanged(snapshot, upgrade.write(snapshot)?)
         };
         self.commit(plan).await?;
         let upgrade = Upgrade::read(&self.objects.latest())?;
@@ -94,10 +110,10 @@ impl NodeClusterBackend {
         &self,
         snapshot: &Snapshot,
         nodes: &[NodeFacts],
-        command: impl FnOnce(&Context<'_>) -> Result<Upgrade, ApiError>,
+        command: impl FnOnce(&Snapshot, &Context<'_>) -> Result<Upgrade, ApiError>,
     ) -> Result<Upgrade, ApiError> {
         let current = Upgrade::read(snapshot)?;
         let is_rotating = KeyState::read(snapshot)?.rotation.is_some();
-        command(&Context { cluster: self.cluster, current: current.as_ref(), nodes, is_rotating })
+        command(snapshot, &Context { cluster: self.cluster, current: current.as_ref(), nodes, is_rotating })
     }
 }

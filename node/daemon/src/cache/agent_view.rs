@@ -12,14 +12,11 @@
 use std::sync::Arc;
 
 use quorate_objects::snapshot::Snapshot;
-use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState, task_health::TaskHandle};
+use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, either_changed};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-use crate::{
-    cache::Snapshots,
-    task::{OnChange, either_changed},
-};
+use crate::cache::Snapshots;
 
 /// Returns the snapshot that the agent of node `own` sees.
 fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) -> Arc<Snapshot> {
@@ -37,27 +34,29 @@ fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) ->
     Arc::new(without)
 }
 
-/// Publishes the agent's view after each change, until `shutdown` is cancelled.
-pub(crate) async fn run(
-    own: String,
-    mut snapshots: Snapshots,
-    mut member_state: watch::Receiver<MemberState>,
-    agent: watch::Sender<Arc<Snapshot>>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(either_changed(&mut snapshots, &mut member_state)).await {
-        let now = *member_state.borrow_and_update();
-        agent.send_replace(agent_view(&own, &snapshots.borrow_and_update(), now));
-        task.succeeded();
+/// Publishes the agent's view after each change.
+pub(crate) struct AgentView {
+    pub(crate) own: String,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) member_state: watch::Receiver<MemberState>,
+    pub(crate) agent: watch::Sender<Arc<Snapshot>>,
+}
+
+impl Task for AgentView {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        either_changed(&mut self.snapshots, &mut self.member_state).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let member_state = *self.member_state.borrow_and_update();
+        self.agent.send_replace(agent_view(&self.own, &self.snapshots.borrow_and_update(), member_state));
+        Ok(Next::OnWork)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::PODS;
-    use quorate_objects::object::Object;
+    use quorate_objects::{kinds::PODS, object::Object};
     use quorate_proto::kv::txn::Txn;
     use serde_json::json;
 

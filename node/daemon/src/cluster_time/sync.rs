@@ -17,9 +17,9 @@ use quorate_proto::{
     codec::cap,
     error::chain,
     ids::NodeId,
-    task_health::TaskHandle,
 };
 use quorate_raft::{Member, Status};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -96,68 +96,122 @@ pub(crate) struct ClockSync {
     pub directory: PathBuf,
 }
 
-impl ClockSync {
-    /// Runs until it is dropped.
-    pub(crate) async fn run(self, task: TaskHandle) {
-        let (answers, poll_now) = (watch::Sender::new(Answers::default()), Notify::new());
-        tokio::join!(self.keep_deciding(&answers, &poll_now, &task), self.keep_polling(&answers, &poll_now));
+struct Decider {
+    sync: Arc<ClockSync>,
+    answers: watch::Receiver<Answers>,
+    poll_now: Arc<Notify>,
+    peers: watch::Receiver<Peers>,
+    upstream: Option<Upstream>,
+    started: Instant,
+    previous_problem: Option<Problem>,
+    step_proposed_at: Option<Instant>,
+    saved: Option<Timestamp>,
+    save_retry_at: Option<Instant>,
+}
+
+impl Task for Decider {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        let upstream_changed = OptionFuture::from(self.upstream.as_mut().map(watch::Receiver::changed));
+        tokio::select! {
+            Ok(()) = self.peers.changed() => {
+                if !is_settled(self.sync.clock.state().verdict) {
+                    self.poll_now.notify_one();
+                }
+            }
+            Some(Ok(())) = upstream_changed => self.poll_now.notify_one(),
+            changed = self.answers.changed() => changed?,
+        }
+        Ok(())
     }
 
-    async fn keep_deciding(&self, answers: &watch::Sender<Answers>, poll_now: &Notify, task: &TaskHandle) {
-        let (mut peers, mut answers) = (self.peers.clone(), answers.subscribe());
-        let mut upstream = match &self.sources {
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let (sync, clock) = (&self.sync, &self.sync.clock);
+        let known = Arc::clone(&self.peers.borrow_and_update());
+        let answered = self.answers.borrow_and_update().clone();
+        let proposed = sync.decide(&known, &answered, self.started);
+        // An outdated reading and a new one can form a majority that never existed. So before a
+        // confirmed time is given up, every peer is asked again.
+        self.step_proposed_at = clock.would_step(proposed).then(|| self.step_proposed_at.unwrap_or(clock.now()));
+        match self.step_proposed_at {
+            Some(proposed_at) if answered.polled_at <= proposed_at => self.poll_now.notify_one(),
+            _ => {
+                clock.adopt(proposed);
+                self.step_proposed_at = None;
+            }
+        }
+        let verdict = clock.state().verdict;
+        if sync.report(&mut self.previous_problem, verdict.problem) {
+            // The other clocks may have been set at the same moment.
+            self.poll_now.notify_one();
+        }
+
+        let (time, now) = (clock.certain_time(), clock.now());
+        let is_save_due = last_known::is_due(self.saved, time, verdict.quality == TimeQuality::Confirmed);
+        if is_save_due && self.save_retry_at.is_some_and(|retry_at| now < retry_at) {
+            pass.inconclusive();
+        } else if is_save_due {
+            match offload(|| last_known::save(&sync.directory, time)) {
+                Ok(saved) => self.saved = Some(saved),
+                Err(error) => {
+                    self.save_retry_at = Some(now + SAVE_RETRY_DELAY);
+                    pass.failed(format!("failed to save the time in the data directory: {error}"));
+                }
+            }
+        }
+        Ok(Next::After(DECISION_INTERVAL))
+    }
+}
+
+struct Poller {
+    sync: Arc<ClockSync>,
+    answers: watch::Sender<Answers>,
+    poll_now: Arc<Notify>,
+}
+
+impl Task for Poller {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.poll_now.notified().await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { sync, answers, .. } = &*self;
+        let (sources, began) = (sync.current_sources(), sync.clock.now());
+        join_all(sources.iter().map(|source| sync.poll(source.id, answers))).await;
+        answers.send_modify(|answers| {
+            answers.by_node.retain(|node, _| sources.iter().any(|source| source.id == *node));
+            answers.polled_at = began;
+        });
+        sleep(MIN_POLL_INTERVAL).await;
+        let is_worker = matches!(sync.sources, ClockSources::Upstream(_));
+        let may_rest = is_worker && is_settled(sync.clock.state().verdict);
+        Ok(Next::After(if may_rest { WORKER_POLL_INTERVAL } else { POLL_INTERVAL }))
+    }
+}
+
+impl ClockSync {
+    /// Starts the tasks that ask the peers for the time, and that decide which time to use.
+    pub(crate) fn spawn(self, runner: &Runner) {
+        let (sync, poll_now) = (Arc::new(self), Arc::new(Notify::new()));
+        let answers = watch::Sender::new(Answers::default());
+        let upstream = match &sync.sources {
             ClockSources::Upstream(upstream) => Some(upstream.clone()),
             ClockSources::Group { .. } => None,
         };
-        let (started, mut previous_problem) = (self.clock.now(), None);
-        let mut step_proposed_at: Option<Instant> = None;
-        let mut saved = last_known::read(&self.directory);
-        let mut retry_at: Option<Instant> = None;
-        loop {
-            let known = Arc::clone(&peers.borrow_and_update());
-            let answered = answers.borrow_and_update().clone();
-            let proposed = self.decide(&known, &answered, started);
-            // An outdated reading and a new one can form a majority that never existed. So before a
-            // confirmed time is given up, every peer is asked again.
-            step_proposed_at = self.clock.would_step(proposed).then(|| step_proposed_at.unwrap_or(self.clock.now()));
-            match step_proposed_at {
-                Some(proposed_at) if answered.polled_at <= proposed_at => poll_now.notify_one(),
-                _ => {
-                    self.clock.adopt(proposed);
-                    step_proposed_at = None;
-                }
-            }
-            let verdict = self.clock.state().verdict;
-            if self.report(&mut previous_problem, verdict.problem) {
-                // The other clocks may have been set at the same moment.
-                poll_now.notify_one();
-            }
-
-            let (time, now) = (self.clock.certain_time(), self.clock.now());
-            if !last_known::is_due(saved, time, verdict.quality == TimeQuality::Confirmed) {
-                task.succeeded();
-            } else if retry_at.is_none_or(|retry_at| now >= retry_at) {
-                match offload(|| last_known::save(&self.directory, time)) {
-                    Ok(next) => saved = Some(next),
-                    Err(error) => {
-                        retry_at = Some(now + SAVE_RETRY_DELAY);
-                        task.failed(format!("failed to save the time in the data directory: {error}"));
-                    }
-                }
-            }
-
-            let upstream_changed = OptionFuture::from(upstream.as_mut().map(watch::Receiver::changed));
-            tokio::select! {
-                Ok(()) = peers.changed() => {
-                    if !is_settled(verdict) {
-                        poll_now.notify_one();
-                    }
-                }
-                Some(Ok(())) = upstream_changed => poll_now.notify_one(),
-                Ok(()) = answers.changed() => {}
-                () = sleep(DECISION_INTERVAL) => {}
-            }
-        }
+        let decider = Decider {
+            answers: answers.subscribe(),
+            poll_now: Arc::clone(&poll_now),
+            peers: sync.peers.clone(),
+            upstream,
+            started: sync.clock.now(),
+            previous_problem: None,
+            step_proposed_at: None,
+            saved: last_known::read(&sync.directory),
+            save_retry_at: None,
+            sync: Arc::clone(&sync),
+        };
+        runner.spawn("clock", decider);
+        runner.spawn("clock_polls", Poller { sync, answers, poll_now });
     }
 
     /// Chooses the time from the current readings.
@@ -211,24 +265,6 @@ impl ClockSync {
         };
         sources.retain(|source| source.id != self.own);
         sources
-    }
-
-    async fn keep_polling(&self, answers: &watch::Sender<Answers>, poll_now: &Notify) {
-        loop {
-            let (sources, began) = (self.current_sources(), self.clock.now());
-            join_all(sources.iter().map(|source| self.poll(source.id, answers))).await;
-            answers.send_modify(|answers| {
-                answers.by_node.retain(|node, _| sources.iter().any(|source| source.id == *node));
-                answers.polled_at = began;
-            });
-            sleep(MIN_POLL_INTERVAL).await;
-            let is_worker = matches!(self.sources, ClockSources::Upstream(_));
-            let may_rest = is_worker && is_settled(self.clock.state().verdict);
-            tokio::select! {
-                () = poll_now.notified() => {}
-                () = sleep(if may_rest { WORKER_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
-            }
-        }
     }
 
     /// Asks a peer for the time. Failure is normal: the peer may be down, or run an earlier release.

@@ -7,18 +7,15 @@
 //! Invariant: a node reports itself removed only if its Node object existed and is gone, or if
 //! every reachable peer rejects it and one of them has reached at least its revision.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
-use quorate_objects::{object::Object, snapshot::Snapshot};
-use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState, task_health::TaskHandle};
+use quorate_objects::object::Object;
+use quorate_proto::{ids::NodeId, rpc::cluster_status::MemberState};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
-use crate::{
-    cache::Snapshots,
-    task::{OnChange, Spawner, either_changed},
-};
+use crate::cache::Snapshots;
 
 /// Time for which peers must keep rejecting this node before it accepts its removal. Another peer
 /// may not have responded yet.
@@ -43,30 +40,36 @@ fn derive_state(own: Option<&Object>, before: MemberState, rejected: bool) -> Me
 pub(crate) fn spawn(
     own: NodeId,
     snapshots: Snapshots,
-    spawner: &Spawner,
-    shutdown: &CancellationToken,
+    runner: &Runner,
 ) -> (watch::Receiver<MemberState>, watch::Sender<bool>) {
     let ((sender, member_state), (rejected, rejections)) = (watch::channel(MemberState::Member), watch::channel(false));
-    spawner.spawn("member_state", |task| run(own, snapshots, rejections, sender, task, shutdown.clone()));
+    runner.spawn(
+        "member_state",
+        StateTracker { own, snapshots, rejected: rejections, member_state: sender, is_known: false },
+    );
     (member_state, rejected)
 }
 
-/// Maintains the membership state until `shutdown` is cancelled. `rejected` is true while all
-/// reachable peers reject this node and one of them is up to date.
-async fn run(
+/// Maintains the membership state.
+struct StateTracker {
     own: NodeId,
-    mut snapshots: Snapshots,
-    mut rejected: watch::Receiver<bool>,
+    snapshots: Snapshots,
+    /// True while all reachable peers reject this node and one of them is up to date.
+    rejected: watch::Receiver<bool>,
     member_state: watch::Sender<MemberState>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let find = |snapshot: &Arc<Snapshot>| snapshot.node_by_id(own).map(|stored| stored.object.clone());
-    let mut known = false;
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(either_changed(&mut snapshots, &mut rejected)).await {
-        let object = find(&snapshots.borrow_and_update());
-        known |= object.is_some();
+    /// Whether the Node object has ever arrived.
+    is_known: bool,
+}
+
+impl Task for StateTracker {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        either_changed(&mut self.snapshots, &mut self.rejected).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { own, snapshots, rejected, member_state, is_known } = self;
+        let object = snapshots.borrow_and_update().node_by_id(*own).map(|stored| stored.object.clone());
+        *is_known |= object.is_some();
         let before = *member_state.borrow();
         let is_rejected = *rejected.borrow_and_update();
         // A second grace period could be interrupted, which would start the node's pods again.
@@ -79,11 +82,10 @@ async fn run(
                 REJECTION_GRACE
             };
             tokio::select! {
-                () = shutdown.cancelled() => return,
                 () = tokio::time::sleep(grace) => true,
-                _ = rejected.wait_for(|rejected| !rejected) => false,
+                _ = wait_until(&mut *rejected, |rejected| !rejected) => false,
                 _ = snapshots.changed() => {
-                    // Keep the change pending for the next iteration, because it may be the last
+                    // Keep the change pending for the next pass, because it may be the last
                     // one.
                     snapshots.mark_changed();
                     false
@@ -94,9 +96,8 @@ async fn run(
         // Until its Node object first arrives, the node trusts its local record that it is a
         // member.
         let now =
-            if known || confirmed { derive_state(object.as_ref(), before, confirmed) } else { MemberState::Member };
+            if *is_known || confirmed { derive_state(object.as_ref(), before, confirmed) } else { MemberState::Member };
         let changed = member_state.send_if_modified(|member_state| std::mem::replace(member_state, now) != now);
-        task.succeeded();
         match now {
             MemberState::Removed if changed => tracing::error!(
                 "this node was deleted from the cluster while running: its peers reject it, and its pods are \
@@ -107,12 +108,15 @@ async fn run(
             MemberState::Leaving if changed => tracing::info!("this node is leaving the cluster"),
             _ => {}
         }
+        Ok(Next::OnWork)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::NODES;
+    use std::sync::Arc;
+
+    use quorate_objects::{kinds::NODES, snapshot::Snapshot};
     use quorate_proto::{ids::ClusterId, kv::txn::Txn};
     use serde_json::json;
 
@@ -141,11 +145,9 @@ mod tests {
     /// state after each.
     async fn states_after(steps: Vec<(Option<Object>, bool, u64)>) -> Vec<MemberState> {
         let (snapshots, receiver) = watch::channel(snapshot(steps[0].0.as_ref()));
-        let (rejected, rejections) = watch::channel(steps[0].1);
-        let (member_state, state_rx) = watch::channel(MemberState::Member);
-        let stop = CancellationToken::new();
-        let tasks = tokio_util::task::TaskTracker::new();
-        tasks.spawn(run(NodeId(2), receiver, rejections, member_state, TaskHandle::default(), stop.clone()));
+        let runner = Runner::default();
+        let (state_rx, rejected) = spawn(NodeId(2), receiver, &runner);
+        rejected.send_replace(steps[0].1);
         let mut states = Vec::new();
         for (object, refuse, seconds) in steps {
             snapshots.send_replace(snapshot(object.as_ref()));
@@ -153,7 +155,7 @@ mod tests {
             tokio::time::sleep(Duration::from_secs(seconds)).await;
             states.push(*state_rx.borrow());
         }
-        stop.cancel();
+        runner.shutdown.cancel();
         states
     }
 

@@ -10,8 +10,8 @@ use prometheus_client::{
     metrics::{family::Family, gauge::Gauge},
     registry::Registry,
 };
-use quorate_ingress::secret_value;
 use quorate_mesh::WebCertificateInfo;
+use quorate_objects::secret::secret_value;
 use quorate_objects::{
     kinds::{INGRESSES, SECRETS},
     snapshot::Snapshot,

@@ -8,8 +8,9 @@ use procfs::{
 };
 use quorate_agent::MeasuredVolume;
 use quorate_objects::{kinds::APISERVICES, node_fault::NodeFault, snapshot::Snapshot};
-use quorate_proto::{clock::Timestamp, task_health::TaskRegistry};
+use quorate_proto::clock::Timestamp;
 use quorate_raft::Store;
+use quorate_task::TaskRegistry;
 
 use super::{
     backups, credentials,

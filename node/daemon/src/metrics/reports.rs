@@ -14,12 +14,11 @@ use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason, chain},
     ids::NodeId,
-    task_health::{TaskHandle, TaskRegistry},
 };
 use quorate_raft::Store;
+use quorate_task::{Next, Pass, PassResult, Task, TaskRegistry};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
-use tokio_util::sync::CancellationToken;
 
 use super::{
     MetricsReader, containers, daemon,
@@ -49,6 +48,27 @@ pub(crate) struct NodeReports {
     task_registry: TaskRegistry,
     clock: Arc<dyn Clock>,
     history: Arc<Mutex<History>>,
+}
+
+/// Samples the usage history.
+pub(crate) struct HistorySampler(pub(crate) NodeReports);
+
+impl Task for HistorySampler {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        // The first sample usually precedes the agent's start.
+        let has_agent = self.0.reader.agent.initialized();
+        match self.0.sample().await {
+            Ok(()) => {}
+            Err(error) if has_agent => pass.failed(chain(&*error)),
+            Err(error) => tracing::debug!(error = %chain(&*error), "sampled no pods"),
+        }
+        // All nodes sample in the same second of each step, so that their points add up.
+        let elapsed = self.0.clock.wall().as_second().rem_euclid(history::STEP.into()).unsigned_abs();
+        Ok(Next::After(Duration::from_secs(u64::from(history::STEP) + 1 - elapsed)))
+    }
 }
 
 impl NodeReports {
@@ -189,28 +209,6 @@ impl NodeReports {
         disks
             .map(|(path, disk)| json!({"path": path, "capacityBytes": disk.size, "availableBytes": disk.free}))
             .collect()
-    }
-
-    /// Samples the usage history until `shutdown` is cancelled.
-    pub(crate) async fn record_history(self, task: TaskHandle, shutdown: CancellationToken) {
-        let sampling = async {
-            loop {
-                let has_agent = self.reader.agent.initialized();
-                match self.sample().await {
-                    Ok(()) => task.succeeded(),
-                    Err(error) if has_agent => {
-                        tracing::debug!(error = %chain(&*error), "failed to sample the resource usage");
-                        task.failed(chain(&*error));
-                    }
-                    // The first sample usually precedes the agent's start.
-                    Err(error) => tracing::debug!(error = %chain(&*error), "sampled no pods"),
-                }
-                // All nodes sample in the same second of each step, so that their points add up.
-                let elapsed = self.clock.wall().as_second().rem_euclid(history::STEP.into()).unsigned_abs();
-                tokio::time::sleep(Duration::from_secs(u64::from(history::STEP) + 1 - elapsed)).await;
-            }
-        };
-        shutdown.run_until_cancelled(sampling).await;
     }
 
     async fn sample(&self) -> Result<(), Failure> {

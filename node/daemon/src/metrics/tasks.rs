@@ -32,36 +32,32 @@ pub(super) fn add(metrics: &mut Exposition, tasks: &[TaskHealth]) {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::time::Duration;
 
-    use quorate_proto::{task_health::TaskRegistry, testing::FakeClock};
+    use quorate_proto::clock::Timestamp;
 
     use super::*;
 
+    fn failing(name: &'static str) -> TaskHealth {
+        let failing_for = Some(Duration::ZERO);
+        TaskHealth { name, is_running: true, failing_for, last_success: None, error_count: 1, last_error: None }
+    }
+
     #[test]
     fn task_that_ended_with_a_permanent_failure_is_failing() {
-        let registry = TaskRegistry::new(Arc::new(FakeClock::default()));
-        registry.register("pod_tunnel").failed_permanently("the device is gone");
-
         let mut metrics = Exposition::default();
-        add(&mut metrics, &registry.list());
+        add(&mut metrics, &[TaskHealth { is_running: false, ..failing("pod_tunnel") }]);
         let text = metrics.encode().unwrap();
         assert!(text.contains(r#"quorate_task_failing{task="pod_tunnel"} 1.0"#), "{text}");
     }
 
     #[test]
     fn ended_task_keeps_only_its_error_count() {
-        let registry = TaskRegistry::new(Arc::new(FakeClock::default()));
-        let [recovered, failing, ended] = ["recovered", "failing", "ended"].map(|name| registry.register(name));
-        for task in [&recovered, &failing, &ended] {
-            task.failed("the disk is full");
-        }
-        recovered.succeeded();
-        ended.succeeded();
-        drop(ended);
-
+        let last_success = Some(Timestamp::from_second(1_800_000_000).unwrap());
+        let recovered = TaskHealth { failing_for: None, last_success, ..failing("recovered") };
+        let ended = TaskHealth { name: "ended", is_running: false, ..recovered.clone() };
         let mut metrics = Exposition::default();
-        add(&mut metrics, &registry.list());
+        add(&mut metrics, &[recovered, failing("failing"), ended]);
         let text = metrics.encode().unwrap();
         let mut samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
         samples.sort_unstable();

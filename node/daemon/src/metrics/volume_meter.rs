@@ -66,6 +66,8 @@ struct Entry {
     last: Option<Measurement>,
     /// The number of measurements in a row that have failed.
     failures: u32,
+    /// Whether a second copy, which a restore needs, did not fit on its disk at the last measurement.
+    lacks_room_for_copy: bool,
     /// Whether a request waits for the next measurement.
     is_requested: bool,
     is_running: bool,
@@ -120,6 +122,12 @@ impl VolumeMeter {
         let failing = entries.iter().filter(|(_, entry)| entry.failures >= PERSISTENT_FAILURES);
         let errors = failing.filter_map(|(volume, entry)| Some((volume, entry.last.as_ref()?.result.as_ref().err()?)));
         errors.map(|(volume, error)| (volume.clone(), chain(error))).collect()
+    }
+
+    /// Returns the volumes that could not be restored beside their data.
+    pub(crate) fn without_room_for_copy(&self) -> Vec<String> {
+        let entries = self.entries.borrow();
+        entries.iter().filter(|(_, entry)| entry.lacks_room_for_copy).map(|(volume, _)| volume.clone()).collect()
     }
 
     /// Measures the volumes of `node` when they are due. Never returns.
@@ -180,16 +188,26 @@ impl VolumeMeter {
         clock: &dyn Clock,
     ) {
         let started = clock.now();
-        let result = match (slot, place) {
+        let layout = Layout::new(data_dir);
+        let mut result = match (slot, place.clone()) {
             (Some(slot), _) => file_system_usage(&data_dir.join(DIRECTORY).join(MOUNTS).join(slot.to_string())).await,
             (None, Some(place)) => usage_in_place(place).await,
-            (None, None) => directory_usage(&Layout::new(data_dir), &volume).await,
+            (None, None) => directory_usage(&layout, &volume).await,
         };
+        let mut lacks_room_for_copy = false;
+        // A replicated volume has a problem of its own when it fills up.
+        if let (Ok(Some(bytes)), None) = (&result, slot) {
+            match layout.has_room_beside(place.as_ref(), *bytes).await {
+                Ok(has_room) => lacks_room_for_copy = !has_room,
+                Err(error) => result = Err(error),
+            }
+        }
         let ended = clock.now();
         self.entries.send_modify(|entries| {
             let entry = entries.entry(volume).or_default();
             entry.failures = if result.is_ok() { 0 } else { entry.failures.saturating_add(1) };
             entry.last = Some(Measurement { result, ended, took: ended.since(started) });
+            entry.lacks_room_for_copy = lacks_room_for_copy;
             entry.is_requested = false;
             entry.is_running = false;
         });

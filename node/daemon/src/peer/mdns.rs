@@ -19,13 +19,10 @@ use data_encoding::HEXLOWER;
 use mdns_sd::{IfKind, IfPredicate, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use quorate_mesh::Mesh;
 use quorate_peer::Upstream;
-use quorate_proto::{
-    ids::{ClusterId, NodeId},
-    task_health::TaskHandle,
-};
+use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_task::{Next, Pass, PassResult, Task, TaskError};
 use ring::digest;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::peer::local_addresses;
 
@@ -58,30 +55,33 @@ pub(crate) struct MdnsDiscovery {
     pub(crate) mesh: Mesh,
     /// Shows whether this node is cut off.
     pub(crate) upstream: Upstream,
+    /// Advertises this node, once it has started.
+    pub(crate) daemon: Option<ServiceDaemon>,
 }
 
-impl MdnsDiscovery {
-    /// Runs until `shutdown` is cancelled. Returns early on a machine without a network or without
-    /// multicast.
-    pub(crate) async fn run(mut self, task: TaskHandle, shutdown: CancellationToken) {
-        let Some(service) = service(self.cluster, self.mesh.node(), &self.addresses) else { return };
-        let daemon = match announce(service) {
-            Ok(daemon) => daemon,
-            Err(error) => {
-                tracing::warn!(%error, "failed to advertise this node by mDNS");
-                return task.failed(error);
+/// It ends at once on a machine without a network or without multicast.
+impl Task for MdnsDiscovery {
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let Some(service) = service(self.cluster, self.mesh.node(), &self.addresses) else { return Ok(Next::Done) };
+        let stopped = match announce(service) {
+            Ok(daemon) => {
+                self.daemon = Some(daemon.clone());
+                pass.serve(self.browse_while_leaderless(&daemon)).await.map_err(TaskError::new)
             }
+            Err(error) => Err(TaskError::new(error)),
         };
-        task.succeeded();
-        if let Some(Err(error)) = shutdown.run_until_cancelled(self.browse_while_leaderless(&daemon)).await {
-            tracing::warn!(%error, "mDNS peer discovery stopped");
-            task.failed(error);
-        }
-        if let Err(error) = daemon.shutdown() {
+        pass.report(stopped);
+        Ok(Next::Done)
+    }
+
+    async fn stop(&mut self) {
+        if let Some(Err(error)) = self.daemon.as_ref().map(ServiceDaemon::shutdown) {
             tracing::debug!(%error, "mDNS daemon had already stopped");
         }
     }
+}
 
+impl MdnsDiscovery {
     /// Browses for peers whenever there is no leader. Returns when the store stops.
     async fn browse_while_leaderless(&mut self, daemon: &ServiceDaemon) -> Result<(), mdns_sd::Error> {
         loop {

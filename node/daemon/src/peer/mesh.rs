@@ -5,7 +5,7 @@ mod allow_list;
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::future::join_all;
 use quorate_mesh::{Alpn, Mesh, Peers, WeakMesh};
 use quorate_objects::{
     kinds::NODES,
@@ -17,18 +17,17 @@ use quorate_peer::{
     self as peer, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority,
     Upstream, Writer,
 };
-use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, task_health::TaskHandle};
+use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision};
 use quorate_raft::Status;
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::{
     sync::{SetOnce, watch},
     time::timeout,
 };
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     cache::Snapshots,
     membership::{join_approval, registration},
-    task::{OnChange, either_changed},
 };
 
 /// Interval between address lookups while there is no leader.
@@ -128,19 +127,13 @@ impl PeerRecord {
     }
 }
 
-/// Syncs member addresses and removals from the Node objects to the mesh, and lets the mesh read
-/// the local revision.
-pub(crate) async fn sync_addresses(
-    mesh: Mesh,
-    mut snapshots: Snapshots,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
+/// Starts the task that syncs member addresses and removals from the Node objects to the mesh, and lets the
+/// mesh read the local revision.
+pub(crate) fn spawn_address_sync(mesh: Mesh, snapshots: Snapshots, runner: &Runner) {
     let newest = snapshots.clone();
     mesh.set_revision_source(move || newest.borrow().revision());
     let mut seen = Arc::<Snapshot>::default();
-    let mut passes = OnChange::new(&shutdown);
-    while passes.next_pass(snapshots.changed()).await {
+    runner.spawn_on_change("peer_addresses", snapshots, move |snapshots| {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());
         for change in snapshot.changes_since(&seen).filter(|change| NODES.matches_key(change.key)) {
             let (before, after) = (PeerRecord::read(change.before), PeerRecord::read(change.after));
@@ -163,8 +156,7 @@ pub(crate) async fn sync_addresses(
             }
         }
         seen = snapshot;
-        task.succeeded();
-    }
+    });
 }
 
 /// Returns whether a peer that rejects this node as a non-member has reached at least this node's
@@ -174,28 +166,31 @@ fn is_removal_confirmed(refused_by: &BTreeMap<NodeId, Revision>, own: Revision) 
     own > Revision::default() && refused_by.values().any(|known| *known >= own)
 }
 
-/// Publishes whether all reachable peers reject this node as a non-member, and at least one of them
-/// is up to date.
-pub(crate) async fn watch_rejections(
-    mesh: Mesh,
-    mut snapshots: Snapshots,
+/// Publishes whether all reachable peers reject this node as a non-member, and at least one of them is up to date.
+pub(crate) struct RejectionWatch {
+    by: watch::Receiver<BTreeMap<NodeId, Revision>>,
+    peers: watch::Receiver<Peers>,
+    snapshots: Snapshots,
     refused: watch::Sender<bool>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let (mut by, mut peers) = (mesh.rejected_by(), mesh.peers());
-    let mut doubted = false;
-    let mut passes = OnChange::new(&shutdown);
-    loop {
-        let changed = async {
-            tokio::select! {
-                changed = either_changed(&mut by, &mut peers) => changed,
-                changed = snapshots.changed() => changed,
-            }
-        };
-        if !passes.next_pass(changed).await {
-            return;
+    doubted: bool,
+}
+
+impl RejectionWatch {
+    pub(crate) fn new(mesh: &Mesh, snapshots: Snapshots, refused: watch::Sender<bool>) -> Self {
+        Self { by: mesh.rejected_by(), peers: mesh.peers(), snapshots, refused, doubted: false }
+    }
+}
+
+impl Task for RejectionWatch {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::select! {
+            changed = either_changed(&mut self.by, &mut self.peers) => changed,
+            changed = self.snapshots.changed() => Ok(changed?),
         }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { by, peers, snapshots, refused, doubted } = self;
         // The rejections may predate this task, and the mesh may not have its revision source yet.
         let own_revision = snapshots.borrow_and_update().revision();
         let any_up = peers.borrow_and_update().values().any(|peer| peer.is_up);
@@ -203,30 +198,27 @@ pub(crate) async fn watch_rejections(
         let all = !any_up && is_removal_confirmed(&refused_by, own_revision);
         refused.send_if_modified(|refused| std::mem::replace(refused, all) != all);
         let doubts = !any_up && !all && !refused_by.is_empty();
-        if doubts && !doubted {
+        if doubts && !*doubted {
             tracing::warn!(
                 "reachable peers do not recognize this node: either they have not seen its join yet, or it was \
                  deleted before it learned of the deletion; if it was deleted, run `quorate join TOKEN --fresh` \
                  here"
             );
         }
-        doubted = doubts;
-        task.succeeded();
+        *doubted = doubts;
+        Ok(Next::OnWork)
     }
 }
 
-/// Maintains a replica's allow list, and rediscovers peers whose addresses have changed.
-pub(crate) async fn maintain_peers(
+/// Starts the task that maintains a replica's allow list.
+pub(crate) fn spawn_allow_list(
     mesh: Mesh,
     links: Arc<dyn PeerTransport>,
-    (raft, upstream): (Option<watch::Receiver<Status>>, Upstream),
+    status: watch::Receiver<Status>,
     snapshots: Snapshots,
-    task: TaskHandle,
-    shutdown: CancellationToken,
+    runner: &Runner,
 ) {
-    let allow_list = OptionFuture::from(raft.map(|raft| allow_list::run(&mesh, &*links, raft, &snapshots)));
-    let lookups = look_up_peers(mesh.clone(), Arc::clone(&links), upstream, snapshots.clone(), task);
-    shutdown.run_until_cancelled(Box::pin(join(allow_list, lookups))).await;
+    runner.spawn_server("allow_list", |_| async move { allow_list::run(&mesh, &*links, status, &snapshots).await });
 }
 
 /// Queries every peer for the addresses of disconnected members while there is no leader.
@@ -235,23 +227,33 @@ pub(crate) async fn maintain_peers(
 /// through peers that know more. This also covers a node that has just joined, which the others
 /// know only by the address in its join request. An election among fully connected nodes sends no
 /// queries.
-async fn look_up_peers(
-    mesh: Mesh,
-    links: Arc<dyn PeerTransport>,
-    mut upstream: Upstream,
-    snapshots: Snapshots,
-    task: TaskHandle,
-) {
-    // There is nothing to do until the leader is lost.
-    task.succeeded();
-    while upstream.wait_for(Option::is_none).await.is_ok() {
+pub(crate) struct PeerLookup {
+    pub(crate) mesh: Mesh,
+    pub(crate) links: Arc<dyn PeerTransport>,
+    pub(crate) upstream: Upstream,
+    pub(crate) snapshots: Snapshots,
+}
+
+/// A peer that is down is expected here, so it does not fail a pass.
+impl Task for PeerLookup {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::time::sleep(LOOKUP_INTERVAL).await;
+        wait_until(&mut self.upstream, Option::is_none).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let Self { mesh, links, upstream, snapshots } = &*self;
+        if upstream.borrow().is_some() {
+            return Ok(Next::OnWork);
+        }
         let members: Vec<NodeId> = join_approval::peers(&snapshots.borrow()).iter().map(|peer| peer.node).collect();
         let peers = Arc::clone(&mesh.peers().borrow());
         let others = other_members(mesh.node(), &members, &peers);
         let sought = disconnected(&others, &peers);
         let called = if sought.is_empty() { &[][..] } else { &others[..] };
         let calls = called.iter().map(async |peer| {
-            let lookup = peer::call::<_, PeerAddresses>(&*links, *peer, StreamHeader::AddressLookup, &sought, cap::API);
+            let lookup =
+                peer::call::<_, PeerAddresses>(&**links, *peer, StreamHeader::AddressLookup, &sought, cap::API);
             match timeout(LOOKUP_TIMEOUT, lookup).await {
                 Ok(Ok(found)) => {
                     found.into_iter().for_each(|(node, addresses)| mesh.set_peer_reported_addresses(node, addresses));
@@ -261,33 +263,32 @@ async fn look_up_peers(
             }
         });
         join_all(calls).await;
-        // A peer that is down is expected here, so it does not fail the pass.
-        task.succeeded();
-        tokio::time::sleep(LOOKUP_INTERVAL).await;
+        Ok(Next::OnWork)
     }
 }
 
 /// Probes the operator-supplied seed addresses while there is no leader. Nodes that have all moved
 /// can thus find each other on networks without multicast.
-pub(crate) async fn probe_seeds(
-    mesh: Mesh,
-    seeds: Vec<String>,
-    mut upstream: Upstream,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    // There is nothing to do without seeds, or until the leader is lost.
-    task.succeeded();
-    while !seeds.is_empty() {
-        let leaderless = upstream.wait_for(Option::is_none);
-        if !matches!(shutdown.run_until_cancelled(leaderless).await, Some(Ok(_))) {
-            return;
+pub(crate) struct SeedProbe {
+    pub(crate) mesh: Mesh,
+    pub(crate) seeds: Vec<String>,
+    pub(crate) upstream: Upstream,
+}
+
+/// A seed that is down does not fail a pass. Its name may not even resolve meanwhile.
+impl Task for SeedProbe {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::time::sleep(SEED_PROBE_INTERVAL).await;
+        wait_until(&mut self.upstream, Option::is_none).await
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        if self.upstream.borrow().is_none() {
+            join_all(self.seeds.iter().map(|seed| self.mesh.probe_endpoint(seed))).await;
         }
-        let lookup = seeds.iter().map(|seed| mesh.probe_endpoint(seed));
-        shutdown.run_until_cancelled(join_all(lookup)).await;
-        // A seed that is down does not fail the pass. Its name may not even resolve meanwhile.
-        task.succeeded();
-        shutdown.run_until_cancelled(tokio::time::sleep(SEED_PROBE_INTERVAL)).await;
+        Ok(if self.seeds.is_empty() { Next::Done } else { Next::OnWork })
     }
 }
 

@@ -4,13 +4,13 @@
 use quorate_ingress::{
     acme::{DnsSettings, ExternalAccount},
     certificates::requests,
-    secret_value,
 };
 use quorate_mesh::ClientAuthorities;
 use quorate_objects::{
     diagnosis::Finding,
     kinds::{CONFIGMAPS, INGRESSES, SECRETS},
     object::Object,
+    secret::secret_value,
     settings::NAMESPACE,
     snapshot::Snapshot,
 };

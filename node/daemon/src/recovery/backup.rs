@@ -22,6 +22,10 @@ use std::{
     sync::Arc,
 };
 
+use quorate_backup::{
+    backup_error,
+    encryption::{self, DecryptionKey},
+};
 use quorate_fs::if_exists;
 use quorate_mesh::ClusterKey;
 use quorate_objects::{kinds::SECRETS, object::Object, snapshot::Snapshot};
@@ -49,7 +53,6 @@ use crate::{
     },
     peer::local_addresses,
     recovery::{
-        backup_encryption::{self, DecryptionKey},
         member_cleanup::{self, SuccessorNode},
         site_plan,
     },
@@ -96,7 +99,7 @@ impl OpenedSource<'_> {
     fn decrypted(&self) -> Result<Box<dyn Read + '_>, ApiError> {
         match self {
             Self::File { source, opened, on_read } => {
-                let decrypted = backup_encryption::decrypt(ObservedFile(opened, *on_read), source.key);
+                let decrypted = encryption::decrypt(ObservedFile(opened, *on_read), source.key);
                 decrypted.map_err(|error| error.to_api_error(&self.name(), NOT_RESTORED))
             }
             Self::Site(site) => Ok(Box::new(site.contents)),
@@ -143,14 +146,6 @@ pub struct RestoreReport {
     pub cluster: Option<ClusterId>,
     /// The old members' objects that will be cleaned up.
     pub cleanup: CleanupSummary,
-}
-
-/// Reads and verifies an entire unencrypted backup, and returns its summary.
-///
-/// # Errors
-/// Fails if the source is not a backup, or is truncated or corrupt.
-pub fn inspect(source: impl Read) -> Result<BackupSummary, BackupError> {
-    Backup::open(BufReader::new(source))?.objects(|_, _| {})
 }
 
 /// Creates a single-node cluster from a backup. With `dry_run`, only reports what a restore would
@@ -354,21 +349,6 @@ fn restore_error(reason: Reason, because: impl Into<String>) -> ApiError {
 
 fn data_dir_error(error: &DataDirError) -> ApiError {
     error.to_api_error(NOT_RESTORED)
-}
-
-/// Converts the error into an API error with a hint. `name` identifies the backup, and `what` is the
-/// summary line.
-#[must_use]
-pub fn backup_error(error: &BackupError, name: &str, what: &str) -> ApiError {
-    let hint = match error {
-        BackupError::Io(_) => "check the file and its disk",
-        BackupError::NotABackup => "create a backup with `quorate backup save FILE`",
-        BackupError::Version(_) | BackupError::NewerFormat(_) => {
-            "use a version of quorate that supports this format; see `quorate --version`"
-        }
-        _ => "use another copy, or an older backup",
-    };
-    ApiError::new(Reason::Invalid, what, format!("{name}: {}", chain(error))).hint(hint)
 }
 
 #[cfg(test)]

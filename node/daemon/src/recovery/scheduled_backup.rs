@@ -16,6 +16,11 @@ use std::{
 
 use futures_util::StreamExt as _;
 use nix::sys::statvfs::statvfs;
+use quorate_backup::{
+    encryption::EncryptionKey,
+    partial_file::{PARTIAL_PREFIX, PartialBackup},
+    schedule::{NAME, NAMESPACE, Schedule},
+};
 use quorate_fs::list_paths;
 use quorate_objects::{
     kinds::CONFIGMAPS,
@@ -25,20 +30,15 @@ use quorate_proto::{
     clock::{Clock, Timestamp, rfc3339},
     error::{ApiError, chain},
     ids::ClusterId,
-    kv::query::ReadConsistency,
-    task_health::TaskHandle,
+    kv::{query::ReadConsistency, txn::Revision},
 };
 use quorate_raft::{RESERVE, Store};
+use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use thiserror::Error;
-use tokio::{runtime::Handle, time::sleep};
+use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    backup_encryption::EncryptionKey,
-    backup_file::{PARTIAL_PREFIX, PartialBackup},
-    backup_schedule::{NAME, NAMESPACE, Schedule},
-    backup_stream,
-};
+use super::backup_stream;
 use crate::{cache::Snapshots, cluster_config::ClusterSettings, keys::sealer::SecretSealer};
 
 const EXTENSION: &str = ".backup.age";
@@ -67,57 +67,50 @@ enum RunError {
     Io(#[from] io::Error),
 }
 
-/// Saves the scheduled backups to `directory` until `shutdown` is cancelled.
-pub(crate) async fn run(
-    store: Store,
-    sealer: SecretSealer,
-    mut snapshots: Snapshots,
-    directory: PathBuf,
-    clock: Arc<dyn Clock>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    loop {
-        let (seen, schedule, cluster) = {
-            let snapshot = snapshots.borrow_and_update();
-            let stored = config_map(&snapshot);
-            let cluster = ClusterSettings::read(&snapshot).map(|settings| settings.cluster_id);
-            (stored.map(|stored| stored.modified), stored.map(|stored| Schedule::parse(&stored.object)), cluster)
-        };
-        let delay = match schedule.zip(cluster) {
-            None => {
-                task.succeeded();
-                None
-            }
-            Some((Err(error), _)) => {
-                tracing::error!(
-                    error = chain(&error),
-                    "scheduled backups are suspended: {NAMESPACE}/{NAME} is invalid"
-                );
-                task.failed(format!("{NAMESPACE}/{NAME} is invalid: {}", chain(&error)));
-                None
-            }
+/// Saves the scheduled backups to `directory`.
+pub(crate) struct ScheduledBackups {
+    pub(crate) store: Store,
+    pub(crate) sealer: SecretSealer,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) directory: PathBuf,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Interrupts a backup.
+    pub(crate) shutdown: CancellationToken,
+    /// The revision of the schedule in the last pass.
+    pub(crate) seen: Option<Revision>,
+}
+
+impl Task for ScheduledBackups {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+    /// The backup's thread holds the store until it has seen the interruption.
+    const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        wait_until(&mut self.snapshots, |snapshot| config_map(snapshot).map(|stored| stored.modified) != self.seen)
+            .await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
+        self.seen = config_map(&snapshot).map(|stored| stored.modified);
+        let schedule = config_map(&snapshot).map(|stored| Schedule::parse(&stored.object));
+        let cluster = ClusterSettings::read(&snapshot).map(|settings| settings.cluster_id);
+        drop(snapshot);
+        match schedule.zip(cluster) {
+            None => {}
+            Some((Err(error), _)) => pass.failed(format!("{NAMESPACE}/{NAME} is invalid: {}", chain(&error))),
             Some((Ok(schedule), cluster)) => {
                 let job = BackupJob {
-                    store: store.clone(),
-                    sealer: sealer.clone(),
-                    files: BackupFiles { directory: directory.clone(), cluster },
+                    store: self.store.clone(),
+                    sealer: self.sealer.clone(),
+                    files: BackupFiles { directory: self.directory.clone(), cluster },
                     schedule,
-                    shutdown: shutdown.clone(),
+                    shutdown: self.shutdown.clone(),
                 };
-                Some(job.run(clock.wall(), &task).await)
+                return Ok(Next::After(job.run(self.clock.wall(), pass).await));
             }
-        };
-        let changed = async {
-            let is_changed = |snapshot: &Arc<Snapshot>| config_map(snapshot).map(|stored| stored.modified) != seen;
-            snapshots.wait_for(is_changed).await.is_ok()
-        };
-        tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return,
-            is_open = changed => if !is_open { return },
-            () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
         }
+        Ok(Next::OnWork)
     }
 }
 
@@ -156,19 +149,16 @@ struct BackupJob {
 
 impl BackupJob {
     /// Saves a backup if one is due. Returns the delay until the next run.
-    async fn run(self, now: Timestamp, task: &TaskHandle) -> Duration {
+    async fn run(self, now: Timestamp, pass: &Pass) -> Duration {
         let (runtime, directory) = (Handle::current(), self.files.directory.clone());
         let retry_delay = self.schedule.every.min(RETRY_DELAY);
         let result = tokio::task::spawn_blocking(move || self.save_if_due(&runtime, now)).await;
         match result.unwrap_or(Err(RunError::Stopping)) {
-            Ok(delay) => {
-                task.succeeded();
-                return delay.min(MAX_SLEEP);
-            }
-            Err(RunError::Stopping) => {}
+            Ok(delay) => return delay.min(MAX_SLEEP),
+            Err(RunError::Stopping) => pass.inconclusive(),
             Err(error) => {
                 tracing::error!(error = chain(&error), directory = %directory.display(), "scheduled backup failed");
-                task.failed(format!("failed to save a backup in {}: {}", directory.display(), chain(&error)));
+                pass.failed(format!("failed to save a backup in {}: {}", directory.display(), chain(&error)));
             }
         }
         retry_delay

@@ -29,8 +29,8 @@ use quorate_proto::{
         query::ReadConsistency,
         txn::{Outcome, Txn},
     },
+    limits::backoff::Backoff,
     random::Random,
-    task_health::TaskHandle,
 };
 use quorate_storage::{
     in_place::HOST_PATH,
@@ -38,35 +38,27 @@ use quorate_storage::{
     replicated_volume::Slot,
     volume_operation::{HOLD, LOCK, Operation, Origin, create::Hold, markers},
 };
+use quorate_task::{Next, Pass, PassResult, Task};
 use quorate_volume::layout::Layout;
-use tokio_util::sync::CancellationToken;
-
-use crate::task::Periodic;
 
 /// Delay before retrying an adoption that failed or had to wait.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Adopts the orphaned volumes whose data is in `data_dir`. Returns when none remains or `shutdown`
-/// is cancelled.
-pub(crate) async fn run(
-    own: NodeId,
-    data_dir: PathBuf,
-    objects: impl ObjectStore,
-    random: Arc<dyn Random>,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let mut passes = Periodic::immediate(RETRY_DELAY, &shutdown);
-    while passes.next_pass().await {
-        match shutdown.run_until_cancelled(adopt_all(own, &data_dir, &objects, &*random)).await {
-            None => return,
-            Some(Ok(true)) => return task.succeeded(),
-            Some(Ok(false)) => task.succeeded(),
-            Some(Err(error)) => {
-                tracing::debug!(because = error.because, "failed to adopt volumes; retrying");
-                task.failed(error.because);
-            }
-        }
+/// Adopts the orphaned volumes whose data is in `data_dir`. It ends when none remains.
+pub(crate) struct VolumeAdoption<Objects> {
+    pub(crate) own: NodeId,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) objects: Objects,
+    pub(crate) random: Arc<dyn Random>,
+}
+
+impl<Objects: ObjectStore + 'static> Task for VolumeAdoption<Objects> {
+    const RETRY: Backoff = Backoff::fixed(RETRY_DELAY);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let is_complete = adopt_all(self.own, &self.data_dir, &self.objects, &*self.random).await?;
+        Ok(if is_complete { Next::Done } else { Next::After(RETRY_DELAY) })
     }
 }
 

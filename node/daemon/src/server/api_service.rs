@@ -4,59 +4,63 @@
 //! The listener has a free port, to which iptables redirects the Service's port. Without iptables,
 //! the node listens on the Service's port itself.
 
-use std::{net::SocketAddrV4, time::Duration};
+use std::{io, net::SocketAddrV4, time::Duration};
 
 use quorate_network::{ApiRedirect, NetworkChanges};
-use quorate_proto::{error::chain, task_health::TaskHandle};
+use quorate_proto::{error::chain, limits::backoff::Backoff};
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
 
 use crate::server::https;
 
 /// Interval for checking that the redirect still exists, because legacy iptables sends no notifications.
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Serves `service` until `shutdown` is cancelled. `serve` takes over each listener.
-pub(crate) async fn run(
+/// Serves the API at the address of its Service.
+pub(crate) struct ApiService<Serve> {
     service: SocketAddrV4,
-    serve: impl Fn(TcpListener),
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    let listen = |port| {
-        let listener = https::open(SocketAddrV4::new(*service.ip(), port).into())?;
-        let address = SocketAddrV4::new(*service.ip(), listener.local_addr()?.port());
-        serve(listener);
-        Ok::<_, std::io::Error>(address)
-    };
-    let target = match listen(0) {
-        Ok(target) => target,
-        Err(error) => {
-            tracing::warn!(%service, %error, "failed to listen, so pods on this node cannot reach the API");
-            task.failed(format!("failed to listen on {}: {error}", service.ip()));
-            // The fault lasts until the node restarts, and a task that has ended would not show it.
-            return shutdown.cancelled().await;
-        }
-    };
-    let (mut redirect, mut was_failing) = (ApiRedirect::default(), false);
-    let (changes, mut is_first) = (NetworkChanges::subscribe(), true);
-    while std::mem::take(&mut is_first) || shutdown.run_until_cancelled(changes.wait(POLL_INTERVAL)).await.is_some() {
-        let Some(Err(error)) = shutdown.run_until_cancelled(redirect.sync(service, target)).await else {
-            was_failing = false;
-            task.succeeded();
-            continue;
+    /// Takes over each listener.
+    serve: Serve,
+    /// The listener to which the address is redirected.
+    target: Option<SocketAddrV4>,
+    redirect: ApiRedirect,
+    changes: NetworkChanges,
+}
+
+impl<Serve: Fn(TcpListener)> ApiService<Serve> {
+    pub(crate) fn new(service: SocketAddrV4, serve: Serve) -> Self {
+        Self { service, serve, target: None, redirect: ApiRedirect::default(), changes: NetworkChanges::subscribe() }
+    }
+
+    fn listen(&self, port: u16) -> io::Result<SocketAddrV4> {
+        let listener = https::open(SocketAddrV4::new(*self.service.ip(), port).into())?;
+        let address = SocketAddrV4::new(*self.service.ip(), listener.local_addr()?.port());
+        (self.serve)(listener);
+        Ok(address)
+    }
+}
+
+impl<Serve: Fn(TcpListener) + Send + 'static> Task for ApiService<Serve> {
+    const RETRY: Backoff = Backoff::fixed(POLL_INTERVAL);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.changes.wait(POLL_INTERVAL).await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let service = self.service;
+        let target = match self.target {
+            Some(target) => target,
+            None => self.listen(0).map_err(|error| format!("failed to listen on {}: {error}", service.ip()))?,
         };
+        self.target = Some(target);
+        let Err(error) = self.redirect.sync(service, target).await else { return Ok(Next::OnWork) };
         let redirect_error = chain(&error);
-        match listen(service.port()) {
-            Ok(_) => {
-                return tracing::info!(%service, redirect_error, "listening on the API's service port without iptables");
-            }
-            Err(error) => {
-                task.failed(format!("failed to redirect {service} ({redirect_error}) or to listen on it: {error}"));
-                if !std::mem::replace(&mut was_failing, true) {
-                    tracing::warn!(%service, %error, redirect_error, "pods on this node cannot reach the API; install iptables");
-                }
-            }
-        }
+        self.listen(service.port()).map_err(|error| {
+            format!("failed to redirect {service} ({redirect_error}) or to listen on it: {error}; install iptables")
+        })?;
+        tracing::info!(%service, redirect_error, "listening on the API's service port without iptables");
+        Ok(Next::Done)
     }
 }

@@ -29,14 +29,13 @@ use quorate_apiserver::{AuditSink, BudgetPermit, ObjectStore as _, Party};
 use quorate_objects::{kinds::CONFIGMAPS, settings};
 use quorate_offload::blocking;
 use quorate_policy::security_settings::{self, AuditSettings, SecuritySettings};
-use quorate_proto::{
-    clock::Clock, kv::query::ReadConsistency, limits::log_throttle::Throttle, random::Random, task_health::TaskHandle,
-};
+use quorate_proto::{clock::Clock, kv::query::ReadConsistency, limits::backoff::Backoff, random::Random};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, TaskError};
 use tokio::{sync::Notify, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::{age::AgeClock, files::RotatedFiles, record::CategoryCounts};
-use crate::{backend::objects::RaftObjectStore, cache::Snapshots, task::Spawner};
+use crate::{backend::objects::RaftObjectStore, cache::Snapshots};
 
 /// Time for which events are collected into one write.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -93,6 +92,94 @@ impl AuditSink for AuditLog {
     }
 }
 
+/// Writes the backlog in batches.
+struct Writer {
+    log: Arc<AuditLog>,
+    /// The number of events that failed to be written since the last successful write.
+    lost: usize,
+}
+
+impl Writer {
+    /// Returns whether there was anything to write.
+    async fn write_backlog(&mut self) -> Result<bool, TaskError> {
+        let Backlog { mut lines, permits, omitted } = mem::take(&mut *self.log.backlog.lock());
+        let events = permits.len() + omitted.values().sum::<usize>();
+        if events == 0 {
+            return Ok(false);
+        }
+        for (party, count) in omitted {
+            lines +=
+                &self.log.summary(&format!("omitted {count} events of {party}, whose share of the queue was full"));
+        }
+        if self.lost > 0 {
+            lines += &self.log.summary(&format!("omitted {} events, which could not be written", self.lost));
+        }
+        let log = Arc::clone(&self.log);
+        let written = blocking(move || log.write(&lines)).await;
+        drop(permits);
+        self.lost = if written.is_ok() { 0 } else { self.lost + events };
+        written.map(|()| true).map_err(TaskError::new)
+    }
+}
+
+impl Task for Writer {
+    const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.log.backlog_grew.notified().await;
+        sleep(BATCH_DELAY).await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if !self.write_backlog().await? {
+            pass.inconclusive();
+        }
+        Ok(Next::OnWork)
+    }
+
+    async fn stop(&mut self) {
+        // The events of a pass that has failed during the shutdown count too.
+        let because = self.write_backlog().await.err().map(|error| error.to_string());
+        if self.lost > 0 {
+            tracing::warn!(events = self.lost, because, "failed to write to the audit log");
+        }
+    }
+}
+
+/// Compresses and deletes rotated files.
+struct Retention {
+    log: Arc<AuditLog>,
+    objects: RaftObjectStore,
+    ages: AgeClock,
+    shutdown: CancellationToken,
+}
+
+impl Task for Retention {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(30);
+    const RETRY: Backoff = Backoff::fixed(RETENTION_INTERVAL);
+    const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.log.was_rotated.notified().await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (log, interrupt) = (Arc::clone(&self.log), self.shutdown.clone());
+        if !log.has_caught_up.load(Ordering::Acquire) {
+            // A failure only means that there is no quorum yet.
+            let read = interrupt.run_until_cancelled(self.objects.snapshot(ReadConsistency::Linearizable)).await;
+            log.has_caught_up.store(matches!(read, Some(Ok(_))), Ordering::Release);
+        }
+        self.ages.advance(log.clock.wall(), log.clock.now());
+        let Some(settings) = log.settings() else { return Ok(Next::After(CATCH_UP_INTERVAL)) };
+        let expired_before = settings.max_age.and_then(|max_age| self.ages.expired_before(max_age));
+        blocking(move || log.prune(settings, expired_before, &interrupt)).await.map_err(TaskError::new)?;
+        Ok(Next::After(RETENTION_INTERVAL))
+    }
+}
+
 impl AuditLog {
     /// Creates the log in `directory`. Nothing is written before [`Self::start`].
     pub(crate) fn new(
@@ -114,14 +201,13 @@ impl AuditLog {
         })
     }
 
-    /// Starts the log's tasks, which run until `shutdown` is cancelled.
-    pub(crate) fn start(self: &Arc<Self>, spawner: &Spawner, objects: RaftObjectStore, shutdown: &CancellationToken) {
+    /// Starts the log's tasks.
+    pub(crate) fn start(self: &Arc<Self>, runner: &Runner, objects: RaftObjectStore) {
         // Read before the first write, which has the time of a clock that may be wrong.
         let ages = AgeClock::new(files::last_write(&self.directory));
-        spawner.spawn("audit_log", |task| Arc::clone(self).write_events(task, shutdown.clone()));
-        spawner.spawn("audit_log_retention", |task| {
-            Arc::clone(self).enforce_retention(objects, ages, task, shutdown.clone())
-        });
+        runner.spawn("audit_log", Writer { log: Arc::clone(self), lost: 0 });
+        let retention = Retention { log: Arc::clone(self), objects, ages, shutdown: runner.shutdown.clone() };
+        runner.spawn("audit_log_retention", retention);
     }
 
     /// Returns the settings, or `None` if they are not known yet. A store that is being replaced or
@@ -136,45 +222,6 @@ impl AuditLog {
 
     fn summary(&self, message: &str) -> String {
         record::summary(message, self.clock.wall(), &self.random.uid())
-    }
-
-    async fn write_events(self: Arc<Self>, task: TaskHandle, shutdown: CancellationToken) {
-        let warnings = Throttle::default();
-        // The number of events that failed to be written since the last successful write.
-        let mut lost = 0_usize;
-        let mut is_running = true;
-        while is_running {
-            let batch_is_due = async {
-                self.backlog_grew.notified().await;
-                sleep(BATCH_DELAY).await;
-            };
-            is_running = shutdown.run_until_cancelled(batch_is_due).await.is_some();
-            let Backlog { mut lines, permits, omitted } = mem::take(&mut *self.backlog.lock());
-            let events = permits.len() + omitted.values().sum::<usize>();
-            if events == 0 {
-                continue;
-            }
-            for (party, count) in omitted {
-                lines +=
-                    &self.summary(&format!("omitted {count} events of {party}, whose share of the queue was full"));
-            }
-            if lost > 0 {
-                lines += &self.summary(&format!("omitted {lost} events, which could not be written"));
-            }
-            let log = Arc::clone(&self);
-            let written = blocking(move || log.write(&lines)).await;
-            drop(permits);
-            task.report(written.as_ref());
-            match written {
-                Ok(()) => lost = 0,
-                Err(error) => {
-                    lost += events;
-                    if warnings.allows(self.clock.now()) {
-                        tracing::warn!(events = lost, because = %error, "failed to write to the audit log");
-                    }
-                }
-            }
-        }
     }
 
     /// Appends to the log, which is rotated first if it is full. Blocks.
@@ -195,39 +242,6 @@ impl AuditLog {
             _ => {}
         }
         files::append(&self.directory, lines)
-    }
-
-    async fn enforce_retention(
-        self: Arc<Self>,
-        objects: RaftObjectStore,
-        mut ages: AgeClock,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        loop {
-            if !self.has_caught_up.load(Ordering::Acquire) {
-                // A failure only means that there is no quorum yet.
-                let read = shutdown.run_until_cancelled(objects.snapshot(ReadConsistency::Linearizable)).await;
-                self.has_caught_up.store(matches!(read, Some(Ok(_))), Ordering::Release);
-            }
-            ages.advance(self.clock.wall(), self.clock.now());
-            let mut interval = CATCH_UP_INTERVAL;
-            if let Some(settings) = self.settings() {
-                interval = RETENTION_INTERVAL;
-                let expired_before = settings.max_age.and_then(|max_age| ages.expired_before(max_age));
-                let (log, interrupt) = (Arc::clone(&self), shutdown.clone());
-                let pruned = blocking(move || log.prune(settings, expired_before, &interrupt)).await;
-                if !shutdown.is_cancelled() {
-                    task.report(pruned);
-                }
-            }
-            tokio::select! {
-                biased;
-                () = shutdown.cancelled() => return,
-                () = self.was_rotated.notified() => {}
-                () = sleep(interval) => {}
-            }
-        }
     }
 
     /// Brings the rotated files within `settings`, and records whose events that removed. Blocks.

@@ -17,14 +17,15 @@ use ipnet::Ipv4Net;
 use quorate_mesh::{Handler, Stream, WeakMesh};
 use quorate_objects::{capability::Capability, live_nodes::live_members, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, Reader, StreamHeader, Upstream, Writer};
-use quorate_proto::{error::chain, ids::NodeId, limits::connection_pool::ConnectionPool, task_health::TaskHandle};
+use quorate_proto::{error::chain, ids::NodeId, limits::connection_pool::ConnectionPool};
 use quorate_routing::network_settings::NetworkSettings;
+use quorate_task::Runner;
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy_bidirectional, join},
     net::TcpListener,
     sync::SetOnce,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     UNKNOWN_ADDRESS,
@@ -89,23 +90,18 @@ impl Gateway {
         Self { tcp_header: StreamHeader::KubeletClient, ..self }
     }
 
-    /// Passes TCP connections through until `shutdown` is cancelled.
-    pub(crate) async fn serve(
-        self,
-        listener: TcpListener,
-        services: Ipv4Net,
-        tasks: TaskTracker,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        while let Some((stream, from)) = https::accept(&listener, services, &task, &shutdown).await {
+    /// Starts the task that passes TCP connections through.
+    pub(crate) fn spawn(self, name: &'static str, listener: TcpListener, services: Ipv4Net, runner: &Runner) {
+        let Runner { tracker, shutdown, .. } = runner.clone();
+        let admit = move |stream, from: SocketAddr| {
             let snapshot = Arc::clone(&self.snapshots.borrow());
             let source = Source::from_address(from.ip(), &snapshot);
             let gateway = self.clone();
-            tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            tracker.spawn(shutdown.clone().run_until_cancelled_owned(async move {
                 gateway.serve_client(source, gateway.tcp_header, stream).await;
             }));
-        }
+        };
+        runner.spawn(name, https::Acceptor { listener, services, admit: Box::new(admit) });
     }
 
     /// Passes a client through until either side disconnects, or the connection is evicted.

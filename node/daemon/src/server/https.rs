@@ -32,21 +32,22 @@ use quorate_proto::{
     error::{ApiError, chain},
     kv::query::ReadConsistency,
     limits::{
+        backoff::Backoff,
         connection_pool::{ConnectionPool, Slot},
         fair_share::{FairShareLimiter, Permit},
     },
     random::Random,
     rpc::{Request, Response, streaming::Connect, write::WriteRequest},
-    task_health::TaskHandle,
 };
+use quorate_task::{Pass, PassResult, Runner, Task};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpSocket, TcpStream},
     sync::mpsc,
-    time::{sleep, timeout},
+    time::timeout,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     metrics::credentials,
@@ -143,22 +144,17 @@ impl HttpsServer {
         Self { https, ..self }
     }
 
-    /// Serves connections until the token is cancelled.
-    pub(crate) async fn serve(
-        self,
-        listener: TcpListener,
-        tasks: TaskTracker,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
+    /// Starts the task that serves the connections of a listener.
+    pub(crate) fn spawn(self, name: &'static str, listener: TcpListener, runner: &Runner) {
         let handshakes: FairShareLimiter = FairShareLimiter::per_client(MAX_HANDSHAKES_PER_ADDRESS);
-        while let Some((stream, from)) = accept(&listener, self.services, &task, &shutdown).await {
+        let (Runner { tracker, shutdown, .. }, services) = (runner.clone(), self.services);
+        let admit = move |stream, from: SocketAddr| {
             let Some(handshake) = handshakes.try_acquire(from.ip()) else {
-                tracing::debug!(%from, "rejected connection: handshake limit reached");
-                continue;
+                return tracing::debug!(%from, "rejected connection: handshake limit reached");
             };
-            tasks.spawn(self.clone().serve_connection(stream, from, Some(handshake), shutdown.clone()));
-        }
+            tracker.spawn(self.clone().serve_connection(stream, from, Some(handshake), shutdown.clone()));
+        };
+        runner.spawn(name, Acceptor { listener, services, admit: Box::new(admit) });
     }
 
     /// Authenticates and serves one connection. The permit is released after the handshake.
@@ -201,34 +197,36 @@ impl HttpsServer {
     }
 }
 
-/// Accepts the next connection that is meant for the API. `services` is the service range.
-/// Returns `None` on shutdown.
-pub(super) async fn accept(
-    listener: &TcpListener,
-    services: Ipv4Net,
-    task: &TaskHandle,
-    shutdown: &CancellationToken,
-) -> Option<(TcpStream, SocketAddr)> {
-    loop {
-        let accepted = shutdown.run_until_cancelled(listener.accept()).await?;
-        task.report(accepted.as_ref());
-        let (stream, from) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept an HTTPS connection");
-                sleep(ACCEPT_RETRY_DELAY).await;
+/// Accepts the connections that are meant for the API.
+pub(super) struct Acceptor {
+    pub(super) listener: TcpListener,
+    /// The service range.
+    pub(super) services: Ipv4Net,
+    pub(super) admit: Box<dyn FnMut(TcpStream, SocketAddr) + Send>,
+}
+
+impl Task for Acceptor {
+    const RETRY: Backoff = Backoff::fixed(ACCEPT_RETRY_DELAY);
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        pass.serve(self.accept_all()).await
+    }
+}
+
+impl Acceptor {
+    async fn accept_all(&mut self) -> PassResult {
+        loop {
+            let (stream, from) = self.listener.accept().await?;
+            if targets_service(&stream, self.services) {
+                // The service uses this port but has no ready pod. A reset is the closest equivalent to
+                // a refused connection.
+                drop(stream.set_zero_linger());
                 continue;
             }
-        };
-        if targets_service(&stream, services) {
-            // The service uses this port but has no ready pod. A reset is the closest equivalent to
-            // a refused connection.
-            drop(stream.set_zero_linger());
-            continue;
-        }
-        match prepare(&stream) {
-            Ok(()) => return Some((stream, from)),
-            Err(error) => tracing::debug!(%from, %error, "failed to configure connection"),
+            match prepare(&stream) {
+                Ok(()) => (self.admit)(stream, from),
+                Err(error) => tracing::debug!(%from, %error, "failed to configure connection"),
+            }
         }
     }
 }
@@ -338,8 +336,7 @@ mod tests {
         let listener = bind(([0, 0, 0, 0], 0).into()).unwrap();
         let port = listener.local_addr().unwrap().port();
         let here = SocketAddr::from(([127, 0, 0, 1], port));
-        let tasks = TaskTracker::new();
-        tasks.spawn(gateway.serve(listener, tasks.clone(), TaskHandle::default(), served.alone.shutdown.clone()));
+        gateway.spawn("https", listener, &Runner { shutdown: served.alone.shutdown.clone(), ..Runner::default() });
 
         let mut idle = Vec::new();
         for _ in 0..MAX_HANDSHAKES_PER_ADDRESS {

@@ -15,9 +15,9 @@ use quorate_proto::{
         ClusterStatus, Reference, Request, Response,
         cluster_status::{ClusterHealth, MemberState},
     },
-    task_health::TaskRegistry,
 };
 use quorate_raft::Status;
+use quorate_task::TaskRegistry;
 use tokio::sync::watch;
 
 use super::{respond, unix_socket::LocalService};

@@ -23,14 +23,14 @@ use quorate_peer::{self as peer, LinkError, Reader, Writer};
 use quorate_proto::{
     codec::cap,
     error::{ApiError, chain},
+    limits::backoff::Backoff,
     rpc::{Request, Response},
-    task_health::TaskHandle,
 };
+use quorate_task::{Pass, PassResult, Runner, Task};
 use tokio::{
     io::Interest,
     net::{UnixListener, UnixStream},
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::server::{Services, until_cancelled};
 
@@ -89,35 +89,41 @@ pub(crate) async fn reject_all(listener: &UnixListener, error: ApiError) -> ApiE
     }
 }
 
-/// Serves connections until `shutdown` is cancelled.
-pub(crate) async fn serve(
+/// Starts the task that serves the socket's connections.
+pub(crate) fn spawn(listener: UnixListener, services: impl LocalService, runner: &Runner) {
+    runner.spawn("unix_socket_server", SocketServer { listener, services, runner: runner.clone() });
+}
+
+struct SocketServer<Service> {
     listener: UnixListener,
-    services: impl LocalService,
-    tasks: TaskTracker,
-    task: TaskHandle,
-    shutdown: CancellationToken,
-) {
-    while let Some(accepted) = shutdown.run_until_cancelled(listener.accept()).await {
-        task.report(accepted.as_ref());
-        let stream = match accepted {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept local connection");
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    services: Service,
+    runner: Runner,
+}
+
+impl<Service: LocalService> Task for SocketServer<Service> {
+    const RETRY: Backoff = Backoff::fixed(std::time::Duration::from_millis(100));
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        pass.serve(self.accept_all()).await
+    }
+}
+
+impl<Service: LocalService> SocketServer<Service> {
+    async fn accept_all(&self) -> PassResult {
+        loop {
+            let (stream, _) = self.listener.accept().await?;
+            let own = nix::unistd::geteuid().as_raw();
+            if !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own) {
+                tracing::warn!("rejected local connection: the caller is neither root nor the daemon's user");
                 continue;
             }
-        };
-        let own = nix::unistd::geteuid().as_raw();
-        if !stream.peer_cred().is_ok_and(|peer| peer.uid() == 0 || peer.uid() == own) {
-            tracing::warn!("rejected local connection: the caller is neither root nor the daemon's user");
-            continue;
+            let services = self.services.clone();
+            self.runner.tracker.spawn(self.runner.shutdown.clone().run_until_cancelled_owned(async move {
+                if let Err(error) = serve_connection(stream, services).await {
+                    tracing::debug!(error = %chain(&error), "local request failed");
+                }
+            }));
         }
-        let (services, shutdown) = (services.clone(), shutdown.clone());
-        tasks.spawn(async move {
-            if let Some(Err(error)) = shutdown.run_until_cancelled(serve_connection(stream, services)).await {
-                tracing::debug!(error = %chain(&error), "local request failed");
-            }
-        });
     }
 }
 

@@ -1,9 +1,11 @@
 //! A member's services for workers: subscriptions, heartbeats and the tokens of their pods.
 
+use std::sync::Arc;
+
 use quorate_apiserver::ObjectStore as _;
 use quorate_peer::{self as peer, LinkError, Reader, Upstream, Writer};
-use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency, task_health::TaskHandle};
-use tokio_util::sync::CancellationToken;
+use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency};
+use quorate_task::Runner;
 
 use super::{Services, respond};
 use crate::worker_sync::{
@@ -12,19 +14,14 @@ use crate::worker_sync::{
 };
 
 impl Services {
-    /// Derives the views of subscribed workers and forwards their heartbeats, until `shutdown` is
-    /// cancelled.
-    pub(crate) async fn run_worker_hub(
-        self,
-        own: NodeId,
-        leader: Upstream,
-        task: TaskHandle,
-        shutdown: CancellationToken,
-    ) {
-        let views = self.workers.derive_views(self.snapshots.clone(), &*self.clock, &task);
-        let heartbeats =
-            self.workers.forward_heartbeats(own, &*self.links, leader, |heard| self.record_worker_heartbeats(heard));
-        shutdown.run_until_cancelled(futures_util::future::join(views, heartbeats)).await;
+    /// Starts the tasks that derive the views of subscribed workers, and that forward their heartbeats.
+    pub(crate) fn spawn_worker_hub(&self, own: NodeId, leader: Upstream, runner: &Runner) {
+        runner.spawn("workers", self.workers.view_task(self.snapshots.clone(), Arc::clone(&self.clock)));
+        let services = self.clone();
+        runner.spawn_server("worker_heartbeats", move |_| async move {
+            let record = |heard: &[NodeId]| services.record_worker_heartbeats(heard);
+            services.workers.forward_heartbeats(own, &*services.links, leader, record).await;
+        });
     }
 
     pub(super) fn record_worker_heartbeats(&self, workers: &[NodeId]) {

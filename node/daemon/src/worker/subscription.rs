@@ -18,14 +18,13 @@ use quorate_proto::{
     error::{ApiError, chain},
     ids::NodeId,
     limits::backoff::Backoff,
-    task_health::TaskHandle,
 };
+use quorate_task::{Next, Pass, PassResult, Task};
 use thiserror::Error;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep_until},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{ViewFilter, local_copy::LocalCopy};
 use crate::{
@@ -38,9 +37,7 @@ use crate::{
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time that a member has to start sending the view.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
-/// Delays after all members have failed.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(8);
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(8));
 /// Time after which a worker returns to the member that it prefers.
 const REBALANCE_AFTER: Duration = Duration::from_secs(600);
 
@@ -69,37 +66,40 @@ pub(super) struct Subscription {
     pub routes: RouteProgress,
     /// The time at which the shared part of the copy was last saved.
     pub saved_at: Instant,
+    /// The delay after all members have been tried.
+    pub backoff: Backoff,
+}
+
+/// A pass follows each member in turn, for as long as that works.
+impl Task for Subscription {
+    /// Each message of the member is progress, and a metered link has few.
+    const STALL_TIMEOUT: Duration = Duration::from_mins(10);
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        pass.inconclusive();
+        for member in self.ranked_members() {
+            let ended = Box::pin(self.follow(member, pass)).await;
+            let was_connected = self.member.send_if_modified(|current| current.take().is_some());
+            if was_connected {
+                self.backoff.reset();
+            }
+            let Err(error) = ended else { break };
+            let error = chain(&error);
+            if was_connected {
+                tracing::info!(%member, %error, "lost the member");
+            }
+            pass.failed(error);
+        }
+        Ok(Next::After(self.backoff.next_delay()))
+    }
+
+    async fn stop(&mut self) {
+        self.copy.save_shared();
+    }
 }
 
 impl Subscription {
-    /// Keeps the view current until `shutdown` is cancelled.
-    pub(super) async fn run(mut self, task: TaskHandle, shutdown: CancellationToken) {
-        shutdown.run_until_cancelled(Box::pin(self.follow_any_member(&task))).await;
-        self.copy.save_shared();
-    }
-
-    async fn follow_any_member(&mut self, task: &TaskHandle) {
-        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
-        loop {
-            for member in self.ranked_members() {
-                let ended = self.follow(member, task).await;
-                let was_connected = self.member.send_if_modified(|current| current.take().is_some());
-                if was_connected {
-                    backoff.reset();
-                }
-                let Err(error) = ended else { break };
-                let error = chain(&error);
-                if was_connected {
-                    tracing::info!(%member, %error, "lost the member");
-                } else {
-                    tracing::debug!(%member, %error, "failed to subscribe");
-                }
-                task.failed(error);
-            }
-            sleep(backoff.next_delay()).await;
-        }
-    }
-
     /// Returns the members, the preferred one first.
     fn ranked_members(&self) -> Vec<NodeId> {
         let members = self.copy.snapshot().members().map(|member| member.object.as_node());
@@ -124,7 +124,7 @@ impl Subscription {
     }
 
     /// Follows one member. Returns `Ok` if another member should take over.
-    async fn follow(&mut self, member: NodeId, task: &TaskHandle) -> Result<(), SubscriptionError> {
+    async fn follow(&mut self, member: NodeId, pass: &Pass) -> Result<(), SubscriptionError> {
         let (mut writer, reader) =
             peer::open(&*self.links, member, ConnectionClass::Peer, StreamHeader::WorkerSync).await?;
         peer::send(&mut writer, &WorkerMessage::Subscribe(self.copy.digests()), MAX_FRAME).await?;
@@ -174,7 +174,7 @@ impl Subscription {
                         MemberMessage::Heartbeat => {}
                         MemberMessage::Refused(error) => return Err(SubscriptionError::Refused(error)),
                     }
-                    task.succeeded();
+                    pass.succeeded();
                 }
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => return Err(SubscriptionError::Silent),
                 () = sweeper.due() => if self.copy.sweep(&mut sweeper) {

@@ -14,14 +14,16 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_objects::backstop::{self, Component};
-use quorate_objects::snapshot::Snapshot;
+use quorate_objects::{
+    backstop::{self, Component},
+    snapshot::Snapshot,
+};
 use quorate_offload::offload;
 use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, StreamHeader, Upstream, Writer};
 use quorate_proto::{
     clock::Clock, codec::cap, error::chain, ids::NodeId, kv::txn::Revision, limits::duty_cycle::DutyCycle,
-    task_health::TaskHandle,
 };
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::{
     sync::{Notify, watch},
     time::{sleep, timeout},
@@ -33,7 +35,7 @@ use super::{
     protocol::{Digest, MAX_FRAME, MemberMessage, Update, WorkerMessage},
     view::{Entries, PrivateView, ViewBuilder},
 };
-use crate::{backstop::resumed, cache::Snapshots, reconcile_loop::sleep_until};
+use crate::{backstop::resumed, cache::Snapshots};
 
 /// Size in bytes from which the entries of an update are sent in several frames.
 const FRAME_BYTES: usize = 256 << 10;
@@ -329,27 +331,15 @@ impl WorkerHub {
         drop(progressed.wait_for(is_routed).await);
     }
 
-    /// Derives the views from each new snapshot, for as long as it is polled.
-    pub(crate) async fn derive_views(&self, mut snapshots: Snapshots, clock: &dyn Clock, task: &TaskHandle) {
-        loop {
-            // Without subscriptions there is nothing to do.
-            task.succeeded();
-            self.0.subscribed.notified().await;
-            let mut builder = ViewBuilder::default();
-            let mut duty = DutyCycle::default();
-            while !self.state().sessions.is_empty() {
-                let snapshot = Arc::clone(&snapshots.borrow_and_update());
-                let begun = clock.now();
-                resumed(Component::Views).await;
-                offload(|| backstop::run_pass(Component::Views, || self.publish(&mut builder, &snapshot)));
-                task.succeeded();
-                sleep_until(clock, Some(duty.record_work(begun, clock.now()))).await;
-                tokio::select! {
-                    changed = snapshots.changed() => if changed.is_err() { return },
-                    () = self.0.subscribed.notified() => {}
-                }
-            }
-            self.state().shared.clear();
+    /// Returns the task that derives the views from each new snapshot.
+    pub(crate) fn view_task(&self, snapshots: Snapshots, clock: Arc<dyn Clock>) -> impl Task + use<> {
+        ViewTask {
+            hub: self.clone(),
+            snapshots,
+            resume_at: clock.now(),
+            clock,
+            builder: None,
+            duty: DutyCycle::default(),
         }
     }
 
@@ -418,6 +408,44 @@ impl WorkerHub {
             }
             sleep(HEARTBEAT_BATCH_INTERVAL).await;
         }
+    }
+}
+
+struct ViewTask {
+    hub: WorkerHub,
+    snapshots: Snapshots,
+    clock: Arc<dyn Clock>,
+    /// `None` while no worker is subscribed.
+    builder: Option<ViewBuilder>,
+    duty: DutyCycle,
+    resume_at: quorate_proto::clock::Instant,
+}
+
+impl Task for ViewTask {
+    async fn start(&mut self) -> Next {
+        resumed(Component::Views).await;
+        Next::Now
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        sleep(self.resume_at.since(self.clock.now())).await;
+        tokio::select! {
+            changed = self.snapshots.changed(), if self.builder.is_some() => Ok(changed?),
+            () = self.hub.0.subscribed.notified() => Ok(()),
+        }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        if self.hub.state().sessions.is_empty() {
+            self.builder = None;
+            self.hub.state().shared.clear();
+            return Ok(Next::OnWork);
+        }
+        let (snapshot, begun) = (Arc::clone(&self.snapshots.borrow_and_update()), self.clock.now());
+        let builder = self.builder.get_or_insert_default();
+        offload(|| backstop::run_pass(Component::Views, || self.hub.publish(builder, &snapshot)));
+        self.resume_at = self.duty.record_work(begun, self.clock.now());
+        Ok(Next::OnWork)
     }
 }
 

@@ -1,5 +1,6 @@
 use std::fs;
 
+use quorate_backup::inspect;
 use quorate_host::clock::{SystemClock, SystemRandom};
 use quorate_objects::kinds::CONFIGMAPS;
 use quorate_proto::{
@@ -154,6 +155,8 @@ async fn site_restore_saves_its_plan_without_clear_credentials() {
         unprotected: Vec::new(),
         images: [].into(),
         lost_images: Vec::new(),
+        newer_backups: Vec::new(),
+        unread_namespaces: Default::default(),
     };
     let credentials = TargetCredentials { password: "correct horse".to_owned(), ..TargetCredentials::default() };
     let contents = fs::read(&file).unwrap();

@@ -202,6 +202,8 @@ mod tests {
             unprotected: Vec::new(),
             images: [("sha256:2".to_owned(), "123".to_owned())].into(),
             lost_images: Vec::new(),
+            newer_backups: Vec::new(),
+            unread_namespaces: Default::default(),
         };
         let credentials = TargetCredentials { password: "new".to_owned(), ..TargetCredentials::default() };
         for interrupted_after in 0..=3 {

@@ -6,6 +6,7 @@ use quorate_proto::{
     clock::Timestamp,
     testing::{FakeClock, SeededRandom},
 };
+use quorate_task::Runner;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
@@ -157,7 +158,7 @@ async fn queued_events_are_written_at_shutdown_and_none_when_idle() {
             log.record((*event).to_owned(), budgets.try_acquire(Resource::AuditEvents, 1).unwrap());
         }
         shutdown.cancel();
-        log.write_events(TaskHandle::default(), shutdown).await;
+        Runner { shutdown, ..Runner::default() }.run("audit_log", Writer { log, lost: 0 }).await;
         let path = parent.path().join("audit/audit.log");
         let written =
             fs::metadata(&path).ok().map(|file| (file.permissions().mode() & 0o777, fs::read(&path).unwrap()));
@@ -170,7 +171,7 @@ async fn omitted_and_lost_events_are_summarised() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("audit");
     let (log, shutdown) = (log_in(&directory), CancellationToken::new());
-    let registry = quorate_proto::task_health::TaskRegistry::new(clock());
+    let registry = quorate_task::TaskRegistry::new(clock());
     let eve = Party::User("eve".into());
     let requests = async {
         // A file in place of the directory makes every write fail, also for root.
@@ -182,7 +183,8 @@ async fn omitted_and_lost_events_are_summarised() {
         log.count_omitted(&eve);
         shutdown.cancel();
     };
-    tokio::join!(Arc::clone(&log).write_events(registry.register("audit_log"), shutdown.clone()), requests);
+    let runner = Runner { registry: registry.clone(), shutdown: shutdown.clone(), ..Runner::default() };
+    tokio::join!(runner.run("audit_log", Writer { log: Arc::clone(&log), lost: 0 }), requests);
     let messages: Vec<Value> =
         events(&directory).into_iter().map(|mut event| event["responseStatus"]["message"].take()).collect();
     assert_eq!(

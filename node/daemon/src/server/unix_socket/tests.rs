@@ -1,6 +1,8 @@
 use quorate_peer as peer;
 use quorate_proto::{codec::cap, rpc::Response};
+use quorate_task::{Runner, TaskRegistry};
 use tokio::io::AsyncWriteExt as _;
+use tokio_util::task::TaskTracker;
 
 use super::*;
 use crate::testing::{SingleNode, namespace, wait_until, watch, within};
@@ -24,13 +26,10 @@ async fn client_disconnect_ends_only_its_own_idle_watch() {
     let path = dir.path().join("api.sock");
     let (connections, server) = (TaskTracker::new(), TaskTracker::new());
     let listener = bind(&path).unwrap();
-    server.spawn(serve(
-        listener,
-        alone.node.services.clone(),
-        connections.clone(),
-        TaskHandle::default(),
-        alone.shutdown.clone(),
-    ));
+    let runner = Runner::new(&connections, &TaskRegistry::default(), &alone.shutdown);
+    server.spawn(
+        runner.run("socket", SocketServer { listener, services: alone.node.services.clone(), runner: runner.clone() }),
+    );
 
     // Two clients stay connected. One of them shuts down its write side.
     let mut stays = [open_watch(&path).await, open_watch(&path).await];
