@@ -28,6 +28,7 @@ mod objects;
 mod options;
 mod output;
 mod parse;
+mod problems;
 #[cfg(test)]
 mod reference;
 pub mod restore;
@@ -46,34 +47,33 @@ mod verb;
 pub mod volume;
 mod wait;
 
-pub use self::backup::{
-    Backup, BackupKey, BackupSchedule, BackupSetup, Cut, DeleteBackup, Recover, Restore, SaveBackup,
+pub use self::{
+    backup::{Backup, BackupKey, BackupSchedule, BackupSetup, Cut, DeleteBackup, Recover, Restore, SaveBackup},
+    create::{Create, CreateOptions, DataSources, NewObject, NewSecret},
+    dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp, HostRuntime},
+    drain::{Drain, Label, Leave, Rebalance, Taint},
+    edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources},
+    explain::{ClientPod, Explain, ExplainCommand},
+    explicit::{FlagValues, WithExplicit},
+    groups::with_grouped_help,
+    image::{Image, Load},
+    keys::{Autolock, Ca, Rotate, StoppedNode, Unlock},
+    kv::{KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput},
+    network::{PODS, PodNetwork, SERVICES},
+    node::{Join, LogFormat, Node, NodeCommand, RoleChange, Up, WaitFlags},
+    notify::{Notify, ReceiverFormat, SetReceiver},
+    objects::{Apply, Cascade, Check, Delete, Describe, Events, Get, Logs, Scale},
+    options::{DryRunArgs, Files, Selectors},
+    output::{Output, StatusOutput},
+    parse::parse,
+    problems::{ProblemName, Problems, ProblemsCommand},
+    rollout::{Rollout, RolloutStatus, RolloutTarget},
+    runtime::{RuntimeName, RuntimeOptions},
+    service::{Daemon, IngressProxy, Init, Reset},
+    streaming::{Attach, Copy, Exec, ListenAddress, PortForward},
+    top::{SortResource, Top, TopNodes, TopPods},
+    upgrade::{Upgrade, UpgradeCommand},
+    user::{AddUser, CredentialFormat, User},
+    verb::{Arguments, Cluster, Context, Global, NodeNames, Nodes, Token, Verb},
+    wait::{Wait, WaitCondition},
 };
-pub use self::create::{Create, CreateOptions, DataSources, NewObject, NewSecret};
-pub use self::dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp, HostRuntime};
-pub use self::drain::{Drain, Label, Leave, Rebalance, Taint};
-pub use self::edit::{Edit, Patch, PatchType, ResourceAmount, Set, SetEnv, SetImage, SetResources};
-pub use self::explain::{ClientPod, Explain, ExplainCommand};
-pub use self::explicit::{FlagValues, WithExplicit};
-pub use self::groups::with_grouped_help;
-pub use self::image::{Image, Load};
-pub use self::keys::{Autolock, Ca, Rotate, StoppedNode, Unlock};
-pub use self::kv::{
-    KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput,
-};
-pub use self::network::{PODS, PodNetwork, SERVICES};
-pub use self::node::{Join, LogFormat, Node, NodeCommand, RoleChange, Up, WaitFlags};
-pub use self::notify::{Notify, ReceiverFormat, SetReceiver};
-pub use self::objects::{Apply, Cascade, Check, Delete, Describe, Events, Get, Logs, Scale};
-pub use self::options::{DryRunArgs, Files, Selectors};
-pub use self::output::{Output, StatusOutput};
-pub use self::parse::parse;
-pub use self::rollout::{Rollout, RolloutStatus, RolloutTarget};
-pub use self::runtime::{RuntimeName, RuntimeOptions};
-pub use self::service::{Daemon, IngressProxy, Init, Reset};
-pub use self::streaming::{Attach, Copy, Exec, ListenAddress, PortForward};
-pub use self::top::{SortResource, Top, TopNodes, TopPods};
-pub use self::upgrade::{Upgrade, UpgradeCommand};
-pub use self::user::{AddUser, CredentialFormat, User};
-pub use self::verb::{Arguments, Cluster, Context, Global, NodeNames, Nodes, Problems, Token, Verb};
-pub use self::wait::{Wait, WaitCondition};

@@ -12,7 +12,7 @@ use crate::{output::StatusOutput, values::duration};
 pub struct Upgrade {
     #[command(subcommand)]
     pub command: Option<UpgradeCommand>,
-    /// The .deb or the tarball of the new version, for each architecture in the cluster
+    /// The URL or the directory of a release, or its .deb or tarball for each architecture in the cluster
     #[arg(value_name = "PACKAGE", required = true)]
     pub packages: Vec<PathBuf>,
     /// Check the packages and show what would happen to each node, without changing anything
@@ -38,7 +38,7 @@ pub struct Upgrade {
     pub passphrase_file: Option<PathBuf>,
 }
 
-#[derive(Debug, Clone, Copy, Subcommand)]
+#[derive(Debug, Clone, Subcommand)]
 pub enum UpgradeCommand {
     /// Show the progress of the last upgrade on each node
     Status {
@@ -60,5 +60,14 @@ pub enum UpgradeCommand {
         /// Return once the finalization has started
         #[arg(long)]
         detach: bool,
+    },
+    /// Accept only releases that one of these keys has signed; without arguments, list the keys
+    Trust {
+        /// A public key, such as a release's release-key.pub; the keys replace the earlier ones
+        #[arg(value_name = "KEY_FILE")]
+        keys: Vec<PathBuf>,
+        /// Accept all packages again, signed or not
+        #[arg(long, conflicts_with = "keys")]
+        any: bool,
     },
 }

@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
+    Problems,
     backup::{Backup, Recover},
     compose,
     create::Create,
@@ -308,16 +309,6 @@ pub enum Cluster {
     Recover(Recover),
 }
 
-#[derive(Debug, Args)]
-pub struct Problems {
-    /// Include all namespaces, which is the default without -n
-    #[arg(short = 'A', long)]
-    pub all_namespaces: bool,
-    /// Set the output format
-    #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
-    pub output: StatusOutput,
-}
-
 #[derive(Debug, Subcommand)]
 pub enum Token {
     /// Create a token and print it; it is shown only once
@@ -384,6 +375,20 @@ pub enum Context {
     Delete {
         /// Name of the context
         name: String,
+    },
+    /// Print a context with its private key as one line, for `context import` or QUORATE_CONTEXT_DATA
+    Export {
+        /// Name of the context [default: the current one]
+        name: Option<String>,
+    },
+    /// Save a context from `context export` or `user add -o context`, and switch to it
+    Import {
+        /// The file that holds it, or - for standard input
+        #[arg(default_value = "-")]
+        file: PathBuf,
+        /// Save it under this name [default: the exported name]
+        #[arg(long)]
+        name: Option<String>,
     },
     /// Renew this user's credentials from the local node or --endpoint unix:///SOCKET; requires
     /// root but no context

@@ -20,6 +20,7 @@ use crate::{
     client::{Client, unexpected},
     config::{Config, ConfigError},
     endpoints::SelectedEndpoints,
+    exported_context::ENVIRONMENT_NAME,
 };
 
 /// Remaining validity in seconds below which a certificate is renewed: half of its one-year
@@ -38,6 +39,9 @@ pub async fn renew(
     wall: Timestamp,
 ) -> Result<(), ConfigError> {
     let Some((name, context)) = selected.name.zip(selected.context) else { return Ok(()) };
+    if name == ENVIRONMENT_NAME {
+        return Ok(()); // A new certificate could not be saved.
+    }
     let Ok(old) = UserIdentity::from_pem(&context.identity) else { return Ok(()) };
     if old.credentials.not_after.as_second().saturating_sub(wall.as_second()) > RENEW_BEFORE_SECONDS {
         return Ok(());

@@ -231,7 +231,7 @@ impl Config {
 
     /// Returns `name` if it is unused, and otherwise the first unused of `NAME-2`, `NAME-3` and so
     /// on.
-    fn unused_name(&self, name: &str) -> String {
+    pub fn unused_name(&self, name: &str) -> String {
         let numbered = |number| if number == 1 { name.to_owned() } else { format!("{name}-{number}") };
         // With more candidates than contexts, at least one is unused.
         let mut names = (1..=self.contexts.len() + 1).map(numbered);
@@ -246,8 +246,8 @@ impl Config {
         let what = "failed to select a cluster";
         let Some(name) = named.or(self.current.as_deref()) else {
             return Err(ApiError::new(Reason::NotFound, what, "no current context is set").hint(
-                "run `quorate dev up` for a local test cluster, or `quorate init` to create one; \
-                 `quorate context list` shows the contexts",
+                "run `quorate context import` for an existing cluster, `quorate init` to create one, or \
+                 `quorate dev up` for a local test cluster; `quorate context list` shows the contexts",
             ));
         };
         match self.contexts.get_key_value(name) {
@@ -354,7 +354,7 @@ mod tests {
           hint: `quorate context list` shows the contexts
         error: failed to select a cluster
           because: no current context is set
-          hint: run `quorate dev up` for a local test cluster, or `quorate init` to create one; `quorate context list` shows the contexts
+          hint: run `quorate context import` for an existing cluster, `quorate init` to create one, or `quorate dev up` for a local test cluster; `quorate context list` shows the contexts
         ");
     }
 

@@ -13,6 +13,7 @@ use crate::{
     client::Client,
     config::{Config, ConfigError},
     error::CliError,
+    exported_context::ENVIRONMENT_NAME,
 };
 
 /// Time that a finished command waits for discovery to complete.
@@ -50,6 +51,9 @@ pub async fn discover_endpoints(client: &Client, contexts: &Path, name: Option<&
     let Some(name) = name else { return Ok(()) };
     let Ok(Response::Endpoints(advertised)) = client.request(Request::Endpoints).await else { return Ok(()) };
     let responder = client.add_endpoints(&advertised);
+    if name == ENVIRONMENT_NAME {
+        return Ok(());
+    }
     Config::update(contexts, |config| {
         if let Some(context) = config.contexts.get_mut(name) {
             context.merge_endpoints(&responder.unwrap_or_default(), &advertised);

@@ -14,6 +14,7 @@ pub mod confirmation;
 pub mod discovery;
 pub mod endpoints;
 pub mod error;
+pub mod exported_context;
 pub mod follower;
 pub mod in_process;
 pub mod input;

@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 
 use crate::client::{Client, VERSION_SKEW_HINT, unexpected};
 
-/// Minimum timeout of a request for which a member opens a backup repository, which may be far away.
-const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// Minimum timeout of a request for which a member opens a backup repository, which may be far away. The member
+/// fails such a request when it makes no progress, and the connection fails with the member.
+const REPOSITORY_TIMEOUT: Duration = Duration::from_hours(24);
 
 const UPGRADE_HINT: &str = "check the versions in `quorate nodes`, and upgrade all nodes";
 
@@ -26,6 +27,7 @@ pub(crate) const fn opens_repository(request: &VolumeRequest) -> bool {
             | VolumeRequest::SetTarget { target: Some(_), .. }
             | VolumeRequest::ResetTarget { .. }
             | VolumeRequest::RestoreObjects { .. }
+            | VolumeRequest::RestoreProject { .. }
             | VolumeRequest::Start {
                 intent: Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::TestRestore { .. },
                 ..

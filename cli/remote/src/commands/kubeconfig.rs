@@ -26,8 +26,9 @@ use data_encoding::BASE64;
 use quorate_args::{Global, socket_url};
 use quorate_client::{
     administration, cert_renewal,
-    config::{Config, Context, DEFAULT_CONTEXT},
+    config::{Context, DEFAULT_CONTEXT},
     error::CliError,
+    exported_context::selectable_contexts,
     local_node,
     output::Console,
     transport::{self, Credential},
@@ -104,7 +105,7 @@ pub(super) async fn https_access(
     socket: &Path,
     what: &str,
 ) -> Result<HttpsAccess, CliError> {
-    let config = Config::read(path).map_err(|error| error.to_api_error(what))?;
+    let config = selectable_contexts(global, path, what)?;
     let socket = global.endpoint.iter().find_map(|endpoint| socket_url::path(endpoint)).unwrap_or(socket);
     let (name, context) = match config.select(global.context()) {
         Ok((name, stored)) if stored.uses_single_sign_on() => (name, stored.clone()),
@@ -235,6 +236,7 @@ mod tests {
 
     use clap::Parser as _;
     use quorate_args::Arguments;
+    use quorate_client::config::Config;
     use quorate_client::output::Escaping;
     use quorate_client::testing::fake_signer::FakeSigner;
 

@@ -1,8 +1,8 @@
-//! `quorate context`: list, select and edit contexts, and renew expired client certificates.
+//! `quorate context`: list, select, edit, export and import contexts, and renew expired client certificates.
 //!
-//! Invariant: credentials are never printed.
+//! Invariant: only `export` prints credentials.
 
-use std::path::Path;
+use std::{fs::File, io, path::Path};
 
 use quorate_args::{Context, Global, socket_url};
 use quorate_client::{
@@ -10,29 +10,38 @@ use quorate_client::{
     client::Client,
     config::{self, Config},
     error::CliError,
+    exported_context::{self, ExportedContext},
+    input::read_limited,
     output::{self, Console},
     transport,
 };
 use quorate_host::clock::SystemClock;
 use quorate_proto::{
     clock::{Clock as _, Timestamp},
-    error::ApiError,
+    error::{ApiError, Reason},
 };
 
+use super::kubeconfig::restrict_to_owner;
 use crate::login::token_file::TokenFile;
 
 /// The summary line of renewal errors.
 const RENEW_FAILED: &str = "failed to renew the context";
+const EXPORT_FAILED: &str = "failed to export the context";
+const IMPORT_FAILED: &str = "failed to import the context";
 
 pub(crate) async fn run(
     global: &Global,
     path: &Path,
+    socket: &Path,
     arguments: Context,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
     match arguments {
         Context::List => {
             let config = Config::read(path).map_err(|error| error.to_api_error("failed to read contexts"))?;
+            if has_context_in_environment() {
+                writeln!(console.err, "note: commands use {} unless they name a context", exported_context::VARIABLE)?;
+            }
             list(&config, console)
         }
         Context::Use { name } => {
@@ -80,8 +89,27 @@ pub(crate) async fn run(
             }
             Ok(())
         }
+        Context::Export { name } => {
+            let config = Config::read(path).map_err(|error| error.to_api_error(EXPORT_FAILED))?;
+            let named = name.as_deref().or(global.context());
+            if named.is_none() && has_context_in_environment() {
+                writeln!(console.err, "note: this is the saved context, not that of {}", exported_context::VARIABLE)?;
+            }
+            let (name, context) = config.select(named)?;
+            let mut context = context.clone();
+            if !global.endpoint.is_empty() {
+                context.endpoints.clone_from(&global.endpoint);
+            }
+            let line = ExportedContext { name: name.to_owned(), context }.to_line().map_err(io::Error::other)?;
+            restrict_to_owner(&io::stdout())?;
+            Ok(writeln!(console.out, "{line}")?)
+        }
+        Context::Import { file, name } => {
+            let name = import(path, read_exported(&file)?, name)?;
+            Ok(writeln!(console.out, "Imported and switched to context \"{name}\".")?)
+        }
         Context::Renew => {
-            let own = [socket_url::format(&super::up::local_socket())];
+            let own = [socket_url::format(socket)];
             let endpoints = if global.endpoint.is_empty() { own.as_slice() } else { global.endpoint.as_slice() };
             let client = transport::client(None, endpoints, global.request_timeout)?;
             renew(&client, path, global.context(), SystemClock::start().wall(), console).await
@@ -89,9 +117,48 @@ pub(crate) async fn run(
     }
 }
 
+fn has_context_in_environment() -> bool {
+    std::env::var_os(exported_context::VARIABLE).is_some_and(|value| !value.is_empty())
+}
+
+fn read_exported(file: &Path) -> Result<ExportedContext, ApiError> {
+    let (source, bytes) = if file == Path::new("-") {
+        ("standard input".to_owned(), read_limited(io::stdin(), exported_context::MAX_SIZE))
+    } else {
+        let bytes = File::open(file).and_then(|opened| read_limited(opened, exported_context::MAX_SIZE));
+        // The exported line itself is a likely argument, and must not reach a log.
+        (file.display().to_string().chars().take(60).collect(), bytes)
+    };
+    let bytes = bytes.map_err(|error| {
+        ApiError::new(Reason::Invalid, IMPORT_FAILED, format!("{source}: {error}"))
+            .hint("name a file, or pipe the output of `quorate context export` into this command")
+    })?;
+    ExportedContext::parse(&bytes).map_err(|error| error.to_api_error(IMPORT_FAILED, &source))
+}
+
+/// Saves a context, makes it current, and returns its name.
+///
+/// Other credentials are never replaced, because they may be the only copy of an administrator's key.
+/// Without `name`, the context gets an unused one instead.
+fn import(path: &Path, exported: ExportedContext, name: Option<String>) -> Result<String, ApiError> {
+    let saved = Config::update(path, |config| {
+        let has_same_credentials = |stored: &config::Context| stored.identity == exported.context.identity;
+        let imported_before = config.contexts.iter().find(|(_, stored)| has_same_credentials(stored));
+        let name = name.or(imported_before.map(|(name, _)| name.clone()));
+        let name = name.unwrap_or_else(|| config.unused_name(&exported.name));
+        if config.contexts.get(&name).is_some_and(|stored| !has_same_credentials(stored)) {
+            let because = format!("context `{name}` exists, and has other credentials");
+            return Err(ApiError::new(Reason::AlreadyExists, IMPORT_FAILED, because)
+                .hint(format!("choose another --name, or run `quorate context delete {name}` first")));
+        }
+        config.add_current(Some(&name), exported.context, IMPORT_FAILED)
+    });
+    saved.map_err(|error| error.to_api_error(IMPORT_FAILED))?
+}
+
 /// Issues new credentials for every context of the node's cluster, or for the named one. If none
 /// matches, creates a context and makes it current.
-pub(super) async fn renew(
+pub async fn renew(
     client: &Client,
     path: &Path,
     named: Option<&str>,
@@ -127,8 +194,8 @@ fn list(config: &Config, console: &mut Console<'_>) -> Result<(), CliError> {
     if config.contexts.is_empty() {
         writeln!(
             console.err,
-            "No contexts found. Run `quorate dev up` for a local test cluster, or `quorate init` to create a \
-             cluster."
+            "No contexts found. Run `quorate context import` to use an existing cluster, `quorate init` to create \
+             one, or `quorate dev up` for a local test cluster."
         )?;
         return Ok(());
     }
@@ -165,6 +232,7 @@ mod tests {
         let result = run(
             &global,
             path,
+            Path::new(socket_url::DAEMON_SOCKET),
             arguments,
             &mut Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
         )
@@ -202,6 +270,30 @@ mod tests {
             printed.push_str(&run_command(&path, line).await);
         }
         insta::assert_snapshot!(printed);
+    }
+
+    #[test]
+    fn import_can_be_repeated_and_replaces_no_other_credentials() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("config.toml");
+        let exported = |identity: &str| {
+            let context = config::Context {
+                endpoints: vec!["n1:7443".to_owned()],
+                cluster: "0123456789abcdef0123456789abcdef".to_owned(),
+                identity: identity.to_owned(),
+                namespace: None,
+            };
+            ExportedContext { name: "default".to_owned(), context }
+        };
+        let names = ["admin", "admin", "viewer", "viewer"].map(|user| import(&path, exported(user), None).unwrap());
+        assert_eq!(names, ["default", "default", "default-2", "default-2"]);
+        let refusal = import(&path, exported("viewer"), Some("default".to_owned())).unwrap_err();
+        assert_eq!(refusal.reason, Reason::AlreadyExists);
+        let config = Config::read(&path).unwrap();
+        assert_eq!(
+            (config.current.as_deref(), config.contexts["default"].identity.as_str()),
+            (Some("default-2"), "admin")
+        );
     }
 
     #[tokio::test]

@@ -5,14 +5,13 @@
 
 use std::{
     env,
-    ffi::CString,
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
 
-use nix::unistd::{self, User, geteuid};
+use nix::unistd::{User, geteuid};
 use quorate_args::Global;
 use quorate_client::{
     error::CliError,
@@ -86,7 +85,17 @@ fn sudo_user(home: Option<&Path>) -> Result<Option<User>, ApiError> {
     Ok(user.filter(|user| !user.uid.is_root() && (is_direct || home == Some(user.dir.as_path()))))
 }
 
+#[cfg(not(target_os = "linux"))]
+fn switch_to(_: &User) -> io::Result<()> {
+    Err(io::Error::other("only a node's socket needs root, so run this command without sudo"))
+}
+
+#[cfg(target_os = "linux")]
 fn switch_to(user: &User) -> io::Result<()> {
+    use std::ffi::CString;
+
+    use nix::unistd;
+
     unistd::initgroups(&CString::new(user.name.as_str())?, user.gid)?;
     unistd::setgid(user.gid)?;
     Ok(unistd::setuid(user.uid)?)
