@@ -44,11 +44,10 @@ pub(super) async fn inspect(paths: &[PathBuf]) -> Result<Vec<PackageFile>, CliEr
         let inspected = path.clone();
         let outcome = tokio::task::spawn_blocking(move || package::inspect(&inspected)).await;
         let outcome = outcome.map_err(|error| ApiError::new(Reason::Internal, UPGRADE_FAILED, error.to_string()))?;
-        let info = quorate_upgrade::describe(outcome.map_err(|error| {
-            let is_url = path.starts_with("https:") || path.starts_with("http:");
-            let hint = if is_url { "download the package, and give the name of the file" } else { error.hint() };
-            ApiError::new(Reason::Invalid, format!("failed to verify {}", path.display()), chain(&error)).hint(hint)
-        })?);
+        let info = outcome.map_err(|error| {
+            ApiError::new(Reason::Invalid, format!("failed to verify {}", path.display()), chain(&error))
+                .hint(error.hint())
+        })?;
         if files.iter().all(|file| file.info != info) {
             files.push(PackageFile { path: path.clone(), info });
         }

@@ -4,6 +4,8 @@
 
 mod follow;
 mod packages;
+mod release;
+mod trust;
 
 use std::{
     io,
@@ -43,6 +45,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Upgrade) -> Result
     }
     let (request, goal, detach) = match command {
         UpgradeCommand::Status { output } => return show_status(session, output).await,
+        UpgradeCommand::Trust { keys, any } => return trust::run(session, &keys, any).await,
         UpgradeCommand::Abort => {
             status_after(&session.client, UpgradeRequest::Abort).await?;
             writeln!(session.console.out, "Stopped the upgrade. A node that is restarting finishes; no other begins.")?;
@@ -64,7 +67,15 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
         let because = "the backup cannot go to standard output, which shows the progress";
         return Err(CliError::usage(UPGRADE_FAILED, because, "give --backup the name of a file"));
     }
-    let files = packages::inspect(&arguments.packages).await?;
+    let trusted_keys = status_after(&session.client, UpgradeRequest::Status).await?.trusted_keys;
+    let release = release::resolve(session, &arguments.packages, &trusted_keys).await?;
+    let files = packages::inspect(&release.packages).await?;
+    // An older node cannot decode a signed request.
+    let signed = if trusted_keys.is_empty() { None } else { release.signed_checksums()? };
+    let request = |start: StartUpgrade| match signed.clone() {
+        Some(signed) => UpgradeRequest::StartSigned(start, signed),
+        None => UpgradeRequest::Start(start),
+    };
     let mut start = StartUpgrade {
         packages: files.iter().map(|file| file.info.clone()).collect(),
         // The cluster refuses a value that is out of range, and names the limit.
@@ -72,7 +83,7 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
         batch_size: arguments.batch_size,
         dry_run: true,
     };
-    let planned = status_after(&session.client, UpgradeRequest::Start(start.clone())).await?;
+    let planned = status_after(&session.client, request(start.clone())).await?;
     let version = planned.version.clone().unwrap_or_default();
     if arguments.dry_run {
         print_plan(&planned, session.console.out)?;
@@ -92,7 +103,7 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
     }
     packages::upload_missing(&session.client, &files, &planned).await?;
     start.dry_run = false;
-    status_after(&session.client, UpgradeRequest::Start(start)).await?;
+    status_after(&session.client, request(start)).await?;
     let verb = if planned.resumes { "Resumed" } else { "Started" };
     writeln!(session.console.out, "{verb} the upgrade to {version}.")?;
     let goal = if arguments.detach { Goal::Replicated } else { Goal::Upgraded };
