@@ -1,0 +1,103 @@
+//! `quorate backup schedule`: show, change or remove the ConfigMap of the backup schedule.
+
+use std::io::{self, Write};
+
+use quorate_args::BackupSchedule;
+use quorate_backup::schedule::{NAME, NAMESPACE, Schedule, ScheduleError};
+use quorate_client::{error::CliError, session::Session};
+use quorate_objects::{kinds::CONFIGMAPS, object::Object};
+use quorate_proto::{
+    error::{ApiError, Reason, chain},
+    rpc::{Propagation, Reference, Request},
+};
+use serde_json::json;
+
+use super::NO_VOLUMES_NOTE;
+
+const SET_FAILED: &str = "failed to set the backup schedule";
+
+pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) -> Result<(), CliError> {
+    let stored = session.find_by_reference(reference()).await?;
+    let BackupSchedule { every, keep, recipient, off } = arguments;
+    let current = stored.as_ref().map(Schedule::parse);
+    let schedule = if off {
+        if stored.is_some() {
+            let (request, propagation) = (session.client.request_id(), Propagation::Background);
+            session.write(Request::Delete { request, object: reference(), grace_seconds: None, propagation }).await?;
+        }
+        None
+    } else if every.is_none() && keep.is_none() && recipient.is_empty() {
+        current.transpose().map_err(|error| {
+            ApiError::new(
+                Reason::Invalid,
+                "scheduled backups are suspended",
+                format!("{NAMESPACE}/{NAME}: {}", chain(&error)),
+            )
+            .hint("replace the schedule with `quorate backup schedule --recipient RECIPIENT`")
+        })?
+    } else {
+        // This is also the way to repair an invalid schedule, whose settings cannot be kept.
+        let mut warnings = Vec::new();
+        let current = match current {
+            Some(Ok(current)) => current,
+            Some(Err(error)) => {
+                let cause = chain(&error);
+                warnings.push(format!("replaced an invalid schedule, so unspecified settings were reset: {cause}"));
+                Schedule::default()
+            }
+            None => Schedule::default(),
+        };
+        let schedule = Schedule {
+            every: every.unwrap_or(current.every),
+            keep: keep.unwrap_or(current.keep),
+            recipients: if recipient.is_empty() { current.recipients } else { recipient },
+        };
+        store(session, stored, &schedule).await?;
+        session.warn(&warnings)?;
+        Some(schedule)
+    };
+    print(schedule.as_ref(), session.console.out)?;
+    if schedule.is_some() {
+        writeln!(session.console.err, "note: {NO_VOLUMES_NOTE}")?;
+    }
+    Ok(())
+}
+
+fn reference() -> Reference {
+    Reference { kind: CONFIGMAPS.request_name(), namespace: Some(NAMESPACE.to_owned()), name: NAME.to_owned() }
+}
+
+/// Creates the ConfigMap, or replaces the data of `stored` unless it has changed since it was read.
+async fn store(session: &Session<'_>, stored: Option<Object>, schedule: &Schedule) -> Result<(), CliError> {
+    schedule.validate().map_err(|error| match error {
+        ScheduleError::RecipientCount if schedule.recipients.is_empty() => CliError::usage(
+            SET_FAILED,
+            "scheduled backups are always encrypted, and no recipient was specified",
+            "run `quorate backup keygen FILE`, and pass its output with --recipient",
+        ),
+        error => CliError::usage(SET_FAILED, error.to_string(), "see `quorate backup schedule --help`"),
+    })?;
+    let data = json!(schedule.to_data());
+    match stored {
+        Some(mut object) => {
+            object.set(&["data"], data);
+            session.replace(&object).await?;
+        }
+        None => {
+            let metadata = json!({"name": NAME, "namespace": NAMESPACE});
+            let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+            session.create(&object).await?;
+        }
+    }
+    Ok(())
+}
+
+fn print(schedule: Option<&Schedule>, out: &mut dyn Write) -> io::Result<()> {
+    let Some(schedule) = schedule else { return writeln!(out, "Scheduled backups are off") };
+    writeln!(out, "Every:      {}", schedule.interval_text())?;
+    writeln!(out, "Keep:       {}", schedule.keep)?;
+    for recipient in &schedule.recipients {
+        writeln!(out, "Recipient:  {recipient}")?;
+    }
+    writeln!(out, "Location:   backups/ in the data directory of each member")
+}
