@@ -55,6 +55,9 @@ pub struct ComposeUp {
     /// Copy the project's volumes from this machine's Docker Engine into new claims
     #[arg(long)]
     pub import_volumes: bool,
+    /// Run a service even if another project, or another replica, runs it on the same data
+    #[arg(long)]
+    pub share_data: bool,
     /// Run this many pods of a service until the next `up`; may be repeated
     #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
     pub scale: Vec<Scale>,

@@ -8,12 +8,9 @@ use std::{
     fmt,
 };
 
-pub use quorate_objects::compose::{HOME_CLAIM, PIN_CLAIM, ROLE_ANNOTATION};
+pub use quorate_objects::compose::{HOME_CLAIM, PIN_CLAIM, RECORD_LABEL, ROLE_ANNOTATION};
 use quorate_storage::in_place::InPlace;
 use serde::{Deserialize, Serialize};
-
-/// The label of a project's record. Its value is the project's name.
-pub const RECORD_LABEL: &str = "quorate.dev/compose-record";
 
 /// The entry of [`MountRecord::host_paths`] that stands for the unknown paths of release 0.2.
 pub(crate) const ANY_PATH: &str = "/";

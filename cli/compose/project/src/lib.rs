@@ -28,6 +28,7 @@ mod remove;
 mod renew;
 mod replicas;
 mod run;
+mod shared_data;
 mod site;
 mod storage;
 mod takeover;

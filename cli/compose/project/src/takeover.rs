@@ -212,7 +212,7 @@ fn find_conflict<'a>(container: &Container, project: &str, paths: &'a [WrittenPa
 }
 
 /// Resolves the symbolic links in the part of a path that exists and that the user may read.
-fn resolve(path: &Path) -> PathBuf {
+pub(crate) fn resolve(path: &Path) -> PathBuf {
     let resolve_from = |parent: &Path| Some(fs::canonicalize(parent).ok()?.join(path.strip_prefix(parent).ok()?));
     path.ancestors().find_map(resolve_from).unwrap_or_else(|| path.to_owned())
 }

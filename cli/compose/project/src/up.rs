@@ -44,7 +44,7 @@ use crate::{
     images::{self, BuildMode, Resolver},
     namesakes, prepare, ps,
     readiness::{self, Phase},
-    renew, site, storage, takeover,
+    renew, shared_data, site, storage, takeover,
     volume_fill::{self, FillSettings},
     write,
 };
@@ -61,6 +61,7 @@ pub(crate) struct UpSettings {
     pub(crate) force_recreate: bool,
     pub(crate) renew_anon_volumes: bool,
     pub(crate) import_volumes: bool,
+    pub(crate) shares_data: bool,
     pub(crate) waits_for_health: bool,
     pub(crate) wait_timeout: Duration,
     /// For `run`: this service (a `Service::name`) gets its image, volumes and other objects, but its
@@ -99,6 +100,7 @@ impl UpSettings {
             force_recreate: arguments.force_recreate,
             renew_anon_volumes: arguments.renew_anon_volumes,
             import_volumes: arguments.import_volumes,
+            shares_data: arguments.share_data,
             waits_for_health: arguments.wait || !arguments.detach,
             wait_timeout: arguments.wait_timeout,
             one_off: None,
@@ -188,7 +190,13 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     // The overlay of `run` concerns only its pod, so the project is converted and recorded without it.
     let one_off_overlay = settings.one_off.as_ref().and_then(|name| Some((name, options.overlay.take()?)));
     // The objects depend on the images, and only a conversion tells which images there are.
-    let draft = adjust(prepare::draft(&options)?, &options, settings)?;
+    let draft = prepare::draft(&options)?;
+    if !settings.shares_data {
+        Box::pin(shared_data::check_other_projects(session, &draft, &options.site, settings.one_off.as_ref())).await?;
+        let scaled = settings.replicas.iter().filter(|(_, replicas)| **replicas > 1).map(|(name, _)| name.as_str());
+        Box::pin(shared_data::confirm_scaling(session, &draft, &scaled.collect::<Vec<_>>())).await?;
+    }
+    let draft = adjust(draft, &options, settings)?;
     let definitions = Definitions::read(session, &draft.id.name).await?;
     let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
     Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
