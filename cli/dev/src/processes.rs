@@ -8,6 +8,7 @@
 //! PIDs are never stored, because the kernel reuses them.
 //!
 //! Invariant: a process in this machine's own network namespace is never attributed to a real host.
+//! Neither is a host of another cluster, which a container or a sandbox runs under the same names.
 
 use std::{collections::BTreeSet, fs, io, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
@@ -71,11 +72,24 @@ impl Process {
         self.is_program("dockerd") && self.cmdline.windows(2).any(|pair| pair[0] == "--data-root" && pair[1] == data)
     }
 
-    /// Returns whether the command line identifies this process as part of `host`.
+    /// Returns whether this process is part of `host`, whichever network namespace it is in.
     fn belongs_to(&self, host: &Host) -> bool {
-        self.is_init() && self.cmdline.get(2) == Some(&host.name)
-            || self.is_daemon_of(&host.data())
-            || self.is_engine_of(&host.directory)
+        let is_init = self.is_init() && self.cmdline.get(2) == Some(&host.name);
+        let names_host = is_init || self.is_daemon_of(&host.data()) || self.is_engine_of(&host.directory);
+        names_host && !self.is_isolated()
+    }
+
+    /// Returns whether this process has a `/var/lib` of its own. It then runs in a container or a
+    /// sandbox, where the names and paths on its command line are not ours.
+    ///
+    /// The state directory itself cannot be compared, because it may have been deleted.
+    fn is_isolated(&self) -> bool {
+        let identity = |path: &str| fs::metadata(path).map(|metadata| (metadata.dev(), metadata.ino()));
+        match (identity(&format!("/proc/{}/root/var/lib", self.pid)), identity("/var/lib")) {
+            (Ok(theirs), Ok(ours)) => theirs != ours,
+            // The process is exiting, or belongs to another user, who alone can kill it.
+            _ => false,
+        }
     }
 
     /// Returns whether this is the daemon with the data directory `data`.
@@ -116,7 +130,8 @@ pub(crate) fn find(host: &Host, simulated: bool) -> Processes {
     let running: Vec<_> = all_pids().filter_map(Process::read).collect();
     let named = network_of(&format!("/run/netns/{}", host.namespace));
     let (all, detached): (Vec<_>, _) = if simulated {
-        (running.into_iter().filter(|process| process.is_daemon_of(&host.data())).collect(), false)
+        let is_daemon = |process: &Process| process.is_daemon_of(&host.data()) && !process.is_isolated();
+        (running.into_iter().filter(is_daemon).collect(), false)
     } else {
         let networks = networks(host, named, &running);
         let inside = |process: &Process| process.network.is_some_and(|network| networks.contains(&network));
@@ -153,7 +168,7 @@ fn network_of(path: &str) -> Option<u64> {
 
 /// Lists the hosts with a running init process, even if their namespaces and directories are gone.
 pub(crate) fn hosts() -> Vec<String> {
-    let first = all_pids().filter_map(Process::read).filter(Process::is_init);
+    let first = all_pids().filter_map(Process::read).filter(|process| process.is_init() && !process.is_isolated());
     first
         .filter_map(|process| process.cmdline.get(2).and_then(|name| parse_host_name(name)).map(str::to_owned))
         .collect()

@@ -1,7 +1,12 @@
 //! Tests of `quorate dev down` and of repair by `quorate dev up`, including on partly broken
 //! clusters.
 
-use std::{fs, io::ErrorKind, path::Path, process::Command};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, ErrorKind},
+    path::Path,
+    process::{Command, Stdio},
+};
 
 use nix::mount::{MntFlags, umount2};
 use quorate_tests::e2e::{
@@ -143,4 +148,33 @@ fn orphaned_hosts_are_reported_and_removed() {
     cluster.run("dev status").assert_error(1, &["host n2", "bridge qdev0", "cgroup", "quorate dev down"]);
     assert!(process::is_running(daemon));
     remove_and_verify(&cluster, &networks);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn cluster_in_a_sandbox_is_independent_of_the_one_outside() {
+    let outside = DevCluster::single_node();
+    // The sandbox keeps its own cluster running until its standard input is closed.
+    let script = r#"
+        set -e
+        if grep quorate- /proc/self/mounts | grep -e " /var/lib/" -e " /run/" >&2; then exit 1; fi
+        export HOME=/var/lib/home
+        "$0" dev up --nodes 1 --runtime native >&2
+        echo started
+        cat
+        "$0" dev exec n1 -- true
+        "$0" get nodes >&2
+        "$0" dev down >&2"#;
+    let mut sandbox = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tools/sandbox"));
+    sandbox.args(["sh", "-c", script]).arg(quorate_tests::launch::binary().unwrap());
+    let mut sandbox = outside.isolate(sandbox).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut line = String::new();
+    BufReader::new(sandbox.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    assert_eq!(line, "started\n", "the sandbox must not see the mounts of the cluster outside");
+    let _ = outside.run_ok("get nodes");
+
+    let _ = outside.run_ok("dev down");
+    assert_eq!(outside.run("dev down").stderr.trim(), "There is no cluster to remove.");
+    drop(sandbox.stdin.take());
+    assert!(sandbox.wait().unwrap().success(), "the sandbox's host must have survived");
 }
