@@ -57,6 +57,9 @@ pub enum Backup {
 pub struct BackupSetup {
     #[command(flatten)]
     pub target: TargetLocationArgs,
+    /// Write the recovery file here [default: ~/quorate-recovery.json]
+    #[arg(long, value_name = "FILE")]
+    pub recovery_file: Option<PathBuf>,
     #[command(flatten)]
     pub schedule: ScheduleFlags,
 }

@@ -11,8 +11,9 @@ use crate::{
 };
 
 /// Additional help text for `quorate volume target set`.
-pub(crate) const TARGET_HELP: &str = "Keep a copy of the password outside the cluster. It cannot be recovered, and \
-    nobody can read the backups without it.\n\nFor S3, credentials that no file provides are read from \
+pub(crate) const TARGET_HELP: &str = "`quorate backup setup` generates a password unless it gets one, and writes a \
+    recovery file with all that a rebuild needs. Keep that file outside the site: nobody can read the backups without \
+    the password.\n\nFor S3, credentials that no file provides are read from \
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_DEFAULT_REGION.";
 
 /// The IDs of the [`ScheduleFlags`].
@@ -237,7 +238,7 @@ pub enum TargetCommand {
 
 #[derive(Debug, Args)]
 pub struct TargetLocationArgs {
-    /// A directory that all nodes share, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET/PATH
+    /// A directory that all nodes share, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET/PATH, or a recovery file
     #[arg(value_name = "LOCATION")]
     pub location: String,
     #[command(flatten)]
@@ -249,8 +250,8 @@ pub struct TargetLocationArgs {
 #[derive(Debug, Clone, Default, Args)]
 pub struct TargetCredentialArgs {
     /// Read the password of the backups from this file, or - for a prompt or standard input
-    #[arg(long, value_name = "FILE", required = true)]
-    pub password_file: PathBuf,
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
     /// Read the S3 access key ID from this file instead of the environment
     #[arg(long, value_name = "FILE")]
     pub s3_access_key_file: Option<PathBuf>,

@@ -16,6 +16,7 @@ use quorate_client::{
     discovery,
     endpoints::SelectedEndpoints,
     error::CliError,
+    exported_context,
     follower::{Follower, Step, deadline},
     output::{self, progress::Progress},
     session::Session,
@@ -244,6 +245,11 @@ impl Contexts<'_> {
     fn find(&self, cluster: ClusterId) -> Result<Option<(String, Context)>, ApiError> {
         if self.selected.name.is_some() && self.selected.context.is_some_and(Context::uses_single_sign_on) {
             return Ok(None);
+        }
+        if self.selected.name == Some(exported_context::ENVIRONMENT_NAME) {
+            let because = format!("the context in {} would lose its access", exported_context::VARIABLE);
+            return Err(ApiError::new(Reason::Invalid, ROTATE_FAILED, because)
+                .hint("save it with `quorate context import`, so that it can get a new certificate"));
         }
         let config = Config::read(self.path).map_err(|error| error.to_api_error(ROTATE_FAILED))?;
         let cluster = cluster.to_string();

@@ -36,7 +36,7 @@ mod port_forward;
 pub mod problems;
 pub mod resource;
 mod rollout;
-mod scale;
+pub mod scale;
 mod set;
 mod status;
 mod taint;

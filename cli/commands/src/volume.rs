@@ -12,6 +12,7 @@ pub mod credentials;
 pub(crate) mod delete_backup;
 pub(crate) mod evacuate;
 mod export;
+#[cfg(target_os = "linux")]
 mod extract;
 pub mod follow;
 pub mod format;
@@ -20,6 +21,7 @@ mod list;
 pub(crate) mod namespace_restore;
 pub mod project;
 mod promote;
+pub mod recovery_file;
 pub(crate) mod restore;
 mod schedule;
 pub(crate) mod setup;

@@ -191,7 +191,7 @@ async fn check_data_programs() -> Vec<Finding> {
     let mut findings = Vec::new();
     for program in &data_programs::PROGRAMS {
         let outcome = stdout(program.name, &[program.version_argument]).await;
-        findings.push(program.check(outcome.map(drop)));
+        findings.push(program.check(outcome));
     }
     findings
 }

@@ -32,9 +32,10 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,
 };
+use quorate_remote::commands::context;
 use tokio::time::{Instant, sleep};
 
-use super::{autolock, context, up};
+use super::{autolock, up};
 use crate::service::{
     config_file::{ConfigFile, DATA_DIR, KUBELET_DIR, PASSPHRASE_FILE},
     systemd::{self, JOURNAL_HINT, Systemd},

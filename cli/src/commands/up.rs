@@ -192,7 +192,7 @@ fn settings(node: Node) -> Result<Settings, CliError> {
         autolock: node.autolock,
         passphrase: None,
         socket,
-        frontend: Some(super::dashboard::frontend()),
+        frontend: Some(quorate_remote::commands::dashboard::frontend()),
         view_filter: None,
         ingress_arguments,
         owns_process: true,

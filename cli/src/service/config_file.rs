@@ -23,7 +23,7 @@ use thiserror::Error;
 use toml::{Spanned, Value};
 
 /// The default path of the file.
-pub(crate) const DEFAULT_PATH: &str = "/etc/quorate/config.toml";
+pub(crate) const DEFAULT_PATH: &str = quorate_options::paths::CONFIG_FILE;
 
 /// The key of the data directory.
 pub(crate) const DATA_DIR: &str = "data-dir";

@@ -211,6 +211,7 @@ async fn status_and_problems_show_the_same_list() {
     };
     let health = degraded();
     let list = ProblemList {
+        silenced: Vec::new(),
         problems: vec![problem("Node", None, &health.alarms[0]), problem("Deployment", Some("shop"), "it crashes")],
         omitted: 3,
         unchecked: vec!["the rest".to_owned()],

@@ -76,6 +76,7 @@ impl<'a> Origins<'a> {
         };
         match &backup.cluster {
             Some(cluster) if backup.is_foreign => format!("{volumes} in cluster {cluster:.8}"),
+            _ if backup.is_of_earlier_namespace => format!("{volumes} of an earlier namespace"),
             _ if others.is_empty() => volumes,
             Some(_) => format!("earlier {volumes}"),
             // Release 0.3 recorded no cluster, so it may be another site's.
@@ -126,6 +127,13 @@ impl<'a> Origins<'a> {
         newest.reverse();
         newest
     }
+}
+
+/// Returns the warning about a backup that would give the users of a namespace the data of an earlier one.
+pub(super) fn earlier_namespace_warning(backup: &BackupSnapshot, namespace: &str) -> Option<String> {
+    let id = short_backup_id(&backup.id);
+    let warning = || format!("backup {id} is of an earlier namespace {namespace}; the users of this one get its data");
+    backup.is_of_earlier_namespace.then(warning)
 }
 
 /// Abbreviates the name of a provisioned volume to the start of its claim's UID.

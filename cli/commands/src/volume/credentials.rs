@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_args::volume::TargetCredentialArgs;
+use quorate_args::volume::{TargetCredentialArgs, TargetLocationArgs};
 use quorate_client::{error::CliError, input::read_limited, passphrase};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -18,25 +18,60 @@ use quorate_storage::backup_target::{
     location::{Backend, Location},
 };
 
+use super::recovery_file::Recovery;
+
 const READ_FAILED: &str = "failed to read the credentials of the backup target";
 
 /// Maximum size of a file with credentials, in bytes.
 const MAX_FILE_BYTES: usize = 256 << 10;
 
-/// Reads the credentials for `location`. With `confirm_password`, a prompt asks twice.
+/// Reads the target that a command names, which is a location with its credentials or a recovery file. With
+/// `confirm_password`, a prompt asks twice.
 ///
 /// # Errors
 /// Fails if the location is invalid, a file is unreadable, or the credentials do not suit the location.
-pub fn read(
+pub fn read(arguments: &TargetLocationArgs, confirm_password: bool) -> Result<Recovery, CliError> {
+    if let Some(saved) = named_file(arguments)? {
+        // The machine of a rebuild may have the variables of another account.
+        return complete(&saved.location, &arguments.credentials, &saved.credentials, confirm_password, |_| None);
+    }
+    if arguments.credentials.password_file.is_none() {
+        let because = format!("{} is no recovery file, so it needs a password", arguments.location);
+        return Err(CliError::usage(READ_FAILED, because, "add --password-file, or name the recovery file instead"));
+    }
+    with_defaults(arguments, &TargetCredentials::default(), confirm_password)
+}
+
+/// Returns the recovery file that stands in place of the location, if that is a file.
+pub(super) fn named_file(arguments: &TargetLocationArgs) -> Result<Option<Recovery>, ApiError> {
+    let path = Path::new(&arguments.location);
+    path.is_file().then(|| Recovery::read(path)).transpose()
+}
+
+/// Reads the credentials for a location. `defaults` has those that neither a flag nor a variable gives.
+pub(super) fn with_defaults(
+    arguments: &TargetLocationArgs,
+    defaults: &TargetCredentials,
+    confirm_password: bool,
+) -> Result<Recovery, CliError> {
+    complete(&arguments.location, &arguments.credentials, defaults, confirm_password, |name| env::var(name).ok())
+}
+
+fn complete(
     location: &str,
     arguments: &TargetCredentialArgs,
+    defaults: &TargetCredentials,
     confirm_password: bool,
-) -> Result<TargetCredentials, CliError> {
-    let location = Location::parse(location).map_err(|error| {
-        CliError::usage("invalid backup target", error.to_string(), "see `quorate volume target set --help`")
+    environment: impl Fn(&str) -> Option<String>,
+) -> Result<Recovery, CliError> {
+    let parsed = Location::parse(location).map_err(|error| {
+        CliError::usage("invalid backup target", error.to_string(), "see `quorate backup setup --help`")
     })?;
-    let password = passphrase::read(&arguments.password_file, "Password of the backups", confirm_password)?.0;
-    Ok(collect(location.backend(), password, arguments, |name| env::var(name).ok())?)
+    let mut defaults = defaults.clone();
+    if let Some(file) = &arguments.password_file {
+        defaults.password = passphrase::read(file, "Password of the backups", confirm_password)?.0;
+    }
+    Ok(Recovery::new(location.to_owned(), collect(parsed.backend(), defaults, arguments, environment)?))
 }
 
 /// Returns the settings that a request carries.
@@ -51,7 +86,7 @@ pub(crate) fn settings(location: &str, credentials: &TargetCredentials) -> Resul
 
 fn collect(
     backend: Backend,
-    password: String,
+    defaults: TargetCredentials,
     arguments: &TargetCredentialArgs,
     environment: impl Fn(&str) -> Option<String>,
 ) -> Result<TargetCredentials, ApiError> {
@@ -64,13 +99,17 @@ fn collect(
     }
     let region = arguments.s3_region.clone().or_else(|| variable("AWS_REGION"));
     let given = TargetCredentials {
-        password,
-        s3_access_key: file(&arguments.s3_access_key_file)?.or_else(|| variable("AWS_ACCESS_KEY_ID")),
-        s3_secret_key: file(&arguments.s3_secret_key_file)?.or_else(|| variable("AWS_SECRET_ACCESS_KEY")),
-        s3_region: region.or_else(|| variable("AWS_DEFAULT_REGION")),
-        ca_certificates: file(&arguments.ca_file)?,
-        ssh_key: file(&arguments.ssh_key_file)?,
-        ssh_known_hosts: file(&arguments.ssh_known_hosts_file)?,
+        password: defaults.password,
+        s3_access_key: file(&arguments.s3_access_key_file)?
+            .or_else(|| variable("AWS_ACCESS_KEY_ID"))
+            .or(defaults.s3_access_key),
+        s3_secret_key: file(&arguments.s3_secret_key_file)?
+            .or_else(|| variable("AWS_SECRET_ACCESS_KEY"))
+            .or(defaults.s3_secret_key),
+        s3_region: region.or_else(|| variable("AWS_DEFAULT_REGION")).or(defaults.s3_region),
+        ca_certificates: file(&arguments.ca_file)?.or(defaults.ca_certificates),
+        ssh_key: file(&arguments.ssh_key_file)?.or(defaults.ssh_key),
+        ssh_known_hosts: file(&arguments.ssh_known_hosts_file)?.or(defaults.ssh_known_hosts),
     };
     normalize(backend, &given).map_err(|error| {
         let hint = match backend {
@@ -85,7 +124,7 @@ fn collect(
     })
 }
 
-fn read_text(path: &Path) -> Result<String, ApiError> {
+pub(super) fn read_text(path: &Path) -> Result<String, ApiError> {
     let invalid = |because: &str| ApiError::new(Reason::Invalid, READ_FAILED, format!("{}: {because}", path.display()));
     let read = File::open(path).and_then(|file| read_limited(file, MAX_FILE_BYTES));
     let bytes = read.map_err(|error| invalid(&error.to_string()).hint("check the file's name and permissions"))?;
@@ -112,7 +151,7 @@ mod tests {
             s3_secret_key_file: Some(file.path().to_owned()),
             ..TargetCredentialArgs::default()
         };
-        let credentials = collect(Backend::S3, "password".to_owned(), &arguments, environment).unwrap();
+        let credentials = collect(Backend::S3, with_password("password"), &arguments, environment).unwrap();
         assert_eq!(credentials.s3_access_key.as_deref(), Some("aws_access_key_id"));
         assert_eq!(credentials.s3_secret_key.as_deref(), Some("secret"));
         assert_eq!(credentials.s3_region.as_deref(), Some("aws_default_region"));
@@ -121,15 +160,20 @@ mod tests {
     #[test]
     fn other_targets_do_not_receive_keys_from_the_environment() {
         let arguments = TargetCredentialArgs::default();
-        let credentials = collect(Backend::Directory, "password".to_owned(), &arguments, environment).unwrap();
+        let credentials = collect(Backend::Directory, with_password("password"), &arguments, environment).unwrap();
         assert_eq!(credentials, TargetCredentials { password: "password".to_owned(), ..TargetCredentials::default() });
     }
 
     #[test]
     fn temporary_keys_and_endless_files_are_refused() {
         let all_set = |name: &str| Some(name.to_owned());
-        let error = collect(Backend::S3, "password".to_owned(), &TargetCredentialArgs::default(), all_set).unwrap_err();
+        let error =
+            collect(Backend::S3, with_password("password"), &TargetCredentialArgs::default(), all_set).unwrap_err();
         assert!(error.because.contains("temporary"), "{error}");
         assert!(read_text(Path::new("/dev/zero")).unwrap_err().because.contains("limit of 262144 bytes"));
+    }
+
+    fn with_password(password: &str) -> TargetCredentials {
+        TargetCredentials { password: password.to_owned(), ..TargetCredentials::default() }
     }
 }

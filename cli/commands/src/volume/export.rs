@@ -23,10 +23,11 @@ use quorate_objects::compose::is_import_unfinished;
 use quorate_proto::error::{ApiError, Reason};
 use tempfile::NamedTempFile;
 
+#[cfg(target_os = "linux")]
+use super::extract::{self, Staging};
 use super::{
     access::{self, Purpose},
     claims,
-    extract::{self, Staging},
 };
 use crate::{
     copy::with_path,
@@ -36,6 +37,9 @@ use crate::{
         transfer::{Download, RemoteDirectory},
     },
 };
+
+/// The start of the name of an export that is being written.
+pub(super) const TEMPORARY_PREFIX: &str = ".quorate-export-";
 
 /// The endings of archives that cannot be written. A directory of that name would be a surprise.
 const OTHER_ARCHIVES: [&str; 7] = [".tar.bz2", ".tar.xz", ".tar.zst", ".tbz2", ".txz", ".gz", ".zip"];
@@ -52,7 +56,11 @@ enum Format {
 /// A destination that is known to be writable.
 enum Destination {
     Stdout,
-    Archive { file: NamedTempFile, is_gzip: bool },
+    Archive {
+        file: NamedTempFile,
+        is_gzip: bool,
+    },
+    #[cfg(target_os = "linux")]
     Directory(Staging),
 }
 
@@ -107,6 +115,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
                 persist(file, &arguments.path, arguments.force).map_err(local_error)?;
                 attributes
             }
+            #[cfg(target_os = "linux")]
             Destination::Directory(staging) => {
                 let write = move |from: ChannelReader| extract::extract(from, staging);
                 let extracted = Box::pin(download.receive(write, session.console.err)).await?;
@@ -167,10 +176,15 @@ fn prepare(path: &Path, format: Format) -> io::Result<Destination> {
     Ok(match format {
         Format::Stdout => Destination::Stdout,
         Format::Tar | Format::Gzip => {
-            let file = NamedTempFile::with_prefix_in(extract::TEMPORARY_PREFIX, atomic_file::directory_of(path))?;
+            let file = NamedTempFile::with_prefix_in(TEMPORARY_PREFIX, atomic_file::directory_of(path))?;
             Destination::Archive { file, is_gzip: format == Format::Gzip }
         }
+        #[cfg(target_os = "linux")]
         Format::Directory => Destination::Directory(Staging::create(path)?),
+        #[cfg(not(target_os = "linux"))]
+        Format::Directory => {
+            return Err(io::Error::other("only Linux can keep a volume's files as they are; name a .tar or .tar.gz"));
+        }
     })
 }
 

@@ -20,6 +20,7 @@ use quorate_tar::{
 };
 use tempfile::TempDir;
 
+use super::export::TEMPORARY_PREFIX;
 use crate::{
     copy::with_path,
     volume_copy::{
@@ -27,9 +28,6 @@ use crate::{
         attributes::{AttributeFilter, Destination},
     },
 };
-
-/// The start of the name of an export that is being written.
-pub(super) const TEMPORARY_PREFIX: &str = ".quorate-export-";
 
 /// The name of the volume's root in the temporary directory, which only its owner can enter.
 const TREE: &str = "volume";

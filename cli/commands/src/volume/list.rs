@@ -183,6 +183,7 @@ fn operation_row(operation: &OperationStatus, now: Timestamp) -> Vec<String> {
         None => source.to_owned(),
     };
     let mut details: Vec<String> = Vec::new();
+    details.extend(operation.is_of_earlier_namespace.then(|| "of an earlier namespace".to_owned()));
     details.extend(operation.error.clone());
     if !operation.phase.is_final() {
         details.extend(operation.waiting.clone());

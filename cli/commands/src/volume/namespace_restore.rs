@@ -41,7 +41,7 @@ pub(crate) async fn run(
     }
     session.named_namespace = Some(namespace.to_owned());
 
-    let mut objects = restore_objects(session, arguments.snapshot.clone(), true, &what).await?;
+    let mut objects = restore_objects(session, None, arguments.snapshot.clone(), true, &what).await?;
     let listed = if objects.claims.is_empty() { Vec::new() } else { backups::list(session, None).await? };
     // The operations are read first, so that a restore that ends in between is not started again.
     let request = VolumeRequest::Operations { namespace: Some(namespace.to_owned()), id: None };
@@ -72,7 +72,7 @@ pub(crate) async fn run(
         backups::confirm(session, &question, &what, stdin)?;
     }
     if !objects.created.is_empty() {
-        objects = restore_objects(session, Some(objects.snapshot), false, &what).await?;
+        objects = restore_objects(session, None, Some(objects.snapshot), false, &what).await?;
         writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
     }
     // A claim may have got data while the question was open.
@@ -99,14 +99,20 @@ pub(crate) async fn run(
     Ok(())
 }
 
+/// Creates the missing objects of the session's namespace, or only those of `project`.
 pub(super) async fn restore_objects(
     session: &Session<'_>,
+    project: Option<&str>,
     snapshot: Option<String>,
     dry_run: bool,
     what: &str,
 ) -> Result<RestoredObjects, ApiError> {
     let namespace = session.namespace().to_owned();
-    let request = VolumeRequest::RestoreObjects { request: session.client.request_id(), namespace, snapshot, dry_run };
+    let request = session.client.request_id();
+    let request = match project.map(str::to_owned) {
+        Some(project) => VolumeRequest::RestoreProject { request, namespace, project, snapshot, dry_run },
+        None => VolumeRequest::RestoreObjects { request, namespace, snapshot, dry_run },
+    };
     let _progress = Progress::spinner(if dry_run { "Reading the site backup" } else { "Creating the objects" });
     volumes::request(&session.client, request, what).await
 }
@@ -147,5 +153,5 @@ fn print_plan(session: &mut Session<'_>, objects: &RestoredObjects, plan: &Plan)
     for note in &plan.notes {
         writeln!(session.console.err, "note: {note}")?;
     }
-    Ok(())
+    session.warn(&objects.access_warnings)
 }

@@ -74,6 +74,8 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
         Err(error) => return Err(refusal(session, &what, &error, &listed, &origins, sources).await?.into()),
     };
 
+    let warning = backups::earlier_namespace_warning(backup, session.namespace());
+    session.warn(warning.as_slice())?;
     let mut source = origins.describe(backup, now);
     if let Some(from) = from {
         source = format!("{source} of pvc/{from}");

@@ -2,21 +2,28 @@
 //!
 //! Invariant: an existing schedule changes only in the settings that the flags name.
 
+use std::path::Path;
+
 use quorate_args::BackupSetup;
 use quorate_client::{error::CliError, session::Session};
+use quorate_objects::{capability::Capability, kinds::NODES, node_fault::NodeFault, object::Object};
 use quorate_proto::{
     error::Reason,
-    rpc::volume::{Schedule, VolumeList},
+    rpc::volume::{Schedule, TargetCredentials, TargetStatus, VolumeList},
 };
+use quorate_storage::backup_target::location::Location;
 
-use super::{backups, claims, format, schedule, target};
+use super::{claims, credentials, format, recovery_file::RecoveryFiles, schedule, target};
+use crate::compose_state::observed_storage::list_if_allowed;
 
 /// The schedule of a cluster that has none, unless the user changes it.
 const NEW_SCHEDULE: Schedule = Schedule { keep_weekly: 4, keep_monthly: 6, ..schedule::DEFAULT };
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> Result<(), CliError> {
     schedule::check_limits(&arguments.schedule)?;
-    let current = target::set(session, &arguments.target).await?.schedule;
+    let (status, recovery_note) = set_target(session, arguments).await?;
+    writeln!(session.console.out, "{recovery_note}\n")?;
+    let current = status.schedule;
     let wanted = schedule::with_flags(current.unwrap_or(NEW_SCHEDULE), &arguments.schedule);
     let basic = schedule::basic_part(wanted);
     let needs_upgrade = basic.merge(current) != wanted;
@@ -37,7 +44,8 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> R
     target::print(session, &status)?;
 
     let list = claims::list(session, true).await?;
-    let are_nodes_upgraded = backups::are_nodes_upgraded(session).await? == Some(true);
+    let nodes = list_if_allowed(session, &NODES).await?;
+    let are_nodes_upgraded = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::VerifiedBackups));
     let start =
         if status.last_site_backup.is_none() { "The first backups start now" } else { "Backups follow this schedule" };
     let verification = match status.schedule.map(|schedule| schedule.verify_bytes) {
@@ -46,7 +54,76 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> R
         Some(0) | None => "are not verified",
     };
     writeln!(session.console.out, "\n{start}, and {verification}. `quorate volume list -A` shows their state.")?;
-    Ok(session.warn(&left_out(&list))?)
+    Ok(session.warn(&[left_out(&list), without_room(&nodes)].concat())?)
+}
+
+/// Sets the target and writes its recovery file. Also returns what the user must know about that file.
+async fn set_target(session: &mut Session<'_>, arguments: &BackupSetup) -> Result<(TargetStatus, String), CliError> {
+    let files = RecoveryFiles::new(arguments.recovery_file.as_deref());
+    let given = &arguments.target;
+    if given.credentials.password_file.is_some() || credentials::named_file(given)?.is_some() {
+        let recovery = credentials::read(given, true)?;
+        let status = target::set(session, &recovery).await?;
+        return match files.finish(&recovery) {
+            Ok(path) => Ok((status, describe_file(&path))),
+            // A script that brings its own password may run where nothing can be written.
+            Err(error) if arguments.recovery_file.is_none() => {
+                session.warn(&[format!("{}: {}", error.what, error.because)])?;
+                Ok((status, "Keep the location and its credentials outside this site.".to_owned()))
+            }
+            Err(error) => Err(error.into()),
+        };
+    }
+
+    let location = Location::parse(&given.location).ok();
+    let current = target::current(session).await?;
+    let is_repeated = current.zip(location.as_ref()).is_some_and(|(current, given)| current.location == given.as_str());
+    let pending = files.pending()?;
+    // Another site may have a directory of the same name, and a recovery file here.
+    let is_remote = location.is_some_and(|location| location.directory().is_none());
+    let saved = files.find(&given.location).filter(|_| is_remote);
+    let known = saved.or_else(|| pending.clone().filter(|pending| pending.location == given.location));
+    let keeps_password = is_repeated && known.is_none();
+    let password = pending.map_or_else(|| new_password(session), |pending| pending.credentials.password);
+    let is_generated = known.as_ref().is_none_or(|known| known.credentials.password == password);
+    let defaults = known.map_or_else(|| TargetCredentials { password, ..Default::default() }, |it| it.credentials);
+    let mut recovery = credentials::with_defaults(given, &defaults, true)?;
+    if keeps_password {
+        recovery.credentials.password.clear();
+        let note = "The password stays the same. Keep the recovery file that was written with it.";
+        return Ok((target::set(session, &recovery).await?, note.to_owned()));
+    }
+    if is_generated {
+        files.begin(&recovery)?;
+    }
+    let status = target::set(session, &recovery).await?;
+    Ok((status, describe_file(&files.finish(&recovery)?)))
+}
+
+fn describe_file(path: &Path) -> String {
+    format!(
+        "The recovery file is {}. Copy it to a safe place outside this site: `quorate restore site FILE` rebuilds \
+         everything from it, and nobody can read the backups without its password.",
+        path.display()
+    )
+}
+
+/// Returns 128 bits from the system's generator, from which the client also draws its IDs.
+fn new_password(session: &Session<'_>) -> String {
+    format!("{:032x}", session.client.request_id().0)
+}
+
+/// Returns a warning for each claim that its node could not restore beside its data.
+fn without_room(nodes: &[Object]) -> Vec<String> {
+    let fault = NodeFault::RestoreSpaceLacking;
+    let mut warnings = Vec::new();
+    for node in nodes {
+        warnings.extend(fault.listed_objects(node).map(|(namespace, claim)| {
+            let (node, hint) = (node.name(), fault.hint());
+            format!("node/{node} has no room to restore pvc/{claim} in namespace {namespace} beside its data; {hint}")
+        }));
+    }
+    warnings
 }
 
 /// Returns a warning for all data that scheduled backups do not include.

@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use quorate_args::{
     StatusOutput,
-    volume::{TargetArgs, TargetCommand, TargetLocationArgs},
+    volume::{TargetArgs, TargetCommand},
 };
 use quorate_client::{
     error::CliError,
@@ -17,7 +17,7 @@ use quorate_proto::{
     rpc::volume::{TargetStatus, VolumeRequest},
 };
 
-use super::{backups, credentials, format};
+use super::{backups, credentials, format, recovery_file::Recovery};
 
 const PASSWORD_NOTE: &str =
     "keep the password outside the cluster: it cannot be recovered, and nobody can read the backups without it";
@@ -39,7 +39,11 @@ pub(super) async fn run(
     let client = session.client.clone();
     let target: Option<TargetStatus> = match &arguments.command {
         None => current(session).await?,
-        Some(TargetCommand::Set(location)) => Some(set(session, location).await?),
+        Some(TargetCommand::Set(location)) => {
+            let stored = set(session, &credentials::read(location, true)?).await?;
+            writeln!(session.console.err, "note: {PASSWORD_NOTE}")?;
+            Some(stored)
+        }
         Some(TargetCommand::Reset { yes }) => {
             if !*yes {
                 backups::confirm(session, RESET_QUESTION, RESET_FAILED, stdin)?;
@@ -68,16 +72,12 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Reads the credentials, and makes the location the cluster's backup target.
-pub(super) async fn set(session: &mut Session<'_>, arguments: &TargetLocationArgs) -> Result<TargetStatus, CliError> {
-    let secrets = credentials::read(&arguments.location, &arguments.credentials, true)?;
-    let settings = credentials::settings(&arguments.location, &secrets)?;
+/// Makes a location the cluster's backup target.
+pub(super) async fn set(session: &Session<'_>, target: &Recovery) -> Result<TargetStatus, ApiError> {
+    let settings = credentials::settings(&target.location, &target.credentials)?;
     let request = VolumeRequest::SetTarget { request: session.client.request_id(), target: Some(settings) };
-    let progress = Progress::spinner("Opening the backup target");
-    let stored = volumes::request(&session.client, request, "failed to set the backup target").await?;
-    drop(progress);
-    writeln!(session.console.err, "note: {PASSWORD_NOTE}")?;
-    Ok(stored)
+    let _progress = Progress::spinner("Opening the backup target");
+    volumes::request(&session.client, request, "failed to set the backup target").await
 }
 
 pub(super) fn print(session: &mut Session<'_>, target: &TargetStatus) -> io::Result<()> {

@@ -27,6 +27,7 @@ const UNSUPPORTED_NODE: &str = "its node runs a release before 0.4, or remaps us
 pub(crate) enum Destination {
     Volume,
     Archive,
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux exports to a directory"))]
     Directory,
 }
 

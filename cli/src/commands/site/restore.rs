@@ -40,12 +40,13 @@ use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
 };
+use quorate_remote::commands::backup::print_summary;
 
 use super::target;
 use crate::{
     commands::{
-        backup::{print_summary, unused_context},
         init::{self, Plan as ServicePlan},
+        restore_backup::unused_context,
         up,
     },
     service::{config_file::ConfigFile, systemd},

@@ -2,16 +2,16 @@
 
 use quorate_args::volume::TargetLocationArgs;
 use quorate_client::error::CliError;
-use quorate_commands::volume::credentials;
+use quorate_commands::volume::{credentials, recovery_file::Recovery};
 use quorate_operations::site::offline::SiteTarget;
 use quorate_proto::error::chain;
 use quorate_storage::backup_target::location::Location;
 
 /// Parses the location and reads the credentials. `what` is the summary line of errors.
 pub(super) fn read(arguments: &TargetLocationArgs, what: &str) -> Result<SiteTarget, CliError> {
-    let location = Location::parse(&arguments.location).map_err(|error| {
+    let Recovery { location, credentials, .. } = credentials::read(arguments, false)?;
+    let location = Location::parse(&location).map_err(|error| {
         CliError::usage(what, chain(&error), "use the location that `quorate volume target` showed")
     })?;
-    let credentials = credentials::read(&arguments.location, &arguments.credentials, false)?;
     Ok(SiteTarget::new(location, credentials)?)
 }

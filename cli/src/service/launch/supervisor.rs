@@ -65,6 +65,7 @@ pub(super) async fn supervise(installation: &Installation, launch: &Launch) -> i
         }
     };
 
+    let pid = child.id();
     let mut trial = pin!(sleep(launch.trial_timeout.unwrap_or_default()));
     let mut relaying = pin!(Relay::run(relay.as_ref()));
     let mut is_stopping = false;
@@ -101,7 +102,9 @@ pub(super) async fn supervise(installation: &Installation, launch: &Launch) -> i
     if code == RESTART_CODE {
         return Ok(Outcome::Relaunch);
     }
-    Ok(after_failure(installation, launch, &describe_exit(status, error), code != 0, code))
+    // As for the daemon's own backstop, `kill -9` says nothing about the program.
+    let was_killed = status.signal() == Some(Signal::SIGKILL as i32) && !pid.is_some_and(quorate_node::was_oom_killed);
+    Ok(after_failure(installation, launch, &describe_exit(status, error), code != 0 && !was_killed, code))
 }
 
 fn spawn(program: &Path, handover: &File, relay: Option<&Relay>) -> io::Result<Child> {

@@ -125,8 +125,7 @@ fn is_left_alone(claims: &[Object], name: &str) -> bool {
 }
 
 fn choose(situation: &Situation<'_>, claim: &str, volume: &str) -> Result<BackupSnapshot, SelectError> {
-    let RestoredObjects { cluster, time, revision, .. } = situation.objects;
-    let moment = SiteMoment { cluster, time: *time, revision: *revision, is_point_in_time: situation.is_point_in_time };
+    let moment = SiteMoment::new(situation.objects, situation.is_point_in_time);
     let wanted = WantedClaim { name: claim, volume: Some(volume) };
     let selected = selection::select_for_site(situation.backups, wanted, moment, situation.now)?;
     // Its origin is shown as this cluster sees it, which need not be the one that wrote the site backup.

@@ -80,7 +80,8 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
     for (source, claims) in source_nodes.iter().zip(sources.values()) {
         project.print_places(session, claims, node, false)?;
         if !project.places(claims).is_empty() {
-            writeln!(session.console.out, "The originals stay on node/{}, and are no longer used.", source.name())?;
+            // A stopped project, or a program of the host, may still use them.
+            writeln!(session.console.out, "The originals stay on node/{}. This project has left them.", source.name())?;
         }
     }
     Ok(writeln!(session.console.out, "Project {name} has moved to node/{node}.")?)

@@ -11,6 +11,7 @@ use std::io::Read;
 use quorate_args::compose::ComposeRestore;
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
 use quorate_objects::{
+    capability::Capability,
     kinds::{NAMESPACES, NODES},
     object::Object,
 };
@@ -18,7 +19,10 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
 };
-use quorate_storage::volume_backup::selection::{self, SelectError};
+use quorate_storage::volume_backup::{
+    namespace_identity::NAMESPACE_IDENTITY,
+    selection::{self, SelectError},
+};
 use serde_json::json;
 
 use self::plan::{Plan, Situation};
@@ -42,6 +46,8 @@ struct Sources {
     objects: Option<RestoredObjects>,
     /// Whether the user was refused the site backup.
     is_tenant: bool,
+    /// The project to which the objects are limited. An earlier release restores those of the whole namespace.
+    scope: Option<String>,
 }
 
 /// Restores a project in the session's namespace. One of which nothing is left comes back on `local_node` by default.
@@ -58,7 +64,9 @@ pub async fn restore(
     let what = format!("failed to restore project {name}");
     let project = Box::pin(Project::load(session, name)).await?;
     let nodes = list_if_allowed(session, &NODES).await?;
-    let sources = Box::pin(Sources::read(session, &project, arguments.snapshot.as_deref(), &what)).await?;
+    let can_limit = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::ProjectRestore));
+    let scope = can_limit.then_some(name);
+    let sources = Box::pin(Sources::read(session, &project, scope, arguments.snapshot.as_deref(), &what)).await?;
     // Only an administrator may choose a node.
     let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
     let node = arguments.node.as_deref().map(node_name).or(default_node);
@@ -83,7 +91,7 @@ pub async fn restore(
         backups::confirm(session, &question, &what, stdin)?;
     }
 
-    let mut errors = Box::pin(create_objects(session, &project, &sources, &what)).await?;
+    let mut errors = Box::pin(create_objects(session, &project, &sources, &plan, &what)).await?;
     let is_undoable = Box::pin(keeps_replaced_data(session)).await?;
     for (backup, claims) in &plan.restores {
         let (snapshot, force) = (backup.clone(), arguments.force);
@@ -110,6 +118,7 @@ impl Sources {
     async fn read(
         session: &mut Session<'_>,
         project: &Project,
+        scope: Option<&str>,
         id: Option<&str>,
         what: &str,
     ) -> Result<Self, CliError> {
@@ -121,14 +130,19 @@ impl Sources {
             Some(Err(SelectError::UnknownId(id))) => (None, Some(id)),
             Some(Err(error)) => return Err(backups::selection_error(what, &error, &namespace).into()),
         };
-        let mut sources = Self { volumes, named, objects: None, is_tenant: false };
+        let mut sources = Self { volumes, named, objects: None, is_tenant: false, scope: scope.map(str::to_owned) };
         if !project.workloads.is_empty() && site_id.is_none() {
             return Ok(sources);
         }
 
-        let read = Box::pin(restore_objects(session, site_id.clone(), true, what)).await;
+        let read = Box::pin(restore_objects(session, scope, site_id.clone(), true, what)).await;
         let error = match read {
-            Ok(objects) => return Ok(Self { objects: Some(objects), ..sources }),
+            Ok(objects)
+                if sources.named.as_ref().is_none_or(|it| it.may_be_of(objects.namespace_identity.as_deref())) =>
+            {
+                return Ok(Self { objects: Some(objects), ..sources });
+            }
+            Ok(_) => ApiError::new(Reason::NotFound, what, "the latest one has another namespace of this name"),
             Err(error) => error,
         };
         // In a new cluster, the error lists the site backups of the others, of which the user must name one.
@@ -152,6 +166,7 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
     if let Some(objects) = sources.objects.as_ref().filter(|objects| !objects.created.is_empty()) {
         let (id, ago) = (short_backup_id(&objects.snapshot), format::ago(Some(objects.time), now));
         writeln!(session.console.out, "Site backup {id} ({ago}): {}", objects.created.join(", "))?;
+        session.warn(&objects.access_warnings)?;
     }
     for backup in &sources.volumes {
         let Some(claims) = plan.restores.get(&backup.id) else { continue };
@@ -160,6 +175,8 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
         for place in project.places(claims) {
             writeln!(session.console.out, "  {place}")?;
         }
+        let warning = backups::earlier_namespace_warning(backup, session.namespace());
+        session.warn(warning.as_slice())?;
     }
     let unrestorable = plan.unrestorable.iter().map(|error| format!("{}: {}", error.what, error.because));
     let warnings: Vec<String> = plan.warnings.iter().cloned().chain(unrestorable).collect();
@@ -182,10 +199,12 @@ async fn create_objects(
     session: &mut Session<'_>,
     project: &Project,
     sources: &Sources,
+    plan: &Plan,
     what: &str,
 ) -> Result<Vec<ApiError>, CliError> {
     if let Some(planned) = &sources.objects {
-        let objects = restore_objects(session, Some(planned.snapshot.clone()), false, what).await?;
+        let objects =
+            restore_objects(session, sources.scope.as_deref(), Some(planned.snapshot.clone()), false, what).await?;
         writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
         if !objects.created.is_empty() {
             let remedy = "if the cluster lacks one, run `quorate compose up --build`, or load it";
@@ -196,7 +215,12 @@ async fn create_objects(
     let namespace = session.namespace();
     let may_be_missing = project.workloads.is_empty() && project.claims.is_empty() && !sources.is_tenant;
     if may_be_missing && session.find(&NAMESPACES, namespace).await?.is_none() {
-        session.create(&json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": {"name": namespace}})).await?;
+        let mut metadata = json!({"name": namespace});
+        let restored = sources.volumes.iter().rfind(|backup| plan.restores.contains_key(&backup.id));
+        if let Some(identity) = restored.and_then(|backup| backup.namespace_identity.as_ref()) {
+            metadata["annotations"] = json!({NAMESPACE_IDENTITY: identity});
+        }
+        session.create(&json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata})).await?;
     }
     Ok(Vec::new())
 }

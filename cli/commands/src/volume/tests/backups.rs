@@ -214,7 +214,10 @@ async fn schedule_uses_the_new_request_only_for_new_settings() {
 async fn setup_falls_back_on_an_older_cluster_and_keeps_an_existing_schedule() {
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(password.path(), "a-long-test-password\n").unwrap();
-    let line = format!("quorate backup setup /mnt/backups --password-file {}", password.path().display());
+    let directory = tempfile::tempdir().unwrap();
+    let (password, recovery) = (password.path().display(), directory.path().join("recovery.json"));
+    let line =
+        format!("quorate backup setup /mnt/backups --password-file {password} --recovery-file {}", recovery.display());
     let basic = json!({"everySeconds": 86_400, "keep": 7});
     let list = json!({"items": [summary("data")], "unprotected": [host_path("web")]});
     let expected = Some(BasicSchedule { every_seconds: 86_400, keep: 7 });
@@ -327,4 +330,27 @@ async fn namespace_restore_fills_only_the_claims_without_data() {
             assert!(printed.contains(shown), "{shown}: {printed}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn generated_password_outlasts_a_failure_and_a_repetition() {
+    let directory = tempfile::tempdir().unwrap();
+    let recovery = directory.path().join("recovery.json");
+    let line = format!("quorate backup setup /mnt/backups --recovery-file {}", recovery.display());
+    let sent_password = async |responses: Vec<_>| {
+        let transport = MockTransport::new(responses);
+        run_with_transport(&transport, &line, "").await;
+        let VolumeRequest::SetTarget { target: Some(settings), .. } = &volume_requests(&transport)[1] else { panic!() };
+        serde_json::from_slice::<Value>(&settings.credentials.0.0).unwrap()["password"].as_str().unwrap().to_owned()
+    };
+    let schedule = json!({"everySeconds": 86_400, "keep": 7});
+    let success =
+        |current| vec![current, target(&schedule), target(&schedule), answer(&json!({"items": []})), nodes("v0.5.0")];
+
+    let generated = sent_password(vec![answer(&Value::Null), refusal(Reason::Invalid)]).await;
+    assert!(generated.len() == 32 && !recovery.exists());
+    assert_eq!(sent_password(success(answer(&Value::Null))).await, generated);
+    assert_eq!(sent_password(success(target(&schedule))).await, "");
+    assert!(std::fs::read_to_string(&recovery).unwrap().contains(&generated));
+    assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 1);
 }

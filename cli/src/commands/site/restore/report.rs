@@ -5,7 +5,10 @@ use std::io;
 use quorate_client::output::{self, Console, short_backup_id};
 use quorate_commands::volume::format;
 use quorate_node::recovery::backup::RestoreTarget;
-use quorate_operations::site::{catalog::SiteBackup, plan::SitePlan};
+use quorate_operations::site::{
+    catalog::SiteBackup,
+    plan::{NewerBackup, SitePlan},
+};
 use quorate_proto::clock::Timestamp;
 
 /// Names the selected backup.
@@ -70,6 +73,25 @@ pub(super) fn print_warnings(plan: &SitePlan, console: &mut Console<'_>) -> io::
     }
     for claim in &plan.lost_claims {
         writeln!(console.err, "warning: claim {claim} has no backup, so it stays Lost and its pods wait")?;
+    }
+    for NewerBackup { namespace, snapshot, claims, project } in &plan.newer_backups {
+        let id = short_backup_id(snapshot);
+        let (subject, command) = if let Some(project) = project {
+            let command = format!("`quorate compose -p {project} restore --snapshot {id} -n {namespace}`");
+            (format!("the data of project {project}"), command)
+        } else {
+            let names = claims.join(" ");
+            let command = format!("`quorate restore claim {names} --snapshot {id} -n {namespace}`");
+            (format!("claim {}", claims.join(", ")), command)
+        };
+        writeln!(
+            console.err,
+            "warning: {subject} in namespace {namespace} is newer than the site backup, and is not restored; \
+             {command} brings it back"
+        )?;
+    }
+    for (namespace, reason) in &plan.unread_namespaces {
+        writeln!(console.err, "warning: namespace {namespace} may have newer backups, which are unreadable: {reason}")?;
     }
     for image in &plan.lost_images {
         writeln!(console.err, "warning: image {image} is not in the backup; load it again with `quorate image load`")?;

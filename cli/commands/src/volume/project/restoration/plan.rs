@@ -8,7 +8,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{RestoredObjects, VolumeSummary},
+    rpc::volume::{BackupSnapshot, VolumeSummary},
 };
 use quorate_storage::{
     volume_backup::selection::{self, SelectError, SiteMoment, WantedClaim},
@@ -143,8 +143,17 @@ impl Situation<'_> {
         wanted.extend(objects.iter().flat_map(|objects| objects.claims.keys()).map(String::as_str));
         if self.project.workloads.is_empty() && !self.is_point_in_time {
             // A backup with the home claim has the whole project. Without one, each service was backed up apart.
-            let whole = backups.iter().rfind(|backup| selection::volume_of(backup, HOME_CLAIM).is_some());
-            let relevant = named.as_ref().or(whole).map_or(backups.as_slice(), std::slice::from_ref);
+            let mut relevant: Vec<&BackupSnapshot> = backups.iter().collect();
+            let identity = objects.as_ref().and_then(|objects| objects.namespace_identity.as_deref());
+            let is_own = |backup: &&BackupSnapshot| !backup.is_of_earlier_namespace && backup.may_be_of(identity);
+            // The claims of other namespaces serve only to tell the user that a backup must be chosen.
+            if relevant.iter().any(is_own) {
+                relevant.retain(is_own);
+            }
+            let whole = relevant.iter().copied().rfind(|backup| selection::volume_of(backup, HOME_CLAIM).is_some());
+            if let Some(backup) = named.as_ref().or(whole) {
+                relevant = vec![backup];
+            }
             wanted.extend(relevant.iter().flat_map(|backup| &backup.volumes).map(|volume| volume.claim.as_str()));
         }
         // On another node, the services of a pin claim would start with empty directories.
@@ -160,13 +169,12 @@ impl Situation<'_> {
         let Sources { volumes: backups, named, objects, .. } = self.sources;
         let current = self.project.volume(claim).and_then(|volume| volume.volume.as_deref());
         // The site backup tells which volume a deleted claim had.
-        if let Some(RestoredObjects { cluster, time, revision, claims, .. }) = objects
-            && let Some(earlier) = claims.get(claim)
+        if let Some(objects) = objects
+            && let Some(earlier) = objects.claims.get(claim)
             && named.is_none()
             && (current.is_none() || self.is_point_in_time)
         {
-            let moment =
-                SiteMoment { cluster, time: *time, revision: *revision, is_point_in_time: self.is_point_in_time };
+            let moment = SiteMoment::new(objects, self.is_point_in_time);
             let wanted = WantedClaim { name: claim, volume: Some(earlier.as_str()) };
             return selection::select_for_site(backups, wanted, moment, self.now).map(|backup| backup.id);
         }
@@ -206,7 +214,7 @@ mod tests {
             }
         };
         let volumes = vec![backup("a", &[HOME_CLAIM, "db", "removed"]), backup("b", &[HOME_CLAIM, PIN_CLAIM, "db"])];
-        let sources = Sources { volumes, named: None, objects: None, is_tenant: false };
+        let sources = Sources { volumes, named: None, objects: None, is_tenant: false, scope: None };
         let nodes = [("n1", "Unknown"), ("n2", "True"), ("n3", "True")].map(|(name, ready)| {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
             Object::from_value(
