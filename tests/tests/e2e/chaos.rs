@@ -4,9 +4,12 @@
 //! Invariant: the test undoes only what the world would undo: it restores the power, sets the
 //! clocks and removes its firewalls. Everything else is the cluster's job.
 
+mod detection;
 mod faults;
+mod grammar;
 mod load;
 mod oracle;
+mod site;
 mod workload;
 
 use std::{env, sync::atomic::AtomicBool, thread, time::Duration};

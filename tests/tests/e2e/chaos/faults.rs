@@ -12,10 +12,6 @@ use quorate_tests::{
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{RECOVERY_TIMEOUT, oracle::Oracle, workload};
-use crate::{
-    pod_network::shell,
-    self_test::{DENY_FORWARD, DENY_INPUT},
-};
 
 /// Every node verifies and unpacks a large program, and may lose its power meanwhile.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(900);
@@ -52,16 +48,12 @@ pub(super) enum FaultKind {
     Upgrade,
     /// An upgrade to a version that crashes.
     BrokenUpgrade,
-    /// One host gets a firewall that drops input by default, until requests have failed for a minute.
-    InputFirewall,
-    /// Likewise for forwarded packets.
-    ForwardFirewall,
-    /// The host with the volume stays off for that long.
+    /// The host with the volume stays off until requests have failed for a minute.
     LongPowerCut,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::PowerCut,
         Self::Blackout,
         Self::WrongClock,
@@ -70,8 +62,6 @@ impl FaultKind {
         Self::HostChange,
         Self::Upgrade,
         Self::BrokenUpgrade,
-        Self::InputFirewall,
-        Self::ForwardFirewall,
         Self::LongPowerCut,
     ];
 }
@@ -111,10 +101,6 @@ impl<'a> Injector<'a> {
             FaultKind::HostChange => self.run(&format!("dev exec {host} -- {}", HOST_CHANGES.choose(random).unwrap())),
             FaultKind::Upgrade => self.upgrade(host, random),
             FaultKind::BrokenUpgrade => self.broken_upgrade(),
-            FaultKind::InputFirewall => {
-                self.firewall(host, DENY_INPUT, &["PublishedPortsUnreachable", "ServicesUnreachable"]);
-            }
-            FaultKind::ForwardFirewall => self.firewall(host, DENY_FORWARD, &["PodTrafficBlocked"]),
             FaultKind::LongPowerCut => {
                 let ledger = wait_for("the ledger", RECOVERY_TIMEOUT, || self.cluster.json("get pod ledger-0"));
                 let host = ledger["spec"]["nodeName"].as_str().unwrap();
@@ -122,12 +108,6 @@ impl<'a> Injector<'a> {
                 self.power_on(&[host]);
             }
         }
-    }
-
-    fn firewall(&self, host: &str, command: &str, reasons: &[&str]) {
-        println!("  {host}: {command}");
-        self.cause_outage(host, reasons, || drop(shell(self.cluster, host, command)));
-        shell(self.cluster, host, "nft delete table inet site");
     }
 
     /// Injects a lasting fault, and returns once the oracle has found these problems of the host.

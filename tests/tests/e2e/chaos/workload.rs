@@ -69,7 +69,7 @@ pub(super) fn check_service(cluster: &DevCluster) -> Result<(), String> {
     check_outside_requests()
 }
 
-fn check_outside_requests() -> Result<(), String> {
+pub(super) fn check_outside_requests() -> Result<(), String> {
     for host in HOSTS {
         check_ingress(SocketAddr::new(host_address(host), 80))?;
     }
