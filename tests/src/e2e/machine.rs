@@ -114,7 +114,10 @@ pub fn cluster_resources() -> Vec<String> {
     collect("link", names("/sys/class/net"));
     collect("route", lines("ip", &["-4", "route", "show", "table", "all"]));
     collect("firewall rule", lines("iptables", &["-w", "-S"]));
-    collect("mount", fs::read_to_string("/proc/self/mounts").unwrap_or_default().lines().map(str::to_owned).collect());
+    // The mounts of a checkout or of another test may have "quorate-" in their paths too.
+    let mounts = fs::read_to_string("/proc/self/mounts").expect("/proc must be mounted");
+    let mounts = mounts.lines().filter(|line| line.contains(DEV_STATE_DIR) || line.contains(" /run/netns/"));
+    collect("mount", mounts.map(str::to_owned).collect());
     collect("state", names("/var/lib"));
     let hierarchies = names("/sys/fs/cgroup").into_iter().chain(["/sys/fs/cgroup".to_owned()]);
     collect("control group", hierarchies.flat_map(|hierarchy| names(&hierarchy)).collect());

@@ -15,12 +15,13 @@ use quorate_node::{
 };
 use quorate_objects::{node_role::NodeRole, snapshot::Snapshot};
 use quorate_operations::replicated::MachineShutdown;
-use quorate_proto::{ids::NodeId, random::Random as _, task_health::TaskRegistry};
+use quorate_proto::{ids::NodeId, random::Random as _};
 use quorate_raft::{Config, MemoryEngine, Storage, Store, Timing};
 use quorate_runtime::{
     Container, Role, RunState, Runtime as _,
     simulated::{Behaviour, Config as RuntimeConfig, Simulated},
 };
+use quorate_task::TaskRegistry;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

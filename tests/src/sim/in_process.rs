@@ -54,7 +54,7 @@ pub(super) async fn run_in_process(
         clock,
         console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
-    let done = Box::pin(quorate::client_command(&mut session, verb, &mut input)).await;
+    let done = Box::pin(quorate_remote::client_command(&mut session, verb, &mut input)).await;
     let mut printed = String::from_utf8_lossy(&captured.0.borrow()).into_owned();
     if let Err(failure) = done {
         printed.push_str(&format!("{failure}\n"));

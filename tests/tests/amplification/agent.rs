@@ -9,15 +9,13 @@ use quorate_agent::{
     Reporter, TokenSource,
 };
 use quorate_objects::{identity::token::Claims, snapshot::Snapshot};
-use quorate_proto::{
-    clock::Clock, error::ApiError, kv::txn::Revision, rpc::StatusUpdate, task_health::TaskRegistry,
-    testing::SeededRandom,
-};
+use quorate_proto::{clock::Clock, error::ApiError, kv::txn::Revision, rpc::StatusUpdate, testing::SeededRandom};
 use quorate_runtime::{
     ReplicatedMounts, RuntimeError,
     simulated::{self, Simulated},
     testing::TestClock,
 };
+use quorate_task::TaskRegistry;
 use tokio::{runtime::Builder, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 

@@ -22,8 +22,8 @@ use self::{
     steps::{Action, Step},
 };
 
-/// The place at which `tools/install compose` puts it. The program in `PATH` is Debian's version 1.
-const DOCKER_COMPOSE: &str = "/usr/local/lib/quorate-tests/docker-compose/bin/docker-compose";
+/// Debian 13's version 2, which `tools/unpack-debian-13` puts here. Debian 12 has only version 1.
+const DOCKER_COMPOSE: &str = "/usr/local/lib/quorate-tests/compose/docker-compose";
 
 /// The name of Docker's copy. Under the same name, Quorate would treat Docker's volumes as those of a takeover.
 const REFERENCE: &str = "reference";
@@ -50,7 +50,7 @@ fn number_from_env(name: &str, default: usize) -> usize {
 
 /// Runs `count` steps with Quorate on n1, and with Docker Compose on `docker_host`. A failed test shows what it prints.
 fn compare(cluster: &DevCluster, docker_host: &str, seed: usize, count: usize) {
-    assert!(Path::new(DOCKER_COMPOSE).is_file(), "{DOCKER_COMPOSE} is missing; run `tools/install compose`");
+    assert!(Path::new(DOCKER_COMPOSE).is_file(), "{DOCKER_COMPOSE} is missing; run `make test-services`");
     cluster.load_images();
     let reference = ProjectDirectory::create(cluster, docker_host, REFERENCE);
     let subject = ProjectDirectory::create(cluster, "n1", "subject");

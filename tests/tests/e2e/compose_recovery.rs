@@ -64,7 +64,7 @@ fn project_is_backed_up_moved_and_restored_after_the_loss_of_its_machine() {
     // These commands run on a machine that is not a node, and that has none of the project's files.
     let started = now();
     let moved = cluster.run_ok("compose -p shop move n3");
-    assert!(moved.contains("The originals stay on node/n2, and are no longer used.\n"), "{moved}");
+    assert!(moved.contains("The originals stay on node/n2. This project has left them.\n"), "{moved}");
     assert_eq!(second.shell(DESCRIBE_FILES), files);
     check_data(&cluster, &second, "n3", "tea\n");
     println!("the project runs on n3 {} after the start of the move", format_elapsed(started));

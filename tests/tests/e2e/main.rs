@@ -54,6 +54,7 @@ mod node_agent;
 mod pod_network;
 mod power;
 mod prometheus;
+mod remote;
 mod restart;
 mod rollout;
 mod scheduling;

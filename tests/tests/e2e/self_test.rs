@@ -37,10 +37,10 @@ spec: {type: LoadBalancer, selector: {app: web}, ports: [{port: 81, targetPort: 
 ";
 
 /// A firewall that has only the rules that joining needs.
-pub(crate) const DENY_INPUT: &str = "nft 'table inet site { chain input { type filter hook input priority 0; \
+const DENY_INPUT: &str = "nft 'table inet site { chain input { type filter hook input priority 0; \
     policy drop; iif lo accept; ct state established,related accept; udp dport 7443 accept; tcp dport 7443 accept; }; }'";
 
-pub(crate) const DENY_FORWARD: &str =
+const DENY_FORWARD: &str =
     "nft 'table inet site { chain forward { type filter hook forward priority 0; policy drop; }; }'";
 
 /// Returns the cause of each problem, by `NAME REASON`.
@@ -146,6 +146,28 @@ fn lone_node_tests_its_ports_and_the_disk_of_its_volumes() {
     assert!(causes[0].contains("iptables -I INPUT -p tcp --dport 80 -j ACCEPT"), "{causes:?}");
     shell(&cluster, "n1", &format!("iptables -w -I INPUT -i eth0 -p tcp --dport 80 -j ACCEPT; umount {volumes}"));
     wait_for_problems(&cluster, &[]);
+}
+
+#[test]
+fn lone_node_is_judged_by_tcp_and_accepts_a_silence() {
+    let cluster = DevCluster::single_node();
+    let filter = |hook: &str, rules: &str| {
+        let table = format!("table inet site {{ chain rules {{ type filter hook {hook} priority 0; {rules} }}; }}");
+        shell(&cluster, "n1", &format!("nft add table inet site; nft delete table inet site; nft '{table}'"));
+    };
+    filter("forward", "ip protocol icmp drop;");
+    wait_for_doctor(&cluster, "n1", &["ok self-test local-pods"]);
+    filter("output", "oifname quorate0 tcp flags syn / syn,ack drop;");
+    wait_for_doctor(&cluster, "n1", &["FAIL self-test local-pods: the node cannot connect"]);
+    filter("forward", "policy drop; ip protocol icmp accept;");
+    wait_for_problems(&cluster, &["n1 PodTrafficBlocked"]);
+
+    cluster.run("problems silence node/n1 PodTrafficBlokced --because test").assert_error(1, &["has no problem"]);
+    let _ = cluster.run_ok("problems silence node/n1 PodTrafficBlocked --because deliberate --for 1h");
+    wait_for_problems(&cluster, &[]);
+    assert!(cluster.run_ok("problems").contains("Silenced node/n1: PodTrafficBlocked, until "));
+    let _ = cluster.run_ok("problems unsilence node/n1 PodTrafficBlocked");
+    wait_for_problems(&cluster, &["n1 PodTrafficBlocked"]);
 }
 
 #[test]

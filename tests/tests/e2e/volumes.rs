@@ -8,6 +8,8 @@ mod recovery;
 mod remote_targets;
 mod replicated;
 mod site;
+mod site_loss;
+mod slow_link;
 
 use std::{fs, path::PathBuf, process::Command};
 

@@ -5,9 +5,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::kinds::PODS;
-use quorate_proto::rpc::{
-    Request, Response,
-    node_loss::{NodeLoss, PodOutcome},
+use quorate_proto::{
+    random::Random as _,
+    rpc::{
+        Request, Response,
+        node_loss::{NodeLoss, PodOutcome},
+    },
+    testing::SeededRandom,
 };
 use quorate_tests::sim::{self, Sim};
 use serde_json::{Value, json};
@@ -103,4 +107,66 @@ fn prediction_matches_the_outcome_of_killing_the_node() {
         }
         assert_eq!(large_workload_nodes, predicted_large_nodes, "{}", sim.describe());
     });
+}
+
+/// Returns a Deployment with constraints that are drawn at random.
+fn random_deployment(name: &str, random: &SeededRandom) -> Value {
+    let mut deployment = workload("Deployment", name, "10m");
+    deployment["spec"]["replicas"] = (1 + random.number() % 2).into();
+    let spec = &mut deployment["spec"]["template"]["spec"];
+    match random.number() % 5 {
+        0 => spec["nodeSelector"] = json!({"kubernetes.io/hostname": LOST}),
+        1 => {
+            let term = json!({"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": name}}});
+            spec["affinity"]["podAntiAffinity"] = json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+        }
+        2 => {
+            let seconds = [20, 400, 3600][random.number() as usize % 3];
+            spec["tolerations"] = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists",
+                "effect": "NoExecute", "tolerationSeconds": seconds}]);
+        }
+        3 => {
+            spec["topologySpreadConstraints"] = json!([{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
+                "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": name}}}]);
+        }
+        _ => {}
+    }
+    deployment
+}
+
+fn ready_pods(sim: &Sim, workload: &str) -> usize {
+    let snapshot = sim.snapshot();
+    let pods = snapshot.list(&PODS).map(|pod| &pod.object);
+    pods.filter(|pod| pod.label("app") == Some(workload) && pod.as_pod().is_ready()).count()
+}
+
+#[test]
+fn prediction_matches_the_loss_on_random_workloads() {
+    for seed in 1..=3 {
+        sim::run(seed, async |mut sim| {
+            sim.bootstrap(3).await;
+            sim.wait_until("all nodes vote", |sim| sim.host("n1").voters() == 3).await;
+            sim.via("n1");
+            sim.run_cli("quorate label node n1 rack=a", b"").await;
+            sim.run_cli("quorate label node n2 n3 rack=b", b"").await;
+            let random = SeededRandom::new(seed);
+            let names: Vec<String> = (0..12).map(|number| format!("app-{number}")).collect();
+            for name in &names {
+                sim.apply(random_deployment(name, &random)).await.unwrap();
+            }
+            sim.advance(Duration::from_secs(30)).await;
+            let before: Vec<usize> = names.iter().map(|name| ready_pods(&sim, name)).collect();
+
+            let loss = predict(&sim).await;
+            assert!(loss.workloads.iter().any(|entry| entry.outcome != PodOutcome::Moves), "{loss:#?}");
+            sim.kill(LOST).await;
+            sim.advance(Duration::from_mins(10)).await;
+            for (name, before) in names.iter().zip(before) {
+                let entries = loss.workloads.iter().filter(|entry| entry.object.name == *name);
+                let lost: usize =
+                    entries.filter(|entry| entry.outcome != PodOutcome::Moves).map(|entry| entry.pods).sum();
+                assert_eq!(ready_pods(&sim, name), before - lost, "seed {seed}, {name}: {loss:#?}\n{}", sim.describe());
+            }
+        });
+    }
 }

@@ -29,16 +29,16 @@ const TRACE: &str = "TRACE";
 
 #[test]
 fn scenarios_produce_expected_output() {
-    let mut failed = Vec::new();
-    for path in scenario_files() {
+    let failed = failures_on_all_cores(scenario_files(), |path| {
         let text = fs::read_to_string(&path).unwrap();
-        match try_scenario(&path, &text, SEED) {
-            Ok(actual) if env::var_os("UPDATE").is_some() => fs::write(&path, &actual).unwrap(),
-            Ok(actual) if actual == text => {}
-            Ok(actual) => failed.push(format!("{}\n{}", name(&path), difference(&text, &actual))),
-            Err(panicked) => failed.push(panicked),
+        let actual = try_scenario(&path, &text, SEED)?;
+        if env::var_os("UPDATE").is_some() {
+            fs::write(&path, &actual).unwrap();
+        } else if actual != text {
+            return Err(format!("{}\n{}", name(&path), difference(&text, &actual)));
         }
-    }
+        Ok(())
+    });
     assert!(failed.is_empty(), "scenario output differs (UPDATE=1 rewrites it):\n{}", failed.join("\n"));
 }
 
@@ -51,29 +51,34 @@ fn long_scenarios_hold_for_ten_seeds() {
         env::var("SEED").map_or_else(|_| SEEDS.collect(), |seed| vec![seed.parse().expect("a seed must be a number")]);
     let runs: Vec<(PathBuf, u64)> =
         scenario_files().into_iter().flat_map(|path| seeds.iter().map(move |seed| (path.clone(), *seed))).collect();
+    let failed = failures_on_all_cores(runs, |(path, seed)| {
+        let text = fs::read_to_string(&path).unwrap();
+        let actual = scenario::settled_output(&try_scenario(&path, &text, seed)?);
+        let expected = scenario::settled_output(&text);
+        if expected != actual {
+            return Err(format!("{}\n{}", rerun_hint(&path, seed), difference(&expected, &actual)));
+        }
+        Ok(())
+    });
+    assert!(failed.is_empty(), "the output of {} runs differs:\n{}", failed.len(), failed.join("\n"));
+}
+
+/// Checks each run, with one thread per core, and returns the failures.
+fn failures_on_all_cores<Run: Send>(runs: Vec<Run>, check: impl Fn(Run) -> Result<(), String> + Sync) -> Vec<String> {
     let (next, failed) = (Mutex::new(runs.into_iter()), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 loop {
-                    let Some((path, seed)) = next.lock().next() else { return };
-                    let text = fs::read_to_string(&path).unwrap();
-                    let mismatch = match try_scenario(&path, &text, seed)
-                        .map(|actual| (scenario::settled_output(&text), scenario::settled_output(&actual)))
-                    {
-                        Ok((expected, actual)) if expected == actual => continue,
-                        Ok((expected, actual)) => {
-                            format!("{}\n{}", rerun_hint(&path, seed), difference(&expected, &actual))
-                        }
-                        Err(panicked) => panicked,
-                    };
-                    failed.lock().push(mismatch);
+                    let Some(run) = next.lock().next() else { return };
+                    if let Err(failure) = check(run) {
+                        failed.lock().push(failure);
+                    }
                 }
             });
         }
     });
-    let failed = failed.into_inner();
-    assert!(failed.is_empty(), "the output of {} runs differs:\n{}", failed.len(), failed.join("\n"));
+    failed.into_inner()
 }
 
 #[test]

@@ -190,6 +190,7 @@ impl State {
         let (operation, name) = (step.operation, step.volume());
         let own = &operation.volumes[0];
         let volume = BackedUpVolume {
+            used_bytes: None,
             claim: own.claim.clone(),
             directory: name.to_owned(),
             requested_bytes: own.requested_bytes,

@@ -2,7 +2,7 @@
 
 use quorate_proto::rpc::{
     cluster::{ClusterRequest, Passphrase},
-    upgrade::{PackageFormat, PackageInfo, StartUpgrade, UpgradeRequest},
+    upgrade::{PackageFormat, PackageInfo, SignedChecksums, StartUpgrade, UpgradeRequest},
     user::{NewUser, UserRequest},
 };
 
@@ -124,7 +124,7 @@ pub(super) fn cluster_requests() -> [(&'static str, ClusterRequest); 9] {
     ]
 }
 
-pub(super) fn upgrade_requests() -> [(&'static str, UpgradeRequest); 6] {
+pub(super) fn upgrade_requests() -> [(&'static str, UpgradeRequest); 8] {
     let package = |format| PackageInfo {
         format,
         architecture: "arm64".into(),
@@ -137,10 +137,15 @@ pub(super) fn upgrade_requests() -> [(&'static str, UpgradeRequest); 6] {
     [
         ("status", UpgradeRequest::Status),
         ("upload", UpgradeRequest::Upload { sha256: "cd".into(), size: 300, offset: 7, chunk: vec![1, 2].into() }),
-        ("start", UpgradeRequest::Start(start)),
+        ("start", UpgradeRequest::Start(start.clone())),
         ("abort", UpgradeRequest::Abort),
         ("rollback", UpgradeRequest::Rollback),
         ("finalize", UpgradeRequest::Finalize),
+        (
+            "start-signed",
+            UpgradeRequest::StartSigned(start, SignedChecksums { checksums: "c".into(), signature: "s".into() }),
+        ),
+        ("trust", UpgradeRequest::Trust(vec!["k".into()])),
     ]
 }
 

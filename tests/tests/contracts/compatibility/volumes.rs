@@ -29,6 +29,13 @@ fn volume_request_encoding_is_stable() {
     let delete = VolumeRequest::DeleteBackup { request, namespace: Some(text("shop")), id: text("0f"), force: true };
     let restore_objects =
         VolumeRequest::RestoreObjects { request, namespace: text("shop"), snapshot: Some(text("0f")), dry_run: true };
+    let restore_project = VolumeRequest::RestoreProject {
+        request,
+        namespace: text("shop"),
+        project: text("web"),
+        snapshot: Some(text("0f")),
+        dry_run: true,
+    };
     golden.variants(
         "volume-request",
         &[
@@ -47,6 +54,7 @@ fn volume_request_encoding_is_stable() {
             ("verify", VolumeRequest::Verify { request, namespace: Some(text("shop")) }),
             ("delete-backup", delete),
             ("restore-objects", restore_objects),
+            ("restore-project", restore_project),
         ],
     );
     golden.variants(

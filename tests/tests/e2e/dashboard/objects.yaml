@@ -16,7 +16,8 @@ spec:
       containers:
         - name: hello
           image: shop/hello:1
-          command: [sh, -c, 'while :; do i=$((i + 1)); echo "<b>tick</b> $i"; sleep 1; done']
+          # An Ingress leads here, so a pod without a listener would become a problem after a minute.
+          command: [sh, -c, 'httpd -p 8080 -h /www; while :; do i=$((i + 1)); echo "<b>tick</b> $i"; sleep 1; done']
 ---
 apiVersion: v1
 kind: Service

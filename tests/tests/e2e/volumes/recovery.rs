@@ -243,6 +243,12 @@ fn check_reset(shop: &Shop) {
     shell(&shop.target, &format!("RESTIC_PASSWORD='{PASSWORD}' restic --no-cache -r namespaces/shop init"));
     shop.run("volume backup data").assert_error_hint_optional(1, &["been replaced", "volume target reset"]);
 
+    // The command has reported the node's failure before the leader has cleaned up after it.
+    wait_for("the failed backup to end", WAIT_TIMEOUT, || {
+        let operations = shop.cluster.json("volume operations -n shop")?;
+        let has_ended = |operation: &Value| operation["phase"] == "Succeeded" || operation["phase"] == "Failed";
+        ensure(operations.as_array().unwrap().iter().all(has_ended), operations.to_string())
+    });
     let _ = shop.cluster.run_ok("volume target reset --yes");
     shop.succeed("volume backup data");
     wait_for("the problems to end", WAIT_TIMEOUT, || {

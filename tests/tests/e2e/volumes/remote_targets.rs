@@ -14,10 +14,10 @@ use quorate_tests::e2e::{
 use super::{PASSWORD, directory, files, shell};
 
 /// The address of this machine on the hosts' network.
-const ADDRESS: &str = "10.99.0.254:9000";
+pub(super) const ADDRESS: &str = "10.99.0.254:9000";
 
 /// A server that ends when it is dropped.
-struct Server(Child);
+pub(super) struct Server(Child);
 
 impl Server {
     #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
@@ -54,22 +54,29 @@ fn check_round_trip(cluster: &DevCluster) {
     assert!(cluster.directory().join("served/bucket/namespaces/default/config").exists());
 }
 
-#[test]
-fn sftp_target_needs_its_host_key_and_restores_files() {
-    let cluster = start_cluster();
+/// Starts OpenSSH, which accepts the key `user`. Its own key is in `host.known`, for any port.
+pub(super) fn start_sftp_server(cluster: &DevCluster) -> Server {
     shell(
         cluster.directory(),
         "for key in host user; do ssh-keygen -q -t ed25519 -N '' -f $key; done
-         for key in host user; do echo \"[10.99.0.254]:9000 $(cat $key.pub)\" >$key.known; done
+         for key in host user; do echo \"[10.99.0.254]:* $(cat $key.pub)\" >$key.known; done
          mkdir -p /run/sshd",
     );
     let home = cluster.directory().display();
+    // The hosts' network may be created again, so it listens on all addresses of the sandbox.
     let config = format!(
-        "ListenAddress {ADDRESS}\nHostKey {home}/host\nAuthorizedKeysFile {home}/user.pub\nStrictModes no\n\
+        "ListenAddress 0.0.0.0:9000\nHostKey {home}/host\nAuthorizedKeysFile {home}/user.pub\nStrictModes no\n\
          PasswordAuthentication no\nUsePAM yes\nPidFile none\nSubsystem sftp internal-sftp\nForceCommand internal-sftp\n"
     );
     fs::write(cluster.directory().join("sshd_config"), config).unwrap();
-    let _server = Server::start(&cluster, "/usr/sbin/sshd", &["-D", "-e", "-f", &format!("{home}/sshd_config")]);
+    Server::start(cluster, "/usr/sbin/sshd", &["-D", "-e", "-f", &format!("{home}/sshd_config")])
+}
+
+#[test]
+fn sftp_target_needs_its_host_key_and_restores_files() {
+    let cluster = start_cluster();
+    let _server = start_sftp_server(&cluster);
+    let home = cluster.directory().display();
     let set = format!(
         "volume target set sftp://root@{ADDRESS}/{home}/served/bucket --password-file password --ssh-key-file user"
     );
