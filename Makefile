@@ -2,19 +2,30 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo quick tidy docs check test test-all test-hosts test-benchmarks test-services test-times test-long deny test-vm test-vm-replicated test-upgrade old-binaries nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint clean help
+.PHONY: demo quick tidy docs check test test-rest test-only ci test-all test-hosts test-benchmarks test-services test-times test-long deny test-vm test-vm-replicated test-upgrade old-binaries nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint lint-scripts lint-workflows client release publish cargo-deny advisories clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
 
-demo: install ## Run the shop on three hosts on this machine, then kill the leader's host; needs root; takes RUNTIME=native
-	@tools/demo
+# Cargo's profile for `demo` and `test`, which share one build. `dev` takes twice as long to compile,
+# and runs faster. The other targets always use it.
+PROFILE = unoptimized
+# Build scripts may watch a variable of this name, and would run again for the next target.
+unexport PROFILE
+
+demo: ## Run the shop on three hosts on this machine, then kill the leader's host; needs root; takes RUNTIME=native
+	@tools/install demo
+	QUORATE_PROFILE=$(PROFILE) tools/demo
 
 # Only `test-all` and the benchmarks' own targets build the benchmarks.
 CRATES := --workspace --exclude quorate-bench
 NEXTEST := cargo nextest run $(CRATES)
 BENCH_FEATURES := --features quorate-bench/daemons
 CLIPPY_FLAGS := -- -D warnings
+
+# The tests of `make test`, as a filter of nextest, and the binaries that hold them.
+MAIN_TESTS := $(shell sed 1d .config/main-tests.txt)
+MAIN_BINARIES := --lib --test repo --test contracts --test sim --test e2e
 
 quick: nextest ## Clippy and the unit tests of one crate, such as P=control
 	@package=$$(tools/crate "$(P)")
@@ -30,15 +41,35 @@ check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neith
 	@. tools/env
 	$(NEXTEST) --lib --test repo --test contracts --test sim --profile check $(ARGS)
 
-test: install lint build-tests test-services ## `check`, plus simulations, real processes and a host test of every feature; needs root
-	@tools/test-apt
+test: ## Unit tests, scenarios and host tests of the main paths; needs root
+	@tools/install test
+	tools/kubectl
+	$(MAKE) --no-print-directory nextest
+	export QUORATE_PROFILE=$(PROFILE)
 	. tools/env
+	cargo build --profile $(PROFILE) $(CRATES) --bin quorate --bin quorate-remote $(MAIN_BINARIES)
+	tools/engine
+	# Unoptimised, the properties' full numbers of cases would take a third of the run.
+	[ $(PROFILE) = dev ] || export PROPTEST_CASES=16
+	$(NEXTEST) --cargo-profile $(PROFILE) $(MAIN_BINARIES) -E '$(MAIN_TESTS)' $(ARGS)
+
+test-rest: test-services build-tests ## What CI adds to `test`: simulations, real processes, packaging and a host test of every feature; needs root
+	@tools/test-apt
+	tools/test-install
+	. tools/env
+	$(NEXTEST) -E 'not ($(MAIN_TESTS))'
+
+test-only: test-services build-tests ## Run the tests that ARGS selects, such as ARGS=rollout; needs root
+	@. tools/env
 	$(NEXTEST) $(ARGS)
 
-test-all: old-binaries test ## `test`, plus all host tests on both runtimes, upgrades from OLD="a b", the benchmarks' tests and `deny`; needs root
+ci: ## Everything that CI runs: `test`, `test-rest` and the linters; needs root
+	@.ci/run
+
+test-all: old-binaries ci ## `ci`, plus all host tests on both runtimes, upgrades from OLD="a b", the benchmarks' tests and `deny`; needs root
 	@$(MAKE) --no-print-directory --keep-going test-hosts test-benchmarks test-upgrade deny
 
-test-hosts: install build-tests test-services
+test-hosts: test-services build-tests
 	@. tools/env
 	hosts='binary(e2e) - test(/::long_/)'
 	$(NEXTEST) --test e2e --ignore-default-filter -E "$$hosts - default()"
@@ -49,23 +80,30 @@ test-benchmarks: nextest
 	cargo nextest run --workspace $(BENCH_FEATURES) -E 'package(quorate-bench)'
 
 test-services:
-	@tools/install test
-	tools/install compose
-	tools/unpack-debian-13 prometheus promtool >/dev/null
+	@tools/install ci
+	tools/kubectl
+	tools/unpack-debian-13 compose docker-compose >/dev/null
+	tools/unpack-debian-13 prometheus prometheus promtool >/dev/null
 	tools/engine
 
-test-long: install build-tests test-services ## The slow tests, mutants, fuzzing, chaos, conformance and the VM tests; needs root
+test-long: test-services build-tests ## The slow tests, mutants, fuzzing, chaos, conformance and the VM tests; needs root
 	@. tools/env
+	tools/unpack-debian-13 restic restic >/dev/null
 	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
 	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
 	$(MAKE) --no-print-directory --keep-going mutants fuzz chaos conformance test-vm test-vm-replicated
 
-test-times: ## List the slowest tests of the last `make test`
+test-times: ## List the slowest tests of the last run
 	@tools/test-times
 
-deny: ## Check the dependencies for banned crates and licences
+cargo-deny:
 	@cargo deny --version >/dev/null 2>&1 || cargo install --locked --debug cargo-deny --version 0.19.0
-	cargo deny check --hide-inclusion-graph bans licenses
+
+deny: cargo-deny ## Check the dependencies for banned crates and licences
+	@cargo deny check --hide-inclusion-graph bans licenses
+
+advisories: cargo-deny ## Check the dependencies against the RustSec database; needs the internet
+	@cargo deny check advisories
 
 test-vm: ## Install the x86-64 .deb, or DEB=path, in Debian VMs and reboot them; needs root; ONLY=native runs one group; KEEP_GOING=1
 	@deb="$(DEB)"
@@ -93,11 +131,12 @@ old-binaries:
 	done
 
 nextest:
-	@cargo nextest --version >/dev/null 2>&1 || cargo install --locked cargo-nextest --version 0.9.143
+	@cargo nextest --version >/dev/null 2>&1 || CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+	  cargo install --locked --debug cargo-nextest --version 0.9.143 --no-default-features --features default-no-update
 
 build-tests: nextest
 	@. tools/env
-	cargo build $(CRATES) --bin quorate --tests
+	cargo build $(CRATES) --bin quorate --bin quorate-remote --tests
 
 SEEDS ?= 1..200
 sim: install nextest ## Run the randomised simulations for SEEDS=1..200
@@ -115,18 +154,19 @@ fuzz: install ## Fuzz all parsers, or TARGETS="frames backups", for SECONDS=60 e
 
 MINUTES ?= 5
 SEED ?= 1
+FAULTS ?= 10
 ON ?= $(if $(ONLY)$(ETCD),store,store hosts)
-chaos: $(addprefix chaos-,$(ON)) ## Inject faults ON="store hosts" for MINUTES=5 each, chosen by SEED=1; needs root
+chaos: $(addprefix chaos-,$(ON)) ## Inject faults ON="store hosts" for MINUTES=5 each, and FAULTS=10 lasting ones, chosen by SEED=1; needs root
 
-chaos-store: install
-	@tools/install test
+chaos-store:
+	@tools/install ci
 	$(if $(ETCD),tools/install etcd)
 	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
 
 chaos-hosts: install build-tests
-	@tools/install test
+	@tools/install ci
 	. tools/env
-	MINUTES=$(MINUTES) SEED=$(SEED) $(NEXTEST) --test e2e --profile chaos --run-ignored only --no-capture
+	MINUTES=$(MINUTES) SEED=$(SEED) FAULTS=$(FAULTS) $(NEXTEST) --test e2e --profile chaos --run-ignored only --no-capture
 
 conformance: install ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root; takes RUNTIME=native
 	@tools/conformance/test "$${FOCUS:-}"
@@ -173,8 +213,21 @@ build: install ## Build the release binary
 hot-functions: install ## Record which functions a node runs, for the layout of the release binary; needs root
 	@tools/hot-functions/record
 
-package: ## Build a .deb and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64; QUICK=1 for a trial with thin LTO
-	@$(if $(QUICK),CARGO_PROFILE_RELEASE_LTO=thin OUT="$$(tools/target)/packages/quick") tools/package $(addsuffix -unknown-linux-gnu,$(ARCH))
+TARGETS_OF_ARCH = $(addsuffix -unknown-linux-gnu,$(ARCH))
+# A trial has a directory of its own, so that nobody takes it for the real thing.
+TRIAL = $(if $(QUICK),CARGO_PROFILE_RELEASE_LTO=thin OUT="$${OUT:-$$(tools/target)/$@s/quick}")
+
+package: ## Build a .deb, an .rpm and a tarball for x86-64 and arm64, or for ARCH=x86_64 or aarch64; QUICK=1 for a trial with thin LTO
+	@$(TRIAL) tools/package $(TARGETS_OF_ARCH)
+
+client: ## Build the tarball of the client for this machine, also on macOS, or for TARGET=a Rust target
+	@$(TRIAL) tools/package-client $(TARGET)
+
+release: ## Write the packages, the clients, an SBOM, install.sh and checksums that KEY=file signs; takes ARCH and QUICK
+	@$(TRIAL) tools/release $(TARGETS_OF_ARCH)
+
+publish: ## Upload the release in OUT=directory to GitHub, as a draft for TAG=v1.2.3; needs gh
+	@gh release create "$${TAG:?}" --draft --verify-tag --title "Quorate $${TAG#v}" --notes "See CHANGELOG.md." "$${OUT:?}"/*
 
 docs: ## Build the manual as a website with search
 	@tools/docs
@@ -189,8 +242,16 @@ fmt: ## Format the code
 	@cargo fmt --all
 	rustfmt --edition 2024 $(PROGRAMS)
 
+lint-scripts: ## Run shellcheck and ruff, and check the third-party notices
+	@tools/lint-scripts
+	tools/third-party check
+
+lint-workflows: ## Check the workflows for GitHub; needs actionlint
+	@actionlint
+
 lint: ## Check formatting and run clippy
 	@tools/install build
+	cargo clippy --version >/dev/null && cargo fmt --version >/dev/null || rustup component add clippy rustfmt
 	. tools/env
 	cargo fmt --all --check
 	rustfmt --edition 2024 --check $(PROGRAMS)
