@@ -20,7 +20,10 @@ use quorate_tests::e2e::{
     wait::{ensure, format_elapsed, format_seconds, now, wait_for},
 };
 
-/// Maximum time that a write may wait for a new leader.
+/// The longest election timeout of a cluster with fast disks.
+const QUICK_ELECTION_TIMEOUT: Duration = Duration::from_millis(350);
+
+/// Maximum time that a write may wait for a new leader of such a cluster.
 const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(3);
 
 /// Maximum time until a dead node's pods are rescheduled, excluding their startup.
@@ -63,20 +66,23 @@ fn host_loss_preserves_writes_and_reschedules_pods() {
         assert!(written.iter().any(|write| write.started >= dead), "expected a write after the loss");
         let affected = written.iter().filter(|write| write.finished >= killed);
         let outage = affected.map(|write| write.finished - write.started).max().unwrap();
-        println!("loss of {lost}: the slowest write took {}", format_seconds(outage));
-        assert!(
-            outage <= MAX_WRITE_OUTAGE,
-            "writes must resume within {MAX_WRITE_OUTAGE:?} of the loss of {lost}, but took {outage:?}"
+        let slowdown = failover_slowdown(&cluster, &remaining);
+        println!(
+            "loss of {lost}: the slowest write took {}, with elections {slowdown:?} slower",
+            format_seconds(outage)
         );
+        let limit = MAX_WRITE_OUTAGE + slowdown;
+        assert!(outage <= limit, "writes must resume within {limit:?} of the loss of {lost}, but took {outage:?}");
 
-        wait_for("ten pods on the remaining hosts", RESCHEDULE_TIMEOUT.saturating_sub(killed.elapsed()), || {
+        let timeout = (RESCHEDULE_TIMEOUT + slowdown).saturating_sub(killed.elapsed());
+        wait_for("ten pods on the remaining hosts", timeout, || {
             let pods = pods::list_pods(&cluster, "ten")?;
             let elsewhere =
                 pods.iter().filter(|pod| !pod.terminating && remaining.contains(&pod.node.as_str())).count();
             ensure(elsewhere == 10, format!("{pods:#?}"))
         });
         println!("loss of {lost}: pods rescheduled after {}", format_elapsed(killed));
-        let timeout = (RESCHEDULE_TIMEOUT + START_TIMEOUT).saturating_sub(killed.elapsed());
+        let timeout = (RESCHEDULE_TIMEOUT + START_TIMEOUT + slowdown).saturating_sub(killed.elapsed());
         wait_for("ten ready pods on the remaining hosts", timeout, || pods::ready(&cluster, "ten", 10, &remaining));
         println!("loss of {lost}: pods running again after {}", format_elapsed(killed));
 
@@ -87,6 +93,18 @@ fn host_loss_preserves_writes_and_reschedules_pods() {
         assert_all_exist(&cluster, &format!("--endpoint 10.99.0.{}:7443", &lost[1..]), &acknowledged);
     }
     assert_eq!(acknowledged.len(), 3 * OBJECTS, "every write must eventually be acknowledged");
+}
+
+/// Returns how much longer a failover takes because the hosts have slowed their elections down, which they do on
+/// purpose while their disks are slow. It takes two timeouts: the leader's lease, and the election's own.
+fn failover_slowdown(cluster: &DevCluster, hosts: &[&str]) -> Duration {
+    let longest_timeout = |host: &&str| {
+        let status = cluster.run_ok(&format!("status --endpoint 10.99.0.{}:7443", &host[1..]));
+        let line = status.lines().find(|line| line.starts_with("Elections:")).unwrap();
+        let (_, rest) = line.split_once(" to ").unwrap();
+        Duration::from_millis(rest.split(' ').next().unwrap().parse().unwrap())
+    };
+    hosts.iter().map(longest_timeout).max().unwrap().saturating_sub(QUICK_ELECTION_TIMEOUT) * 2
 }
 
 /// Applies objects one by one while a host loses power. Returns the acknowledged writes and the
