@@ -290,23 +290,26 @@ async fn accepts_handshake(to: &TestNode, from: [u8; 4]) -> bool {
     let (endpoint, connection) = &mut *handshake;
     loop {
         let (request, mut response) = (datagram(connection), [0; 2048]);
-        let length = with_timeout(async {
+        let event = with_timeout(async {
+            socket.send_to(&request, to.address()).await.unwrap();
             loop {
-                // UDP is lossy, so retransmit on timeout.
-                socket.send_to(&request, to.address()).await.unwrap();
-                if let Ok(received) = timeout(Duration::from_secs(1), socket.recv_from(&mut response)).await {
-                    break received.unwrap().0;
+                let Ok(received) = timeout(Duration::from_secs(1), socket.recv_from(&mut response)).await else {
+                    // UDP is lossy, so retransmit on timeout.
+                    socket.send_to(&request, to.address()).await.unwrap();
+                    continue;
+                };
+                let bytes = &response[..received.unwrap().0];
+                // Any other datagram is for an earlier handshake, whose port this socket has got again.
+                if let Some(quinn_proto::DatagramEvent::ConnectionEvent(_, event)) =
+                    endpoint.handle(now(), to.address(), None, None, bytes.into(), &mut Vec::new())
+                {
+                    break event;
                 }
             }
         })
         .await;
-        let response = &response[..length];
-        let received = endpoint.handle(now(), to.address(), None, None, response.into(), &mut Vec::new());
-        let Some(quinn_proto::DatagramEvent::ConnectionEvent(_, event)) = received else {
-            panic!("the datagram is not a response to this handshake")
-        };
         connection.handle_event(event);
-        if !is_retry(response) {
+        if !is_retry(&response) {
             return !connection.is_closed();
         }
     }
