@@ -6,6 +6,7 @@
 //! Invariant: a host without DNS-01 settings passes HTTP-01 during its own order. All namespaces share
 //! the account, so an authorization that the server reuses may be that of another namespace.
 
+mod cloudflare;
 mod dns;
 mod dns_settings;
 mod external_account;

@@ -29,6 +29,7 @@ use serde_json::{Map, json};
 use thiserror::Error;
 use tokio::net::TcpStream;
 
+use super::plan::without_covered;
 use crate::{
     certificate_secret::{ISSUED_BY, SecretRefusal, TLS_TYPE},
     leader::{LeaderTasks, RETRY_DELAY, tenant_writes::TenantWriteError},
@@ -164,15 +165,15 @@ async fn order(
     let snapshot = leader.objects.latest();
     let settings = NetworkSettings::read(&snapshot);
     let dns_settings = DnsSettings::read(&snapshot);
+    let hosts = without_covered(&request.hosts);
     let mut dns_domains = BTreeMap::new();
-    for host in &request.hosts {
+    for host in &hosts {
         if let Some(domain) = dns_settings.select(&request.namespace, host)? {
             dns_domains.insert(host.clone(), domain.clone());
         }
     }
-    let (signing_request, key) = WebCertificate::signing_request(&request.hosts)?;
-    let order =
-        OrderRequest { hosts: &request.hosts, dns_domains: &dns_domains, signing_request: &signing_request, replaces };
+    let (signing_request, key) = WebCertificate::signing_request(&hosts)?;
+    let order = OrderRequest { hosts: &hosts, dns_domains: &dns_domains, signing_request: &signing_request, replaces };
 
     if let Some(credentials) = stored_credentials(&snapshot, &settings) {
         let account = Account::load(client, &settings.acme_directory, credentials).await?;

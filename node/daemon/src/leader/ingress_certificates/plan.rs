@@ -12,7 +12,7 @@ use quorate_objects::{
     kinds::{INGRESSES, SECRETS},
     object::Object,
     secret::secret_value,
-    snapshot::Snapshot,
+    snapshot::{Snapshot, covering_wildcard},
 };
 use quorate_proto::{
     clock::Timestamp,
@@ -129,7 +129,7 @@ fn valid_now(
     let info = WebCertificateInfo::parse(chain)?;
     let skew = if issuer == Issuer::Acme { ACME_CLOCK_SKEW_SECONDS } else { 0 };
     let has_begun = info.not_before.as_second() <= wall.as_second() + skew;
-    (has_begun && wall < info.not_after && info.hosts == *hosts).then_some(info)
+    (has_begun && wall < info.not_after && without_covered(&info.hosts) == without_covered(hosts)).then_some(info)
 }
 
 /// Returns the time of a certificate's renewal, or `None` until the CA has been asked.
@@ -163,6 +163,12 @@ fn cleanups(snapshot: &Snapshot, issuer: Issuer, unresolved: &BTreeSet<(Key, Str
         }
     }
     cleanups
+}
+
+/// Leaves out the hosts that one of the wildcards covers. Let's Encrypt refuses an order with both.
+pub(super) fn without_covered(hosts: &BTreeSet<String>) -> BTreeSet<String> {
+    let is_covered = |host: &String| covering_wildcard(host).is_some_and(|wildcard| hosts.contains(&wildcard));
+    hosts.iter().filter(|host| !is_covered(host)).cloned().collect()
 }
 
 #[cfg(test)]

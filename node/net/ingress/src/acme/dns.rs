@@ -15,6 +15,7 @@ use thiserror::Error;
 use tokio::time::sleep;
 
 use super::{
+    cloudflare::CloudflareError,
     dns_settings::{AcmeDnsAccount, DnsDomain, Provider},
     http::{Client, HttpError},
     name_server::{self, Change, NameServerError},
@@ -46,6 +47,9 @@ pub enum DnsError {
     /// The request to acme-dns failed.
     #[error("failed to set the TXT record at acme-dns; check `url`, `username`, `password` and `subdomain`")]
     AcmeDns(#[from] HttpError),
+    /// A request to Cloudflare failed.
+    #[error("failed to add the TXT record at Cloudflare")]
+    Cloudflare(#[from] CloudflareError),
     /// A name server lacks the record.
     #[error("{server} does not serve the TXT record {name}; check the zone transfer, or set `alias` for a CNAME")]
     NotPropagated {
@@ -102,6 +106,9 @@ pub(super) async fn publish(client: &Client, records: &[ChallengeRecord<'_>]) ->
                 result.map_err(|source| DnsError::Update { name: name.to_ascii(), server, source })?;
             }
             Provider::AcmeDns(account) => update_acme_dns(client, account, &record.value).await?,
+            Provider::Cloudflare(account) => {
+                account.add(client, record.name()?.to_ascii().trim_end_matches('.'), &record.value).await?;
+            }
         }
     }
     let deadline = client.clock().now() + CHECK_TIMEOUT;
@@ -124,12 +131,23 @@ pub(super) async fn publish(client: &Client, records: &[ChallengeRecord<'_>]) ->
 /// Removes the records. One that remains does no harm, so a failure does not fail the order.
 pub(super) async fn withdraw(client: &Client, records: &[ChallengeRecord<'_>]) {
     for record in records {
-        // acme-dns has no removal, and a record with an invalid name was never added.
-        let Provider::Rfc2136(zone) = &record.domain.provider else { continue };
+        // A record with an invalid name was never added.
         let Ok(name) = record.name() else { continue };
-        if let Err(error) = name_server::update(zone, Change::Delete, &name, &record.value, client.clock().wall()).await
-        {
-            tracing::warn!(%name, because = chain(&error), "failed to remove the TXT record of an ACME challenge");
+        let removed = match &record.domain.provider {
+            Provider::Rfc2136(zone) => {
+                let result =
+                    name_server::update(zone, Change::Delete, &name, &record.value, client.clock().wall()).await;
+                result.map_err(|error| chain(&error))
+            }
+            Provider::Cloudflare(account) => {
+                let result = account.remove(client, name.to_ascii().trim_end_matches('.'), &record.value).await;
+                result.map_err(|error| chain(&error))
+            }
+            // It has no removal.
+            Provider::AcmeDns(_) => Ok(()),
+        };
+        if let Err(because) = removed {
+            tracing::warn!(%name, because, "failed to remove the TXT record of an ACME challenge");
         }
     }
 }

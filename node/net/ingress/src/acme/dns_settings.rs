@@ -17,6 +17,7 @@ use hickory_proto::rr::Name;
 use quorate_objects::{
     kinds::SECRETS,
     object::Object,
+    secret::secret_value,
     settings::{NAMESPACE, parse_once},
     snapshot::{Snapshot, covering_wildcard},
 };
@@ -24,8 +25,10 @@ use quorate_routing::network_settings::NetworkSettings;
 use thiserror::Error;
 use url::Url;
 
-use super::tsig::TsigKey;
-use quorate_objects::secret::secret_value;
+use super::{
+    cloudflare::{self, CloudflareAccount},
+    tsig::TsigKey,
+};
 
 const DEFAULT_PROPAGATION_SECONDS: u64 = 20;
 const MAX_PROPAGATION_SECONDS: u64 = 600;
@@ -83,6 +86,7 @@ pub enum EntryError {
 pub(super) enum Provider {
     Rfc2136(Box<DynamicZone>),
     AcmeDns(AcmeDnsAccount),
+    Cloudflare(CloudflareAccount),
 }
 
 /// A zone that accepts dynamic updates.
@@ -193,7 +197,11 @@ impl DnsDomain {
         let provider = match lines.required("provider")? {
             "rfc2136" => Provider::Rfc2136(Box::new(dynamic_zone(&mut lines, domain, alias.as_ref())?)),
             "acme-dns" => Provider::AcmeDns(acme_dns_account(&mut lines)?),
-            _ => return Err(EntryError::Invalid("provider", "`rfc2136` or `acme-dns`")),
+            "cloudflare" => Provider::Cloudflare(CloudflareAccount {
+                url: api_url(lines.optional("url").unwrap_or(cloudflare::DEFAULT_URL))?,
+                token: lines.required("api-token")?.to_owned(),
+            }),
+            _ => return Err(EntryError::Invalid("provider", "`rfc2136`, `acme-dns` or `cloudflare`")),
         };
         let mut check_servers = Vec::new();
         for server in list(lines.optional("check-servers").unwrap_or_default()) {
@@ -224,12 +232,17 @@ fn dynamic_zone(lines: &mut Lines<'_>, domain: &str, alias: Option<&Name>) -> Re
     Ok(DynamicZone { server, zone, key: key.ok_or(EntryError::Invalid("tsig-algorithm", algorithms))? })
 }
 
-fn acme_dns_account(lines: &mut Lines<'_>) -> Result<AcmeDnsAccount, EntryError> {
+/// Returns the URL of a provider's API without a trailing slash.
+fn api_url(text: &str) -> Result<String, EntryError> {
     let is_usable = |url: &Url| matches!(url.scheme(), "http" | "https") && !url.authority().contains('@');
-    let url = Url::parse(lines.required("url")?).ok().filter(is_usable);
+    let url = Url::parse(text).ok().filter(is_usable);
     let url = url.ok_or(EntryError::Invalid("url", "an HTTP or HTTPS URL without credentials"))?;
+    Ok(url.as_str().trim_end_matches('/').to_owned())
+}
+
+fn acme_dns_account(lines: &mut Lines<'_>) -> Result<AcmeDnsAccount, EntryError> {
     Ok(AcmeDnsAccount {
-        url: url.as_str().trim_end_matches('/').to_owned(),
+        url: api_url(lines.required("url")?)?,
         username: lines.required("username")?.to_owned(),
         password: lines.required("password")?.to_owned(),
         subdomain: lines.required("subdomain")?.to_owned(),

@@ -205,8 +205,7 @@ impl MockAuthority {
     }
 
     pub(crate) fn client(&self) -> Client {
-        let clock = Arc::new(FakeClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
-        Client::new(Arc::new(WithoutTls), String::new(), ProxySettings::default(), clock)
+        plain_client()
     }
 
     async fn register(&self) -> Account {
@@ -327,4 +326,10 @@ async fn standing_authorization_is_kept_and_serves_only_listed_namespaces() {
     assert!(matches!(order_without_dns(&account).await, Err(AcmeError::Unproven(host)) if host == "shop.test"));
     assert!(!authority.state().log.iter().any(|line| line.contains("deactivated")));
     assert!(authority.renew(&account, "right").await.unwrap().contains("chain"));
+}
+
+/// Returns a client that reaches every URL without TLS.
+pub(crate) fn plain_client() -> Client {
+    let clock = Arc::new(FakeClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
+    Client::new(Arc::new(WithoutTls), String::new(), ProxySettings::default(), clock)
 }
