@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 pub use self::status_update::StatusUpdate;
 use self::{
     cluster::ClusterRequest,
-    image::{ImageRequest, ImageResponse},
+    image::{ImageAction, ImageRequest, ImageResponse},
     kv::{KvRequest, KvResponse},
     streaming::Connect,
     user::UserRequest,
@@ -45,9 +45,9 @@ use crate::{
     codec::bounded_vec,
     error::ApiError,
     ids::{ClusterId, NodeId, RequestId},
-    kv::query::ReadConsistency,
     kv::{
         key::Key,
+        query::ReadConsistency,
         txn::{Document, Revision},
     },
 };
@@ -312,6 +312,9 @@ impl Request {
             Self::Volume(request) => request.request_id().is_some(),
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),
             Self::User(request) => !matches!(request, UserRequest::List),
+            Self::Image(ImageRequest::InNamespace { action, .. }) => {
+                !matches!(action, ImageAction::List | ImageAction::Find(_) | ImageAction::ResolveOn { .. })
+            }
             Self::Image(request) => !matches!(request, ImageRequest::List | ImageRequest::Resolve(_)),
             Self::Get { .. }
             | Self::List(_)

@@ -21,6 +21,8 @@ const V0_5: Release = Release::new(0, 5, 0);
 pub enum Capability {
     /// Takes part in the rotation of the CA, and does not trust its bridge certificates as roots.
     CaRotation,
+    /// Copies the data of a release, keeps the images of a namespace apart, and rolls back a release that crashes.
+    ComposeReleases,
     /// Honours the annotations and container options with which Compose projects behave as under Docker.
     ComposeExtensions,
     /// Serves volumes in place, and stops, pauses and restarts a container without replacing it.
@@ -134,7 +136,7 @@ impl Capability {
             | Self::PlaceholderNodes
             | Self::SelfTest
             | Self::VerifiedBackups => V0_4,
-            Self::OutcomeChecks | Self::ProjectRestore | Self::SignedUpgrades => V0_5,
+            Self::ComposeReleases | Self::OutcomeChecks | Self::ProjectRestore | Self::SignedUpgrades => V0_5,
         }
     }
 

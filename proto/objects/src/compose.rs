@@ -1,6 +1,7 @@
 //! The marks on the objects of Compose projects and of volume imports that other components must recognise.
 
 mod health;
+pub mod release;
 
 pub use self::health::{UNHEALTHY_AFTER, unhealthy_containers};
 use crate::object::Object;
@@ -53,6 +54,9 @@ pub const PIN_ROLE: &str = "pin";
 /// moved together. If `up` has run on that node, the claim holds the project's files in place.
 pub const HOME_CLAIM: &str = "compose-home";
 
+/// The storage request of a claim whose size the file does not give.
+pub const DEFAULT_SIZE: &str = "1Gi";
+
 /// Maximum length of a DNS label.
 pub const MAX_LABEL_LEN: usize = 63;
 
@@ -71,9 +75,13 @@ pub fn dns_label(name: &str) -> String {
     if label.len() <= MAX_LABEL_LEN {
         return label;
     }
-    // FNV-1a. The result must never change, because it names volumes.
-    let hash = name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
-    format!("{}-{hash:08x}", &label[..MAX_LABEL_LEN - 9])
+    format!("{}-{:08x}", &label[..MAX_LABEL_LEN - 9], name_hash(name))
+}
+
+/// Returns the FNV-1a hash of a name. The result must never change, because it names volumes.
+#[must_use]
+pub fn name_hash(name: &str) -> u32 {
+    name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
 /// Returns whether a claim is the [`HOME_CLAIM`] of a project.

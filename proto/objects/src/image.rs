@@ -1,6 +1,6 @@
 //! Resolution of image names to image IDs through stored objects.
 //!
-//! A name is pinned to an ID in two ways. A user imports an image for the whole cluster, or the
+//! A name is pinned to an ID in two ways. A user imports an image for the cluster or a namespace, or the
 //! first pod of a template reports the image that it pulled and the other pods use the same one.
 
 use quorate_proto::{
@@ -10,7 +10,7 @@ use quorate_proto::{
 
 pub use self::{
     architecture_pin::{PinSlot, Pins, has_replaced_pin, node_architecture, pinned_architectures, pins_for_pod},
-    loaded::{ANY_ARCHITECTURE, Variants, can_run, is_loaded},
+    loaded::{ANY_ARCHITECTURE, IMAGE_SOURCES, Variants, can_run, find_record, is_loaded, namespace_of, new_record},
     pin::{
         all_pinned, annotated_pin, holds_pins, is_pin_annotation, is_pin_record, pin_annotation, pin_record_key, pinned,
     },
@@ -29,12 +29,14 @@ mod loaded;
 mod pin;
 mod pod_images;
 
-/// Returns the store key of the record for a loaded image.
+/// Returns the store key of the record for an image that is loaded for a namespace, or else for the cluster.
 ///
 /// # Errors
 /// Fails if the name is too long for a key.
-pub fn key(name: &ImageName) -> Result<Key, KeyError> {
-    IMAGES.key(None, &name.to_string().replace('/', "|"))
+pub fn key(name: &ImageName, namespace: Option<&str>) -> Result<Key, KeyError> {
+    let name = name.to_string().replace('/', "|");
+    // No component of a name is empty, so two separators cannot be part of one.
+    IMAGES.key(None, &namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}||{name}")))
 }
 
 /// Returns the object that holds a pod's immutable template: its ReplicaSet, its Job, or a

@@ -78,6 +78,14 @@ impl ImageName {
         self.digest.is_none() && self.tag.as_deref() == Some("latest")
     }
 
+    /// Returns the name of the same repository with a digest or an image ID in place of the tag.
+    ///
+    /// # Errors
+    /// Fails if the digest is invalid.
+    pub fn with_digest(&self, digest: &str) -> Result<Self, ImageNameError> {
+        Ok(Self { tag: None, digest: Some(checked("digest", digest, is_digest)?), ..self.clone() })
+    }
+
     /// Returns the manifest digest, if the reference has one. Such a reference is immutable.
     #[must_use]
     pub fn digest(&self) -> Option<&str> {
@@ -249,6 +257,64 @@ pub enum ImageRequest {
     /// Finds the image that a name refers to for the pods of a namespace. Fails with `NotFound` if
     /// the image cannot be obtained. Responses: `Working` periodically, then `Resolved`.
     Resolve(ImageQuery),
+    /// Works on the images of one namespace, which take the place of the cluster's for its pods.
+    InNamespace {
+        /// The namespace.
+        namespace: String,
+        /// The request.
+        action: ImageAction,
+    },
+}
+
+/// A request about the images of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageAction {
+    /// Like [`ImageRequest::Upload`].
+    Upload {
+        /// The upload ID.
+        upload: RequestId,
+        /// The chunk's offset in the archive.
+        offset: u64,
+        /// The chunk.
+        part: Bytes,
+    },
+    /// Like [`ImageRequest::Load`].
+    Load {
+        /// The idempotency key.
+        request: RequestId,
+        /// The upload ID.
+        upload: RequestId,
+        /// The archive size in bytes.
+        size: u64,
+    },
+    /// Lists the namespace's own images, and the nodes that have them. Response: `Images`.
+    List,
+    /// Returns the loaded images that these names refer to in the namespace, without their nodes. Response: `Images`.
+    Find(#[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")] Vec<String>),
+    /// Like [`ImageRequest::Remove`].
+    Remove {
+        /// The idempotency key.
+        request: RequestId,
+        /// The image name.
+        name: String,
+    },
+    /// Gives the images that are loaded under a name a second one, `REPOSITORY@ID`, which no later load changes.
+    /// Response: `Loaded`, with that name.
+    Retain {
+        /// The idempotency key.
+        request: RequestId,
+        /// The image name.
+        name: String,
+    },
+    /// Like [`ImageRequest::Resolve`] on one node, which then has the image.
+    ResolveOn {
+        /// The node's name.
+        node: String,
+        /// The image name.
+        name: String,
+        /// Whether to pull the image from its registry.
+        pull: bool,
+    },
 }
 
 /// The arguments of [`ImageRequest::Resolve`].

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::ClusterId;
 
 /// The response to [`super::Request::NodeSummary`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSummary {
     /// The number of members and workers.
@@ -20,6 +20,10 @@ pub struct NodeSummary {
     /// Whether one of them runs its pods on a Docker Engine. Release 0.3 does not tell.
     #[serde(default)]
     pub has_docker_node: Option<bool>,
+    /// Whether all of them can copy the data of a Compose release, and keep the images of a namespace apart.
+    pub supports_releases: bool,
+    /// The name of the user who asks, as the author of what it deploys. Releases before 0.5 do not tell.
+    pub user: String,
 }
 
 /// The file next to the daemon's socket that tells any local user which node this machine is. Only a

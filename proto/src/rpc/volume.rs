@@ -7,8 +7,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup::{
-    BackedUpVolume, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES, RestoredObjects, Schedule,
-    SecretDocument, TargetCredentials, TargetSettings, TargetStatus, UnprotectedData,
+    BackedUpRelease, BackedUpVolume, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES,
+    RestoredObjects, Schedule, SecretDocument, TargetCredentials, TargetSettings, TargetStatus, UnprotectedData,
 };
 use crate::{codec::bounded_vec, ids::RequestId};
 
@@ -151,6 +151,14 @@ pub enum VolumeRequest {
         /// Whether to change nothing, and only report what would be created.
         dry_run: bool,
     },
+    /// Lists what a user who chooses the node of a volume must know of the nodes. Response: an array of Nodes.
+    Nodes,
+    /// Lists the host paths that Compose projects write to, if the pods of a namespace could mount them too. Response:
+    /// an array of writers, each with the node of its project's data.
+    Writers {
+        /// The namespace.
+        namespace: String,
+    },
 }
 
 impl VolumeRequest {
@@ -170,7 +178,12 @@ impl VolumeRequest {
             | Self::RestoreObjects { request, .. }
             | Self::RestoreProject { request, .. }
             | Self::BackUpSite { request } => Some(*request),
-            Self::List { .. } | Self::Operations { .. } | Self::Snapshots { .. } | Self::Target => None,
+            Self::List { .. }
+            | Self::Operations { .. }
+            | Self::Snapshots { .. }
+            | Self::Target
+            | Self::Nodes
+            | Self::Writers { .. } => None,
         }
     }
 }
@@ -221,6 +234,19 @@ pub enum Intent {
         snapshot: String,
         /// The node that gets the volumes.
         node: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
+    /// Copies exactly these volumes at one point in time, before a release changes them. It is a backup if there is a
+    /// target, and otherwise a checkpoint on their node.
+    Checkpoint {
+        /// Whether the copy stays on the node even if there is a target.
+        is_local: bool,
+    },
+    /// Replaces the volumes' contents with a checkpoint on their node.
+    RestoreCheckpoint {
+        /// The ID of the operation that has written the checkpoint.
+        operation: String,
         /// Whether pods without a controller may be deleted.
         force: bool,
     },
@@ -275,7 +301,8 @@ pub struct Progress {
 pub struct OperationStatus {
     /// The ID.
     pub id: String,
-    /// `Move`, `Backup`, `Restore`, `Clone`, `Migrate`, `SiteBackup`, `Verify`, `TestRestore` or `DeleteBackup`.
+    /// `Move`, `Backup`, `Checkpoint`, `Restore`, `Clone`, `Migrate`, `SiteBackup`, `Verify`, `TestRestore` or
+    /// `DeleteBackup`.
     pub action: String,
     /// `None` for a backup of the site.
     pub namespace: Option<String>,

@@ -22,7 +22,7 @@ pub use self::{
         BackupCommand, COMMAND, CONTAINER, DEFAULT_FREEZE_LIMIT, FREEZE_LIMIT, TIMEOUT, backup_command,
         changes_command, check_pod, freeze_limit,
     },
-    retention::{DatedBackup, beyond_keep, surplus},
+    retention::{DatedBackup, RELEASE_COPIES, beyond_keep, surplus},
     schedule::{
         DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_INTERVAL_SECONDS, MAX_KEEP,
         MIN_INTERVAL_SECONDS, NEVER, SCHEDULE_ANNOTATIONS, ScheduleSettings, local_volume, resolve_schedule,

@@ -10,8 +10,8 @@
 //! | Move | Copying (target), Stopping (node), Finishing (target), Cleaning (node) |
 //! | Migrate | Copying, Stopping, Finishing, Cleaning (node) |
 //! | Backup | Opening (leader), Copying (node), and Pruning (leader) if it is scheduled or has failed |
-//! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node). An undo has no Opening. |
-//! | Clone | Copying (node) |
+//! | Restore | Opening (leader), Copying, Stopping, Finishing, Cleaning (node). Only that of a backup has Opening. |
+//! | Clone, Checkpoint | Copying (node) |
 //! | SiteBackup | Copying, Pruning (leader) |
 //! | Verify | Copying (leader) |
 //! | TestRestore | Opening (leader), Copying (node) |
@@ -100,6 +100,9 @@ pub struct Operation {
     /// The restore whose replaced data this one brings back, instead of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub undoes: Option<String>,
+    /// The operation whose checkpoint this restore brings back, instead of a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint: Option<String>,
     /// The node that the user has named for a restore, which gives up the copies on nodes that are not Ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_node: Option<NodeRef>,
@@ -127,6 +130,8 @@ pub enum Origin {
     Evacuation,
     /// The restore of a site. It gives way to data that a machine still has.
     SiteRestore,
+    /// A Compose release. It has chosen the claims, and its backup is no substitute for a scheduled one.
+    Release,
 }
 
 /// What an operation does.
@@ -146,6 +151,8 @@ pub enum Action {
         /// Whether a schedule started it.
         is_scheduled: bool,
     },
+    /// Keeps a copy of the volumes on their node.
+    Checkpoint,
     /// Replaces the contents of the volumes with a backup.
     Restore {
         /// Whether pods without a controller may be deleted.
@@ -194,6 +201,7 @@ impl Action {
         match self {
             Self::Move { .. } => "Move",
             Self::Backup { .. } => "Backup",
+            Self::Checkpoint => "Checkpoint",
             Self::Restore { .. } => "Restore",
             Self::Clone { .. } => "Clone",
             Self::Migrate { .. } => "Migrate",
@@ -333,6 +341,7 @@ impl Operation {
             revision: None,
             sample: None,
             undoes: None,
+            checkpoint: None,
             restore_node: None,
             namespace_identity: None,
         }
@@ -377,9 +386,11 @@ impl Operation {
     /// Returns whether the operation needs the backup target.
     #[must_use]
     pub const fn uses_repository(&self) -> bool {
-        let is_between_disks =
-            matches!(self.action, Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. });
-        !is_between_disks && self.undoes.is_none()
+        let is_between_disks = matches!(
+            self.action,
+            Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. } | Action::Checkpoint
+        );
+        !is_between_disks && self.undoes.is_none() && self.checkpoint.is_none()
     }
 
     /// Returns whether the operation has yet to read the data of the claim with this UID, and leaves it as it is.
@@ -387,7 +398,9 @@ impl Operation {
     pub fn will_read(&self, claim_uid: &str) -> bool {
         let reads_claim = match &self.action {
             Action::Clone { source } => source.claim_uid == claim_uid,
-            Action::Backup { .. } => self.volumes.iter().any(|volume| volume.claim_uid == claim_uid),
+            Action::Backup { .. } | Action::Checkpoint => {
+                self.volumes.iter().any(|volume| volume.claim_uid == claim_uid)
+            }
             _ => false,
         };
         reads_claim && matches!(self.phase, Phase::Pending | Phase::Opening | Phase::Copying)

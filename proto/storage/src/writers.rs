@@ -7,18 +7,19 @@ use std::path::{Path, PathBuf};
 
 use quorate_objects::{
     accessors::PodSpec,
-    compose::{ONE_OFF_LABEL, PROJECT_LABEL},
+    compose::{HOME_CLAIM, ONE_OFF_LABEL, PROJECT_LABEL},
     host_paths::{WrittenPath, written_paths},
-    kinds::PERSISTENTVOLUMECLAIMS,
+    kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, PERSISTENTVOLUMECLAIMS},
     object::Object,
     pod::container_options::PodDefinition,
     snapshot::{Snapshot, Stored},
 };
+use serde::{Deserialize, Serialize};
 
-use crate::in_place::InPlace;
+use crate::{in_place::InPlace, persistent_volume};
 
 /// A container that can write to a path of its node.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
     /// The namespace of its pod.
     pub namespace: String,
@@ -120,6 +121,28 @@ fn written_claims(spec: PodSpec<'_>) -> impl Iterator<Item = (&str, &str)> {
 fn image_name(reference: &str) -> &str {
     let name = reference.rsplit('/').next().unwrap_or(reference);
     name.split([':', '@']).next().unwrap_or(name)
+}
+
+/// A writer of a Compose project, running or stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectWriter {
+    /// The writer.
+    pub writer: Writer,
+    /// The node that has the project's data, if that is known.
+    pub node: Option<String>,
+}
+
+/// Returns the writers of all Compose projects.
+#[must_use]
+pub fn of_projects(snapshot: &Snapshot) -> Vec<ProjectWriter> {
+    let home_node = |namespace: &str| {
+        let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), HOME_CLAIM)?;
+        persistent_volume::node_name(&snapshot.named_volume(&claim.object)?.object).map(str::to_owned)
+    };
+    let workloads = [&DEPLOYMENTS, &DAEMONSETS, &JOBS].into_iter().flat_map(|kind| snapshot.list(kind));
+    let of_projects = workloads.filter(|stored| stored.object.label(PROJECT_LABEL).is_some());
+    let writers = of_projects.flat_map(|stored| Writer::all_in(&stored.object, |_| None));
+    writers.map(|writer| ProjectWriter { node: home_node(&writer.namespace), writer }).collect()
 }
 
 #[cfg(test)]

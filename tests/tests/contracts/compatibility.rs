@@ -13,6 +13,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod images;
 mod login;
 mod requests;
 mod volumes;
@@ -51,7 +52,7 @@ use quorate_proto::{
         Selection, StatusUpdate, Table, TableColumn, TableRow, TokenInfo,
         cluster::NodeRole,
         handshake::{Epoch, Hello, PeerInfo},
-        image::{ImageQuery, ImageRequest, ImageResponse, LoadedImage, TemplateImage},
+        image::{ImageAction, ImageQuery, ImageRequest, ImageResponse, LoadedImage, TemplateImage},
         kv::{KvRequest, KvResponse},
         storage::{CsiDriverReport, ExpansionStep, SpaceReport},
         streaming::{Connect, Input, StreamKind, TerminalSize},
@@ -476,7 +477,7 @@ fn logs() -> Logs {
     }
 }
 
-fn image_requests() -> [(&'static str, ImageRequest); 6] {
+fn image_requests() -> [(&'static str, ImageRequest); 7] {
     let (request, upload, id) = (REQUEST, RequestId(7), "sha256:0a".to_owned());
     [
         ("upload", ImageRequest::Upload { upload, offset: 300, part: Bytes::from_static(b"part") }),
@@ -485,6 +486,7 @@ fn image_requests() -> [(&'static str, ImageRequest); 6] {
         ("list", ImageRequest::List),
         ("remove", ImageRequest::Remove { request, name: "web:1".into() }),
         ("resolve", ImageRequest::Resolve(ImageQuery { namespace: "shop".into(), name: "web:1".into(), pull: true })),
+        ("in-namespace", ImageRequest::InNamespace { namespace: "shop".into(), action: ImageAction::List }),
     ]
 }
 

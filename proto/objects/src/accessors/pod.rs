@@ -106,6 +106,16 @@ impl<'a> Pod<'a> {
         !self.0.is_terminating() && !self.is_finished()
     }
 
+    /// Returns whether a container has exited again after a back-off. Its first restart is immediate, so an application
+    /// reaches the first back-off within a second if its database is still starting.
+    #[must_use]
+    pub fn keeps_exiting(self) -> bool {
+        self.status().container_statuses().any(|status| {
+            let is_backing_off = status.state().waiting().is_some_and(|it| it.reason() == Some("CrashLoopBackOff"));
+            is_backing_off && status.restart_count().unwrap_or_default() >= 2
+        })
+    }
+
     /// Iterates over the names of the PersistentVolumeClaims that the pod mounts, including those of
     /// its generic ephemeral volumes. Check a claim that was found by name with [`Self::uses_claim`].
     pub fn claims(self) -> impl Iterator<Item = Cow<'a, str>> {

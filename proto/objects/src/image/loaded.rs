@@ -5,12 +5,24 @@
 
 use std::collections::BTreeMap;
 
-use quorate_proto::rpc::image::ImageName;
+use quorate_proto::{
+    clock::{Timestamp, rfc3339},
+    kv::key::Key,
+    rpc::image::ImageName,
+};
+use serde_json::json;
 
-use crate::{kinds::IMAGES, object::Object, snapshot::Snapshot};
+use crate::{
+    kinds::IMAGES,
+    object::{Object, ObjectError},
+    snapshot::Snapshot,
+};
 
 /// The key of a variant whose architecture is unknown. It serves the machines that have no other.
 pub const ANY_ARCHITECTURE: &str = "any";
+
+/// The field of a record with the snapshots in the backup target that have yet to be imported, by image ID.
+pub const IMAGE_SOURCES: [&str; 2] = ["spec", "restoreFrom"];
 
 /// Returns whether a machine runs images of an architecture. An empty one is unknown, and matches
 /// all. As in containerd, a 64-bit machine also runs the images of its 32-bit counterpart.
@@ -39,10 +51,10 @@ impl Variants {
         Self { ids: ids.into_iter().map(|(architecture, id)| (architecture.to_owned(), id.to_owned())).collect() }
     }
 
-    /// Looks up the images that users loaded under `name`.
+    /// Looks up the images that are loaded under `name` for the pods of a namespace.
     #[must_use]
-    pub fn find(name: &ImageName, snapshot: &Snapshot) -> Option<Self> {
-        Some(Self::from_record(&snapshot.get(&super::key(name).ok()?)?.object))
+    pub fn find(name: &ImageName, namespace: &str, snapshot: &Snapshot) -> Option<Self> {
+        find_record(name, namespace, snapshot).map(Self::from_record)
     }
 
     /// Returns the ID of the image for a machine's architecture, if there is one that it can run.
@@ -66,6 +78,44 @@ impl Variants {
 #[must_use]
 pub fn is_loaded(id: &str, snapshot: &Snapshot) -> bool {
     snapshot.list(&IMAGES).any(|stored| Variants::from_record(&stored.object).ids.values().any(|known| known == id))
+}
+
+/// Returns the record of a name for the pods of a namespace: the namespace's own, or else the cluster's.
+#[must_use]
+pub fn find_record<'a>(name: &ImageName, namespace: &str, snapshot: &'a Snapshot) -> Option<&'a Object> {
+    let find = |scope| Some(&snapshot.get(&super::key(name, scope).ok()?)?.object);
+    find(Some(namespace)).or_else(|| find(None))
+}
+
+/// Returns the namespace to which a record is limited.
+#[must_use]
+pub fn namespace_of(record: &Object) -> Option<&str> {
+    record.text(&["spec", "namespace"])
+}
+
+/// Returns a record without images. That of a Namespace is deleted with it.
+///
+/// # Errors
+/// Fails if the record would be invalid.
+pub fn new_record(
+    key: &Key,
+    name: &ImageName,
+    namespace: Option<&Object>,
+    uid: &str,
+    wall: Timestamp,
+) -> Result<Object, ObjectError> {
+    let mut record = json!({
+    "apiVersion": IMAGES.api_version(),
+    "kind": IMAGES.kind,
+    "metadata": {"name": key.name(), "uid": uid, "creationTimestamp": rfc3339(wall), "generation": 1},
+    "spec": {"name": name.to_string()},
+    });
+    if let Some(namespace) = namespace {
+        let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": namespace.name(), "uid": namespace.uid()});
+        record["metadata"]["ownerReferences"] = json!([owner]);
+        record["spec"]["namespace"] = json!(namespace.name());
+    }
+    Object::from_value(record)
 }
 
 #[cfg(test)]

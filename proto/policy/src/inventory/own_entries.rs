@@ -390,10 +390,24 @@ pub(super) const ENTRIES: &[Entry] = &[
     },
     Entry {
         key: "quorate.dev/compose-record",
-        kinds: &[&CONFIGMAPS],
+        kinds: &[&CONFIGMAPS, &SECRETS],
         location: Location::Label,
         writer: Writer::Editors,
-        effect: "The project whose images and mounts the ConfigMap records.",
+        effect: "The project whose images, mounts or releases the object records.",
+    },
+    Entry {
+        key: "quorate.dev/compose-release",
+        kinds: &[&CONFIGMAPS, &SECRETS],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "The release of a project that the object records.",
+    },
+    Entry {
+        key: "quorate.dev/compose-release",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The release that runs on the volume. Backups record it, and `quorate compose restore` returns to it.",
     },
     Entry {
         key: "quorate.dev/compose-volume",

@@ -17,8 +17,11 @@ pub struct BackupSnapshot {
     pub id: String,
     /// The time of the backup by its node's clock, as a Unix timestamp.
     pub time: i64,
-    /// Whether a schedule started it. Retention deletes no other backup.
+    /// Whether a schedule started it.
     pub is_scheduled: bool,
+    /// Whether a Compose release started it. Retention deletes only these and the scheduled ones.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_before_release: bool,
     /// The volumes.
     pub volumes: Vec<BackedUpVolume>,
     /// The ID of the cluster that wrote it.
@@ -70,6 +73,18 @@ pub struct BackedUpVolume {
     /// The size of its files. Releases before 0.5 recorded only that of the whole backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,
+    /// The Compose release that ran on the volume, according to the metadata.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<BackedUpRelease>,
+}
+
+/// A release of a Compose project.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackedUpRelease {
+    /// The name of the project.
+    pub project: String,
+    /// The ID of the release, which starts with its number.
+    pub id: String,
 }
 
 /// What a backup records of a claim, so that a restore can create it again.

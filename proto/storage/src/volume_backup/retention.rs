@@ -24,6 +24,9 @@ const MIN_LOSS_BYTES: u64 = 4096;
 
 const DAY_SECONDS: i64 = 24 * 3600;
 
+/// The number of copies from before a release that a volume keeps, in the target and on its node.
+pub const RELEASE_COPIES: usize = 10;
+
 /// A backup in a series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DatedBackup<'a> {
@@ -184,7 +187,27 @@ pub fn surplus(
         kept.extend(around_losses(backups, directory));
         kept.extend(series.iter().map(|backup| backup.id).filter(|id| !released.contains(id)));
     }
+    expired.extend(beyond_release_copies(backups));
     expired.difference(&kept).map(|id| (*id).to_owned()).collect()
+}
+
+/// Returns the backups from before a release whose volumes all have [`RELEASE_COPIES`] newer ones. `backups` is oldest
+/// first.
+fn beyond_release_copies(backups: &[BackupSnapshot]) -> Vec<&str> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut expired = Vec::new();
+    for backup in backups.iter().rev().filter(|backup| backup.is_before_release && !backup.is_foreign) {
+        let mut is_needed = false;
+        for volume in &backup.volumes {
+            let count = counts.entry(&volume.directory).or_default();
+            *count += 1;
+            is_needed |= *count <= RELEASE_COPIES;
+        }
+        if !is_needed {
+            expired.push(backup.id.as_str());
+        }
+    }
+    expired
 }
 
 #[cfg(test)]
@@ -208,5 +231,16 @@ mod tests {
         assert_eq!(kept(&[1000, 0, 2000, 900]), "0 1 2 3");
         let swinging = kept(&[&[1000, 0][..], &[2000, 900].repeat(20)].concat());
         assert!(swinging.starts_with("0 1 ") && swinging.split(' ').count() == 2 + 2 * MAX_LATEST_LOSSES, "{swinging}");
+    }
+
+    #[test]
+    fn each_volume_keeps_its_ten_newest_copies_from_before_a_release() {
+        let backup = |index: usize| {
+            let directories = if index == 1 { &["db", "media"][..] } else { &["db"] };
+            let volume = |name: &&str| BackedUpVolume { directory: (*name).to_owned(), ..Default::default() };
+            let volumes = directories.iter().map(volume).collect();
+            BackupSnapshot { id: index.to_string(), volumes, is_before_release: index != 0, ..Default::default() }
+        };
+        assert_eq!(beyond_release_copies(&(0..14).map(backup).collect::<Vec<_>>()), ["3", "2"]);
     }
 }

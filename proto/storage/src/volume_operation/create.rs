@@ -29,7 +29,7 @@ pub use self::{
     pods::{check_movable_pods, check_replaceable_pods, pods_using},
     replicas::{check_migration, only_current_copy_on, replication_of, switch_target},
 };
-use super::{Action, NodeRef, Operation, OperationVolume};
+use super::{Action, NodeRef, Operation, OperationVolume, Origin};
 use crate::{backup_target::BackupTarget, persistent_volume, volume_backup::restores, volume_space};
 
 mod claims;
@@ -152,6 +152,49 @@ impl NewOperation {
         check_imports(&claims)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         self.finish(snapshot, Some(namespace), Action::Backup { is_scheduled }, volumes)
+    }
+
+    /// Constructs the copy of exactly these claims before a release: a backup, or a checkpoint if `is_local` or if there
+    /// is no target.
+    ///
+    /// # Errors
+    /// Fails if a claim has no data, or if the claims are not on one node.
+    pub fn checkpoint(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        is_local: bool,
+    ) -> Result<Operation, CreateError> {
+        let claims = find_claims(snapshot, namespace, claims)?;
+        check_checkpoints(snapshot, &common_node(snapshot, &claims)?.object)?;
+        check_imports(&claims)?;
+        let has_target = BackupTarget::read(snapshot)?.is_some();
+        let action = if has_target && !is_local { Action::Backup { is_scheduled: false } } else { Action::Checkpoint };
+        let volumes = claims.into_iter().map(operation_volume).collect();
+        let operation = self.finish(snapshot, Some(namespace), action, volumes)?;
+        Ok(Operation { origin: Origin::Release, ..operation })
+    }
+
+    /// Constructs the restore of claims from the checkpoint that an operation has written on their node.
+    ///
+    /// # Errors
+    /// Fails if a claim has no data, or if the claims are not on one node.
+    pub fn restore_checkpoint(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        checkpoint: &str,
+        force: bool,
+    ) -> Result<Operation, CreateError> {
+        let claims = find_claims(snapshot, namespace, claims)?;
+        check_not_terminating(&claims)?;
+        check_checkpoints(snapshot, &common_node(snapshot, &claims)?.object)?;
+        check_replaceable_pods(snapshot, &claims, force)?;
+        let volumes = claims.into_iter().map(operation_volume).collect();
+        let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
+        Ok(Operation { checkpoint: Some(checkpoint.to_owned()), ..operation })
     }
 
     /// Constructs the restore of claims, which may be new, unbound or lost. `backup` is the full ID of the
@@ -377,6 +420,16 @@ pub fn check_undo(snapshot: &Snapshot, claims: &[&Object], undone: &str) -> Resu
         }
     }
     Ok(())
+}
+
+/// Checks that all members, and the node of the volumes, know checkpoints.
+fn check_checkpoints(snapshot: &Snapshot, node: &Object) -> Result<(), CreateError> {
+    check_node(node)?;
+    let old_node = (!node.supports(Capability::ComposeReleases)).then(|| node.name());
+    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::ComposeReleases)) {
+        Some(node) => Err(CreateError::NoCheckpoints { node: node.to_owned() }),
+        None => Ok(()),
+    }
 }
 
 fn require_backup_target(snapshot: &Snapshot) -> Result<(), CreateError> {

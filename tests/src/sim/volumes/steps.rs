@@ -191,6 +191,7 @@ impl State {
         let own = &operation.volumes[0];
         let volume = BackedUpVolume {
             used_bytes: None,
+            release: None,
             claim: own.claim.clone(),
             directory: name.to_owned(),
             requested_bytes: own.requested_bytes,

@@ -55,6 +55,8 @@ fn volume_request_encoding_is_stable() {
             ("delete-backup", delete),
             ("restore-objects", restore_objects),
             ("restore-project", restore_project),
+            ("nodes", VolumeRequest::Nodes),
+            ("writers", VolumeRequest::Writers { namespace: text("shop") }),
         ],
     );
     golden.variants(
@@ -67,6 +69,8 @@ fn volume_request_encoding_is_stable() {
             ("undo", Intent::Undo { operation: text("a1"), force: true }),
             ("test-restore", Intent::TestRestore { snapshot: Some(text("0f")) }),
             ("restore-on", Intent::RestoreOn { snapshot: text("0f"), node: text("n2"), force: true }),
+            ("checkpoint", Intent::Checkpoint { is_local: true }),
+            ("restore-checkpoint", Intent::RestoreCheckpoint { operation: text("a1"), force: true }),
         ],
     );
     golden.close();

@@ -112,6 +112,12 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
+    /// A member, or the node of the volumes, predates checkpoints.
+    #[error("node {node} runs a release before 0.5, which cannot copy the data of a release: upgrade it")]
+    NoCheckpoints {
+        /// The node.
+        node: String,
+    },
     /// A member, or a node with a part in the operation, predates volumes in place.
     #[error(
         "node {node} runs a release before 0.4, which has no volumes in place and cannot restore on a named node: \

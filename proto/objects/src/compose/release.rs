@@ -1,0 +1,136 @@
+//! The summary of a release, which is one deployment of a project.
+//!
+//! Each is a ConfigMap, so that everyone who sees the project sees its history. The objects and files of a release
+//! contain passwords, and are in Secrets.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::object::Object;
+
+/// The label of a release's ConfigMap and of its Secret, and the annotation of a claim that it has last run on. Its
+/// value is the release's ID.
+pub const RELEASE: &str = "quorate.dev/compose-release";
+
+/// The key of the ConfigMap with the [`Release`] in JSON.
+pub const SUMMARY_KEY: &str = "release";
+
+/// A release. It is a stored format, so fields can only be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Release {
+    /// The number and a random suffix. Numbers start again after `down -v`, while backups outlive that.
+    pub id: String,
+    /// Its place in the project's history, from 1.
+    pub number: u32,
+    /// Its start, as a Unix timestamp.
+    pub time: i64,
+    /// The user who has made it.
+    pub author: String,
+    /// The command that has made it.
+    pub source: Source,
+    /// The image of each container, as its template names it.
+    pub images: BTreeMap<String, String>,
+    /// The names under which its loaded images are kept.
+    pub retained_images: Vec<String>,
+    /// How it has ended.
+    pub outcome: Outcome,
+    /// Why it has failed.
+    pub cause: Option<String>,
+    /// The project's data from just before it. `None` if it has changed no image and no command.
+    pub data_before: Option<DataCopy>,
+    /// Whether it has left the history, and remains only for the backups that name it.
+    pub is_archived: bool,
+}
+
+/// The command that has made a release.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "camelCase")]
+pub enum Source {
+    /// `up`, from the project's files.
+    #[default]
+    Up,
+    /// None. It describes what was running before the project's first release.
+    Found,
+    /// `rollback`.
+    Rollback {
+        /// The number of the release that it repeats.
+        to: u32,
+    },
+    /// `restore`.
+    Restore {
+        /// The number of the release that it repeats.
+        to: u32,
+    },
+}
+
+/// The end of a release's deployment.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Outcome {
+    /// Its command still runs, or was interrupted.
+    #[default]
+    Deploying,
+    /// Its containers have started, and its command has not waited for their health.
+    Started,
+    /// Its services have become ready.
+    Ready,
+    /// A service has not become ready.
+    Failed,
+}
+
+/// A copy of a project's data.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DataCopy {
+    /// One for each node with data. There is none if no copy could be made.
+    pub parts: Vec<CopyPart>,
+    /// The claims with data that no part has.
+    pub left_out: Vec<String>,
+}
+
+/// The copy of some claims at one point in time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopyPart {
+    /// Where it is.
+    pub kind: CopyKind,
+    /// The ID of the backup, or else of the operation.
+    pub id: String,
+    /// The claims.
+    pub claims: Vec<String>,
+}
+
+/// The place of a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum CopyKind {
+    /// In the backup target.
+    Backup,
+    /// On the node of the claims.
+    Checkpoint,
+    /// On that node too, as the data that a restore has replaced.
+    Replaced,
+}
+
+impl Release {
+    /// Reads the summary in a ConfigMap. Returns `None` if that is no release.
+    #[must_use]
+    pub fn read(config_map: &Object) -> Option<serde_json::Result<Self>> {
+        config_map.label(RELEASE)?;
+        Some(serde_json::from_str(config_map.text(&["data", SUMMARY_KEY]).unwrap_or_default()))
+    }
+
+    /// Returns whether nothing is known to be wrong with it.
+    #[must_use]
+    pub const fn is_good(&self) -> bool {
+        matches!(self.outcome, Outcome::Started | Outcome::Ready)
+    }
+}
+
+/// Returns the number in a release's ID.
+#[must_use]
+pub fn number_of(id: &str) -> Option<u32> {
+    id.split_once('-')?.0.parse().ok()
+}
