@@ -65,7 +65,11 @@ const fn precedence(operation: &Operation) -> u8 {
     match (operation.phase, &operation.action) {
         (
             Phase::Pending,
-            Action::Move { .. } | Action::Migrate { .. } | Action::Restore { .. } | Action::Clone { .. },
+            Action::Move { .. }
+            | Action::Migrate { .. }
+            | Action::Restore { .. }
+            | Action::Clone { .. }
+            | Action::Checkpoint,
         ) => 1,
         (Phase::Pending, action) if action.is_scheduled() => 3,
         (Phase::Pending, _) => 2,

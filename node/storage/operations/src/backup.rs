@@ -15,7 +15,7 @@ use quorate_fs::atomic_file;
 use quorate_proto::{limits::backoff::Backoff, rpc::volume::BackedUpVolume};
 use quorate_storage::{
     volume_backup::selection,
-    volume_operation::{AWAITS_COMMAND, Action, StepResult},
+    volume_operation::{AWAITS_COMMAND, Action, Origin, StepResult},
 };
 use quorate_volume::{
     error::VolumeError,
@@ -157,12 +157,16 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
             is_restored: volume.is_restored,
             metadata: volume.metadata.clone(),
             used_bytes: None,
+            release: None,
         });
     }
     let is_scheduled = operation.action == Action::Backup { is_scheduled: true };
     let provenance = Provenance { cluster: operation.cluster.to_string(), sequence, revision: operation.revision };
     let mut tags = repository::backup_tags(&operation.id, is_scheduled, &provenance, &described);
     tags.extend(operation.namespace_identity.as_deref().map(repository::namespace_identity_tag));
+    if operation.origin == Origin::Release {
+        tags.push(repository::BEFORE_RELEASE.to_owned());
+    }
     let volumes = Volumes::find(session, &names, &tags).await?;
 
     let claims = step.claims();

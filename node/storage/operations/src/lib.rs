@@ -8,6 +8,7 @@
 
 mod backup;
 pub mod calls;
+mod checkpoint;
 mod janitor;
 pub mod keeper;
 pub mod mounting_process;

@@ -33,7 +33,7 @@ use super::{
     step::{Place, Step, StepError, mounts, volume_name},
     transfer::RemoteVolume,
 };
-use crate::mounting_process::find_mounting_process;
+use crate::{checkpoint, mounting_process::find_mounting_process};
 
 /// Pause between questions to the agent while pods stop. It adds to their downtime.
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -51,7 +51,7 @@ pub(super) async fn run(step: &Step) -> Result<StepResult, StepError> {
 fn required_mounts(operation: &Operation) -> Vec<String> {
     let source = match (&operation.action, operation.phase) {
         (Action::Clone { source }, Phase::Copying) => Some(source),
-        (Action::Backup { .. }, Phase::Copying)
+        (Action::Backup { .. } | Action::Checkpoint, Phase::Copying)
         | (Action::Migrate { .. } | Action::Restore { .. }, Phase::Copying | Phase::Finishing) => None,
         _ => return Vec::new(),
     };
@@ -63,7 +63,9 @@ fn required_mounts(operation: &Operation) -> Vec<String> {
 async fn check_identities(step: &Step) -> Result<(), StepError> {
     let Operation { action, phase, volumes, .. } = &step.operation;
     let (purpose, source) = match (action, phase) {
-        (Action::Backup { .. }, Phase::Copying) | (Action::Move { .. }, Phase::Stopping) => (Purpose::Use, None),
+        (Action::Backup { .. } | Action::Checkpoint, Phase::Copying) | (Action::Move { .. }, Phase::Stopping) => {
+            (Purpose::Use, None)
+        }
         (Action::Clone { source }, Phase::Copying) => (Purpose::Use, Some(source)),
         (Action::Restore { .. }, Phase::Copying) => (Purpose::Restore, None),
         _ => return Ok(()),
@@ -93,10 +95,12 @@ async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
         (Action::Migrate { .. }, Phase::Stopping) => Box::pin(release_source(step, &step.volumes()?)).await?,
         (Action::Migrate { .. }, Phase::Finishing) => Box::pin(finish_migration(step)).await?,
         (Action::Migrate { .. }, Phase::Cleaning) => Box::pin(delete_migrated(step)).await?,
-        (Action::Restore { .. }, Phase::Copying) => match &step.operation.undoes {
-            Some(undone) => Box::pin(recall(step, undone)).await?,
-            None => Box::pin(download(step)).await?,
+        (Action::Restore { .. }, Phase::Copying) => match (&step.operation.undoes, &step.operation.checkpoint) {
+            (Some(undone), _) => Box::pin(recall(step, undone)).await?,
+            (None, Some(id)) => Box::pin(checkpoint::stage(step, id)).await?,
+            (None, None) => Box::pin(download(step)).await?,
         },
+        (Action::Checkpoint, Phase::Copying) => return Box::pin(checkpoint::write(step)).await,
         (Action::Restore { .. }, Phase::Stopping) => Box::pin(wait_until_unused(step)).await?,
         (Action::Restore { .. }, Phase::Finishing) => Box::pin(finish_restore(step)).await?,
         (Action::Restore { .. }, Phase::Cleaning) => Box::pin(clean(step)).await?,

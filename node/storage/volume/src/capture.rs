@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::{
     error::VolumeError,
     files,
-    layout::{WorkDir, in_place},
+    layout::{WorkDir, checkpoint::EarlierCopy, in_place},
     manifest::{self, Activity, still::StillDirectory},
     mirror::{self, Mirror, OnProgress, Source},
     rsync::{self, Route},
@@ -45,13 +45,15 @@ pub struct Original {
     pub in_place: Option<InPlace>,
     /// The directories whose contents a capture leaves out. See [`Capture::attach_still`].
     pub still: Vec<StillDirectory>,
+    /// A copy on the file system of the capture, with which it shares the files that have not changed.
+    pub earlier: Option<EarlierCopy>,
 }
 
 impl Original {
     /// Describes a volume in the node's own directory for volumes.
     #[must_use]
     pub fn local(name: &str, path: PathBuf) -> Self {
-        Self { name: name.to_owned(), path, is_replicated: false, in_place: None, still: Vec::new() }
+        Self { name: name.to_owned(), path, is_replicated: false, in_place: None, still: Vec::new(), earlier: None }
     }
 
     /// Brings the directory up to date, if it is the copy of a list of files. Each scan does that too.
@@ -120,6 +122,7 @@ impl<'a> Capture<'a> {
                 // Cloning a file first writes its dirty pages, which should not happen in the freeze.
                 files::sync(work.path()).await?;
             } else {
+                capture.seed().await?;
                 capture.converge(on_progress).await?;
             }
             Ok(capture)
@@ -203,6 +206,18 @@ impl<'a> Capture<'a> {
     async fn reset(&self) -> Result<(), VolumeError> {
         for mirror in self.mirrors() {
             mirror.reset().await?;
+        }
+        Ok(())
+    }
+
+    async fn seed(&self) -> Result<(), VolumeError> {
+        for (mirror, original) in self.mirrors().iter().zip(self.originals) {
+            if let Some(earlier) = &original.earlier
+                && let Err(error) = mirror.seed(earlier).await
+            {
+                tracing::warn!(%error, volume = original.name, "failed to reuse an earlier copy; copying all files");
+                mirror.reset().await?;
+            }
         }
         Ok(())
     }

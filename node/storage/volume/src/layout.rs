@@ -8,7 +8,7 @@
 //! | `pods/migrated/NAME` | The tombstone of a volume whose data has moved into a replicated one |
 //! | `pods/volumes/.markers/NAME` | The operation that has last touched this copy, and its role in it |
 //! | `pods/volumes/.work/ID` | The work directory of an operation |
-//! | `pods/volumes/.replaced/ID/NAME` | The data that a restore has replaced. See [`replaced`]. |
+//! | `pods/volumes/.replaced/ID/NAME` | The data that a restore has [`replaced`], or a [`checkpoint`] |
 //! | `pods/volumes/.kept/NAME-ID` | Data that was in an operation's way. Nothing deletes it. |
 //! | `pods/volumes/.disks/ID` | The path of a workspace on another disk. See [`other_disks`]. |
 //!
@@ -17,6 +17,7 @@
 //! Invariant: a volume's directory appears and disappears by one rename, and each function can be
 //! repeated after a power cut at any point.
 
+pub mod checkpoint;
 pub mod disk_identity;
 pub mod in_place;
 pub mod other_disks;
@@ -340,6 +341,11 @@ impl Layout {
 }
 
 impl WorkDir {
+    /// Returns the directory with the manifests of the staged copy that has this name.
+    pub(crate) fn mirror_state(&self, name: &str) -> PathBuf {
+        self.scratch().join(format!("mirror-{name}"))
+    }
+
     /// Returns the directory, which only root can enter.
     #[must_use]
     pub fn path(&self) -> &Path {

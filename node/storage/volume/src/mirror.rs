@@ -23,7 +23,7 @@ use self::plan::{IN_PLACE_SIZE, Plan};
 use crate::{
     error::VolumeError,
     files,
-    layout::WorkDir,
+    layout::{WorkDir, checkpoint::EarlierCopy},
     manifest::{Activity, still::StillDirectory},
     rsync::{MAX_PATH, Pull, Route, Selection},
     space,
@@ -88,6 +88,20 @@ impl Mirror<'_> {
     pub async fn reset(&self) -> Result<(), VolumeError> {
         files::remove(&self.state()).await?;
         files::remove(&self.work.staged(self.name)?).await
+    }
+
+    /// Starts an empty copy from an earlier one and its baseline. The two share their files, which is safe because a
+    /// pass replaces a file that has several links.
+    ///
+    /// # Errors
+    /// Fails if the links cannot be created.
+    pub async fn seed(&self, earlier: &EarlierCopy) -> Result<(), VolumeError> {
+        let link = self.work.program("cp", &["--archive", "--link", "--no-target-directory", "--"]);
+        link.arg(&earlier.directory).arg(self.work.staged(self.name)?).run().await?;
+        let baseline = self.state().join("baseline");
+        files::blocking("create", &self.state(), |state| fs::create_dir_all(state)).await?;
+        // If the earlier copy has expired meanwhile, files may be missing, and this fails.
+        files::blocking("copy", &earlier.baseline, move |kept| fs::copy(kept, baseline).map(drop)).await
     }
 
     /// Runs one pass, and returns the size of the files that had changed.
@@ -205,7 +219,7 @@ impl Mirror<'_> {
     }
 
     fn state(&self) -> PathBuf {
-        self.work.scratch().join(format!("mirror-{}", self.name))
+        self.work.mirror_state(self.name)
     }
 }
 

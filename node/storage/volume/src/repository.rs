@@ -37,8 +37,8 @@ pub use self::{
     error::RepositoryError,
     key::own_password,
     snapshot::{
-        COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, namespace_identity_tag, next_sequence, operation_tag,
-        parse_list, to_backups, used_tag,
+        BEFORE_RELEASE, COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, namespace_identity_tag, next_sequence,
+        operation_tag, parse_list, to_backups, used_tag,
     },
     version::Version,
     write::{Source, WrittenSnapshot},

@@ -13,7 +13,7 @@ use quorate_storage::{
         self, claim_metadata, coverage, namespace_identity, restores,
         verification::{Verdict, Verification},
     },
-    volume_operation::{Sample, StepOutcome, create::CreateError},
+    volume_operation::{Origin, Sample, StepOutcome, create::CreateError},
 };
 
 use super::{
@@ -59,9 +59,13 @@ pub(super) fn commit(change: &mut Change<'_>, verdict: Option<&Verdict>) -> Resu
     let target = BackupTarget::read(change.objects)?;
     locks::release(change);
     let (now, objects) = (change.now(), change.objects);
+    // Daily releases would keep the schedule from ever being due, and their backups are kept for a shorter time.
+    let counts_for_schedule = change.operation.origin != Origin::Release;
     for claim in change.claims() {
         let next = change.edit(claim);
-        volume_backup::record_success(next, now);
+        if counts_for_schedule {
+            volume_backup::record_success(next, now);
+        }
         let Some(target) = &target else { continue };
         if let Some(verdict) = verdict {
             record_verdict(next, target, verdict, now);

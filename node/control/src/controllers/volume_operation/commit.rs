@@ -90,6 +90,13 @@ pub(super) fn migrated_volumes(change: &mut Change<'_>, class: &str) -> Result<(
     Ok(())
 }
 
+/// Ends a checkpoint, which leaves the claims as they are.
+pub(super) fn checkpoint(change: &mut Change<'_>) {
+    locks::release(change);
+    change.enter(Phase::Succeeded);
+    change.announce("Normal", "Succeeded", "Kept a copy on the node");
+}
+
 /// Lets pods start on the claim of a clone.
 pub(super) fn cloned_claim(change: &mut Change<'_>) {
     let marker = markers::clone_marker(&change.operation.id);
@@ -132,6 +139,7 @@ fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
     let message = match (&change.operation.action, &change.operation.undoes) {
         (Action::Clone { source }, _) => format!("Copied from claim {}", source.claim),
         (_, Some(undone)) => format!("Brought back the data from before restore {undone}"),
+        _ if change.operation.checkpoint.is_some() => "Restored from a checkpoint".to_owned(),
         _ => format!("Restored from backup {:.8}", change.operation.snapshot.as_deref().unwrap_or_default()),
     };
     change.announce("Normal", "Succeeded", &message);

@@ -7,7 +7,7 @@ use quorate_storage::{
     backup_target::BackupTarget,
     persistent_volume, volume_backup,
     volume_operation::{
-        Action, Actor, StepOutcome,
+        Action, Actor, Origin, StepOutcome,
         create::{self, Hold},
     },
 };
@@ -27,6 +27,8 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     let is_cancelled = change.operation.is_cancelled;
     locks::release(change);
     match change.operation.action {
+        // The release reports it, and tries a checkpoint instead.
+        _ if change.operation.origin == Origin::Release => {}
         // Without a recorded failure, a schedule would repeat a cancelled backup at once.
         Action::Backup { is_scheduled } if is_scheduled || !is_cancelled => {
             for claim in change.claims() {

@@ -68,6 +68,10 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
             change.enter(Phase::Succeeded);
             return Ok(());
         }
+        Action::Checkpoint if is_done => {
+            commit::checkpoint(change);
+            return Ok(());
+        }
         Action::Clone { .. } if is_done => {
             commit::cloned_claim(change);
             return Ok(());

@@ -12,7 +12,7 @@ use quorate_storage::{
     persistent_volume,
     replicated_volume::Slot,
     volume_operation::{
-        Action, LOCK, NodeRef, Operation,
+        Action, LOCK, NodeRef, Operation, Origin,
         create::{self, ClaimData, CreateError, Hold},
     },
 };
@@ -53,7 +53,11 @@ fn try_start(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet
         Action::Verify => start_on_leader(change, Phase::Copying, all),
         Action::DeleteBackup { .. } => start_on_leader(change, Phase::Pruning, all),
         Action::TestRestore => start_test_restore(change, all),
-        Action::Backup { .. } => start_backup(change, all, reserved),
+        Action::Backup { .. } => {
+            start_copy(change, Phase::Opening, all, reserved)?;
+            backups::prepare(change)
+        }
+        Action::Checkpoint => start_copy(change, Phase::Copying, all, reserved),
         Action::Move { force, .. } => start_move(change, force, all, reserved),
         Action::Restore { force, minimum_nodes } => start_restore(change, force, minimum_nodes, all, reserved),
         Action::Migrate { class, force } => start_migration(change, &class, force, all, reserved),
@@ -75,13 +79,17 @@ fn start_test_restore(change: &mut Change<'_>, all: &[Operation]) -> Result<(), 
     Ok(())
 }
 
-fn start_backup(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {
+fn start_copy(
+    change: &mut Change<'_>,
+    phase: Phase,
+    all: &[Operation],
+    reserved: &mut BTreeSet<String>,
+) -> Result<(), Obstacle> {
     let node = gather_claims(change)?;
     wait_for_locks(change, reserved)?;
     create::check_imports(&objects_of(&change.claims()))?;
     take_turn(change, node, Some(NODE_TIMEOUT), all)?;
-    lock(change, node, Phase::Opening, reserved)?;
-    backups::prepare(change)
+    lock(change, node, phase, reserved)
 }
 
 fn start_move(
@@ -232,8 +240,8 @@ fn start_clone(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeS
 fn gather_claims<'a>(change: &mut Change<'a>) -> Result<&'a Stored, Obstacle> {
     let claims = objects_of(&change.required_claims()?);
     let node = create::common_node(change.objects, &claims)?;
-    // A schedule leaves out the claims that opt out of backups.
-    if !change.operation.action.is_scheduled() {
+    // A schedule and a release leave out the claims that opt out.
+    if !change.operation.action.is_scheduled() && change.operation.origin != Origin::Release {
         let claims = match change.operation.action {
             Action::Backup { .. } => create::backup_group(change.objects, &claims, &node.object)?,
             _ => create::with_shared_claims(change.objects, &claims, &node.object)?,

@@ -119,8 +119,8 @@ async fn search(target: &Target, wanted: WantedNamespace<'_>, load: Load<'_>) ->
             Ok::<_, ApiError>(has_namespace.then_some(objects))
         });
         if let Some(objects) = found? {
-            let SiteBackup { id, time, cluster, revision, .. } = (*backup).clone();
-            return Ok(SiteObjects { id, time, cluster, revision, objects });
+            let SiteBackup { id, time, cluster, revision, images, .. } = (*backup).clone();
+            return Ok(SiteObjects { id, time, cluster, revision, objects, images });
         }
     }
     let searched = match candidates.as_slice() {

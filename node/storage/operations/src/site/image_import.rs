@@ -1,14 +1,18 @@
-//! Leader task that imports the loaded images of a restored site from the backup target.
+//! Leader task that imports restored images from the backup target.
 //!
-//! Other nodes then fetch them from this one, like any loaded image. Only the first start of a cluster
-//! marks images for import, so the task ends when none is left.
+//! Other nodes then fetch them from this one, like any loaded image. The first start of a restored cluster marks
+//! images for import, and so does the restore of a namespace.
 //!
 //! Invariant: an image loses its mark only after a node has it.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use quorate_apiserver::ObjectStore;
-use quorate_objects::{image::Variants, kinds::IMAGES, snapshot::Snapshot};
+use quorate_objects::{
+    image::{IMAGE_SOURCES, Variants},
+    kinds::IMAGES,
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::{
@@ -27,8 +31,8 @@ use crate::target::{Target, TargetError};
 /// The name of the task in the cluster's status.
 pub const TASK_NAME: &str = "image_import";
 
-/// The field of an Image record with the snapshots that have yet to be imported, by image ID.
-pub const IMAGE_SOURCES: [&str; 2] = ["spec", "restoreFrom"];
+/// The pause between two looks for marked images.
+const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The first and the longest delay before failed imports are repeated.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -62,7 +66,7 @@ pub fn pending_images(snapshot: &Snapshot) -> BTreeMap<String, String> {
     pending
 }
 
-/// Starts the task that imports the marked images. It ends when none is left.
+/// Starts the task that imports the marked images.
 pub fn spawn(import: ImageImport, runner: &Runner) {
     runner.spawn(TASK_NAME, import);
 }
@@ -71,9 +75,12 @@ impl Task for ImageImport {
     const RETRY: Backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
 
     async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        if pending_images(&self.objects.latest()).is_empty() {
+            return Ok(Next::After(INTERVAL));
+        }
         let _transfer = pass.exempt();
         Box::pin(self.import_all()).await.map_err(|error| format!("{}: {}", error.what, error.because))?;
-        Ok(Next::Done)
+        Ok(Next::After(INTERVAL))
     }
 }
 

@@ -5,12 +5,12 @@
 //!
 //! Invariant: an undo and the expiry both take data away by one rename, so only one of them gets it.
 
-use std::{collections::BTreeSet, fs, path::PathBuf};
+use std::{cmp::Reverse, collections::BTreeSet, fs, path::PathBuf};
 
 use quorate_fs::if_exists;
 use quorate_storage::volume_backup::restores::UNDO_DAYS;
 
-use super::{DISPLACED, Layout, WorkDir, component, exists, names_in, rename, write};
+use super::{DISPLACED, Layout, WorkDir, checkpoint, component, exists, names_in, rename, write};
 use crate::{disk::Space, error::VolumeError, files};
 
 pub(super) const REPLACED: &str = ".replaced";
@@ -48,6 +48,17 @@ pub struct ReplacedBytes {
     pub own: u64,
     /// That of all others.
     pub others: u64,
+}
+
+/// Data that may be deleted. The greatest goes first. A checkpoint is a precaution, while replaced data may be the
+/// only copy of its writes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    has_expired: bool,
+    is_checkpoint: bool,
+    age: u64,
+    sequence: Reverse<Option<u64>>,
+    id: String,
 }
 
 impl Room {
@@ -149,7 +160,7 @@ impl Layout {
             return Ok(());
         }
         files::remove(&root.join(EXPIRED)).await?;
-        let mut by_age = Vec::new();
+        let mut candidates = Vec::new();
         for id in files::blocking("list", &root, names_in).await? {
             let file = root.join(&id).join(AGE);
             let recorded = files::blocking("read", &file, |file| if_exists(fs::read_to_string(file))).await?;
@@ -158,12 +169,19 @@ impl Layout {
             if hours > 0 {
                 write(&file, &age.to_string()).await?;
             }
-            by_age.push((age, id));
-        }
-        by_age.sort();
-        while let Some((age, id)) = by_age.pop() {
+            let sequence = checkpoint::sequence(&root.join(&id)).await?;
             // The first hour that is counted may have begun before the restore.
             let has_expired = age > UNDO_DAYS * 24;
+            candidates.push(Candidate {
+                has_expired,
+                is_checkpoint: sequence.is_some(),
+                age,
+                sequence: Reverse(sequence),
+                id,
+            });
+        }
+        candidates.sort();
+        while let Some(Candidate { has_expired, id, .. }) = candidates.pop() {
             if !has_expired && room.is_left(Space::measure(&root).await?) {
                 break;
             }
@@ -172,12 +190,20 @@ impl Layout {
             {
                 continue;
             }
-            tracing::info!(restore = id, has_expired, "deleting the data that a restore has replaced");
-            let expired = root.join(EXPIRED).join(&id);
-            rename(&root.join(&id), &expired).await?;
-            files::remove(&expired).await?;
+            tracing::info!(
+                operation = id,
+                has_expired,
+                "deleting a checkpoint, or the data that a restore has replaced"
+            );
+            self.delete_replaced(&id).await?;
         }
         Ok(())
+    }
+
+    pub(super) async fn delete_replaced(&self, id: &str) -> Result<(), VolumeError> {
+        let expired = self.workspace.join(REPLACED).join(EXPIRED).join(id);
+        rename(&self.replaced(id)?, &expired).await?;
+        files::remove(&expired).await
     }
 
     pub(super) fn replaced(&self, id: &str) -> Result<PathBuf, VolumeError> {

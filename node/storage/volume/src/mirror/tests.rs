@@ -214,3 +214,39 @@ async fn root_copy_into_another_file_system_is_installed_only_if_it_fits() {
     assert!(copied.unwrap().iter().eq(&vec![2; 7 << 20]));
     assert!(!has_lists_in_volume);
 }
+
+#[tokio::test]
+async fn checkpoints_share_unchanged_files_and_keep_their_own_contents() {
+    let dir = tempfile::tempdir().unwrap();
+    let (layout, names) = (Layout::new(dir.path()), ["a".to_owned()]);
+    let volume = layout.volume("a").unwrap();
+    fs::create_dir_all(&volume).unwrap();
+    write_at(&volume.join("media"), 0, b"unchanged");
+    write_at(&volume.join("table"), 0, &vec![0; 5 << 20]);
+    let mut inodes = Vec::new();
+    for release in 0..12 {
+        write_at(&volume.join("table"), 0, &[release]);
+        let work = layout.open_work(&format!("op{release}")).await.unwrap();
+        let source = Original::local("a", volume.clone());
+        let mirror = Mirror { work: &work, name: "a", source: &source, is_durable: false };
+        if let Some(earlier) = layout.earlier_copy("a").await.unwrap() {
+            mirror.seed(&earlier).await.unwrap();
+        }
+        for activity in [Activity::Live, Activity::Quiet] {
+            mirror.pass(activity, &|_| {}).await.unwrap();
+        }
+        inodes.push(fs::metadata(work.staged("a").unwrap().join("media")).unwrap().ino());
+        layout.keep_checkpoint(&work, &names).await.unwrap();
+    }
+    assert_eq!(inodes[10], inodes[11]);
+
+    let work = layout.open_work("restore").await.unwrap();
+    assert!(!layout.stage_checkpoint(&work, "op1", "a").await.unwrap(), "ten are kept");
+    for release in [2, 11, 2] {
+        assert!(layout.stage_checkpoint(&work, &format!("op{release}"), "a").await.unwrap());
+        let table = work.staged("a").unwrap().join("table");
+        assert_eq!(fs::read(&table).unwrap()[0], release);
+        // As the restored service would.
+        write_at(&table, 0, &[99]);
+    }
+}

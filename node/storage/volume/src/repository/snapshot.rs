@@ -9,9 +9,10 @@
 use std::{collections::BTreeSet, fmt};
 
 use data_encoding::BASE64URL_NOPAD;
+use quorate_objects::compose::{PROJECT_LABEL, release::RELEASE};
 use quorate_proto::{
     clock::Timestamp,
-    rpc::volume::{BackedUpVolume, BackupSnapshot, ClaimMetadata, MAX_VOLUMES},
+    rpc::volume::{BackedUpRelease, BackedUpVolume, BackupSnapshot, ClaimMetadata, MAX_VOLUMES},
 };
 use quorate_storage::volume_backup::selection;
 use serde::Deserialize;
@@ -21,6 +22,9 @@ use serde_json::json;
 pub const COMPLETE: &str = "complete";
 /// The tag of a backup that a schedule has started.
 const SCHEDULED: &str = "scheduled";
+/// The tag of a backup that a Compose release has started.
+pub const BEFORE_RELEASE: &str = "before-release";
+
 /// The start of the tag with the ID of the operation that has written a snapshot.
 const OPERATION: &str = "operation=";
 /// The start of the tag `volume=CLAIM:DIRECTORY:BYTES`. A replicated volume has `:CLASS` after that.
@@ -228,12 +232,14 @@ impl Snapshot {
         for volume in &mut volumes {
             volume.is_restored = self.values(RESTORED).any(|claim| claim == volume.claim);
             volume.metadata = self.metadata(&volume.claim);
+            volume.release = volume.metadata.as_ref().and_then(release_of);
             volume.used_bytes = self.of_claim(USED, &volume.claim).and_then(|bytes| bytes.parse().ok());
         }
         Some(BackupSnapshot {
             id: self.id.to_string(),
             time: self.time.as_second(),
             is_scheduled: self.has_tag(SCHEDULED),
+            is_before_release: self.has_tag(BEFORE_RELEASE),
             volumes,
             cluster: self.cluster().map(str::to_owned),
             is_foreign: false,
@@ -261,6 +267,12 @@ fn parse_volume(text: &str) -> Option<BackedUpVolume> {
         class,
         ..BackedUpVolume::default()
     })
+}
+
+fn release_of(metadata: &ClaimMetadata) -> Option<BackedUpRelease> {
+    let (project, id) = (metadata.labels.get(PROJECT_LABEL)?, metadata.annotations.get(RELEASE)?);
+    (is_object_name(project) && is_object_name(id))
+        .then(|| BackedUpRelease { project: project.clone(), id: id.clone() })
 }
 
 fn is_object_name(text: &str) -> bool {

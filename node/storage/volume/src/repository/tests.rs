@@ -59,6 +59,7 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
     symlink("/etc", root.path().join("pvc-2")).unwrap();
 
     let described = BackedUpVolume {
+        release: None,
         claim: "data".to_owned(),
         directory: "pvc-1".to_owned(),
         requested_bytes: 5,

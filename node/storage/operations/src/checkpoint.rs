@@ -1,0 +1,42 @@
+//! The steps in which a node writes a checkpoint of its volumes, and stages one for a restore.
+
+use quorate_storage::{volume_backup::restores::UNDO_DAYS, volume_operation::StepResult};
+use quorate_volume::{capture::Original, space};
+
+use crate::{
+    backup::download::DISK_MARGIN,
+    step::{Step, StepError, volume_name},
+};
+
+/// Copies the volumes at one point in time, and keeps the copy.
+pub(crate) async fn write(step: &Step) -> Result<StepResult, StepError> {
+    if step.layout.has_checkpoint(&step.operation.id).await? {
+        return Ok(StepResult::default());
+    }
+    let mut originals = Vec::new();
+    for volume in &step.operation.volumes {
+        let earlier = step.layout.earlier_copy(volume_name(volume)?).await?;
+        originals.push(Original { earlier, ..step.original(volume).await? });
+    }
+    let frozen = step.capture(&step.work, &originals, &step.claims()).await?;
+    // With less room, the janitor would delete it at once.
+    space::check(&step.work, DISK_MARGIN).await?;
+    step.layout.keep_checkpoint(&step.work, &step.volumes()?).await?;
+    Ok(StepResult { frozen_millis: u64::try_from(frozen.as_millis()).ok(), ..StepResult::default() })
+}
+
+/// Stages the checkpoint of the operation `id`.
+pub(crate) async fn stage(step: &Step, id: &str) -> Result<(), StepError> {
+    for volume in &step.operation.volumes {
+        let work = step.place(volume).await?.work;
+        let staging = Box::pin(step.layout.stage_checkpoint(&work, id, volume_name(volume)?));
+        if !space::watch(&work, staging).await? {
+            return Err(StepError::Failed(format!(
+                "the node no longer has that copy of claim {}: {UNDO_DAYS} days have passed, its disk needed the room, \
+                 or the claim has been moved or created again",
+                volume.claim
+            )));
+        }
+    }
+    Ok(())
+}
