@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use quorate_args::{Image, Load};
 use quorate_client::{
@@ -27,7 +28,7 @@ use quorate_proto::{
     ids::RequestId,
     rpc::{
         Request, Response,
-        image::{ImageRequest, ImageResponse, LoadedImage, UPLOAD_CHUNK_SIZE},
+        image::{ImageAction, ImageRequest, ImageResponse, LoadedImage, UPLOAD_CHUNK_SIZE},
     },
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -53,7 +54,11 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Image, stdin: &mut dyn 
 
 async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Read) -> Result<(), CliError> {
     let filter = Filter::labelled(arguments.selector);
-    let nodes = session.list(&NODES, &filter).await?;
+    let nodes = match session.list(&NODES, &filter).await {
+        // The nodes then fetch an image when they need it.
+        Err(error) if error.reason == Reason::Forbidden && filter.labels.is_empty() => Vec::new(),
+        listed => listed?,
+    };
     let nodes: BTreeSet<String> = nodes.iter().map(|node| node.name().to_owned()).collect();
     // A mistyped name must fail before the archives ahead of it are loaded.
     for archive in arguments.archives.iter().filter(|archive| archive.as_path() != Path::new("-")) {
@@ -70,7 +75,7 @@ async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Re
             let mut rewindable = file.try_clone().map_err(|error| read_error(&name, &error))?;
             send(session, &name, &mut file, Some(&mut rewindable)).await
         };
-        let images = match sent {
+        let Loaded { images, namespace } = match sent {
             // The node does not know the file's name, so its errors do not say which archive failed.
             Err(CliError::Api(mut errors)) if arguments.archives.len() > 1 => {
                 for error in &mut errors {
@@ -84,6 +89,13 @@ async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Re
         let names: BTreeSet<&str> = images.iter().map(|image| image.name.as_str()).collect();
         for name in &names {
             writeln!(session.console.out, "image/{name} loaded")?;
+        }
+        if let Some(namespace) = namespace {
+            writeln!(
+                session.console.err,
+                "note: only namespace {namespace} has it; an administrator loads images for all"
+            )?;
+            continue;
         }
         let failed = distribute(session, &images, &nodes).await?;
         if !failed.is_empty() {
@@ -103,6 +115,21 @@ async fn load(session: &mut Session<'_>, arguments: Load, mut stdin: &mut dyn Re
     CliError::if_any(failures)
 }
 
+/// The images of an archive.
+struct Loaded {
+    images: Vec<LoadedImage>,
+    /// The namespace to which they are limited, if the user may not load images for the cluster.
+    namespace: Option<String>,
+}
+
+/// An archive that a node has received.
+struct Uploaded {
+    id: RequestId,
+    size: u64,
+    /// See [`Loaded::namespace`].
+    namespace: Option<String>,
+}
+
 /// Uploads an archive to a node and registers its images. If the node is lost and the archive is
 /// `rewindable`, restarts the upload.
 async fn send(
@@ -110,15 +137,15 @@ async fn send(
     name: &str,
     archive: &mut impl Read,
     mut rewindable: Option<&mut File>,
-) -> Result<Vec<LoadedImage>, CliError> {
+) -> Result<Loaded, CliError> {
     let metadata = rewindable.as_ref().and_then(|file| file.metadata().ok());
     let total = metadata.filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
     let mut attempt = 1;
     loop {
         let sent = match upload(session, name, archive, total).await {
-            Ok((upload, size)) => {
+            Ok(uploaded) => {
                 let _progress = Progress::spinner(&format!("Importing {name}"));
-                register_images(&session.client, upload, size).await
+                register_images(&session.client, uploaded).await
             }
             Err(CliError::Api(mut errors)) if errors.len() == 1 => Err(errors.remove(0)),
             Err(failure) => return Err(failure),
@@ -140,16 +167,17 @@ async fn send(
     }
 }
 
-/// Uploads an archive in chunks. Returns the upload ID and the size.
+/// Uploads an archive in chunks.
 async fn upload(
     session: &mut Session<'_>,
     name: &str,
     archive: &mut impl Read,
     total: Option<u64>,
-) -> Result<(RequestId, u64), CliError> {
+) -> Result<Uploaded, CliError> {
     let progress = Progress::bytes(&format!("Uploading {name}"), total);
     let upload = session.client.request_id();
     let (mut offset, mut last_report) = (0, Instant::now());
+    let mut namespace: Option<String> = None;
     loop {
         let mut chunk = Vec::with_capacity(UPLOAD_CHUNK_SIZE);
         archive
@@ -159,8 +187,22 @@ async fn upload(
             .map_err(|error| read_error(name, &error))?;
         let is_last = chunk.is_empty();
         let next = offset + chunk.len() as u64;
-        let request = Request::Image(ImageRequest::Upload { upload, offset, part: chunk.into() });
-        match final_response(&session.client, &request).await? {
+        let part = Bytes::from(chunk);
+        let for_cluster = Request::Image(ImageRequest::Upload { upload, offset, part: part.clone() });
+        let own = in_namespace(session.namespace(), ImageAction::Upload { upload, offset, part });
+        let request = if namespace.is_some() { &own } else { &for_cluster };
+        let response = match final_response(&session.client, request).await {
+            Err(refusal) if refusal.reason == Reason::Forbidden && offset == 0 => {
+                namespace = Some(session.namespace().to_owned());
+                let hint = format!(
+                    "an editor may load images for its namespace; this command has used {}, and -n selects another",
+                    session.namespace()
+                );
+                final_response(&session.client, &own).await.map_err(|error| first_refusal(refusal.hint(hint), error))?
+            }
+            response => response?,
+        };
+        match response {
             ImageResponse::Received(received) if received == next => {
                 progress.advance(next - offset);
                 offset = next;
@@ -169,10 +211,10 @@ async fn upload(
                 let because = format!("the node received {received} of the {next} bytes sent");
                 return Err(ApiError::new(Reason::Conflict, LOAD_FAILED, because).hint("run the command again").into());
             }
-            response => return Err(unexpected(&request, &Response::Image(response)).into()),
+            response => return Err(unexpected(request, &Response::Image(response)).into()),
         }
         if is_last {
-            return Ok((upload, offset));
+            return Ok(Uploaded { id: upload, size: offset, namespace });
         }
         if !progress.is_visible() && last_report.elapsed() >= PROGRESS_INTERVAL {
             writeln!(session.console.err, "{name}: {} MiB sent", offset >> 20)?;
@@ -196,10 +238,14 @@ async fn final_response(client: &Client, request: &Request) -> Result<ImageRespo
 }
 
 /// Registers the images of an uploaded archive with the cluster.
-async fn register_images(client: &Client, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {
-    let request = Request::Image(ImageRequest::Load { request: client.request_id(), upload, size });
+async fn register_images(client: &Client, uploaded: Uploaded) -> Result<Loaded, ApiError> {
+    let (request, Uploaded { id: upload, size, namespace }) = (client.request_id(), uploaded);
+    let request = match &namespace {
+        Some(namespace) => in_namespace(namespace, ImageAction::Load { request, upload, size }),
+        None => Request::Image(ImageRequest::Load { request, upload, size }),
+    };
     match wait_for_result(client, &request, |_| {}).await? {
-        ImageResponse::Loaded(images) => Ok(images),
+        ImageResponse::Loaded(images) => Ok(Loaded { images, namespace }),
         response => Err(unexpected(&request, &Response::Image(response))),
     }
 }
@@ -299,17 +345,43 @@ async fn fetch(client: &Client, node: &str, id: String, progress: impl Fn(u64)) 
     Ok(())
 }
 
-/// Returns the images that users have loaded.
-pub async fn loaded(client: &Client) -> Result<Vec<LoadedImage>, ApiError> {
-    let request = Request::Image(ImageRequest::List);
-    match final_response(client, &request).await? {
-        ImageResponse::Images(images) => Ok(images),
-        response => Err(unexpected(&request, &Response::Image(response))),
+/// Returns the request for an action on the images of a namespace.
+pub fn in_namespace(namespace: &str, action: ImageAction) -> Request {
+    Request::Image(ImageRequest::InNamespace { namespace: namespace.to_owned(), action })
+}
+
+/// Returns the error of a request for the cluster, unless the same request for the namespace has got further. A node
+/// before release 0.5 cannot decode that one.
+fn first_refusal(for_cluster: ApiError, for_namespace: ApiError) -> ApiError {
+    let is_refused = matches!(for_namespace.reason, Reason::Forbidden | Reason::BadRequest | Reason::NotFound);
+    if is_refused { for_cluster } else { for_namespace }
+}
+
+/// Sends a request whose response is a list of images.
+pub async fn request_images(client: &Client, request: &Request) -> Result<Vec<LoadedImage>, ApiError> {
+    match final_response(client, request).await? {
+        ImageResponse::Images(images) | ImageResponse::Loaded(images) => Ok(images),
+        response => Err(unexpected(request, &Response::Image(response))),
     }
 }
 
+/// Returns the images that are loaded for the cluster.
+pub async fn loaded(client: &Client) -> Result<Vec<LoadedImage>, ApiError> {
+    request_images(client, &Request::Image(ImageRequest::List)).await
+}
+
 async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
-    let images = loaded(&session.client).await?;
+    let of_cluster = loaded(&session.client).await;
+    let own = request_images(&session.client, &in_namespace(session.namespace(), ImageAction::List)).await;
+    let images = match (of_cluster, own) {
+        (Ok(mut images), Ok(own)) => {
+            images.retain(|image| own.iter().all(|other| other.name != image.name));
+            [images, own].concat()
+        }
+        (Ok(images), Err(error)) if matches!(error.reason, Reason::Forbidden | Reason::BadRequest) => images,
+        (Err(error), Ok(own)) if error.reason == Reason::Forbidden => own,
+        (Err(error), _) | (_, Err(error)) => return Err(error.into()),
+    };
     if images.is_empty() {
         writeln!(session.console.err, "No loaded images found")?;
         return Ok(());
@@ -331,8 +403,15 @@ async fn remove(session: &mut Session<'_>, names: Vec<String>) -> Result<(), Cli
     let mut failures = Vec::new();
     for name in names {
         let request = session.client.request_id();
+        let own = in_namespace(session.namespace(), ImageAction::Remove { request, name: name.clone() });
         let request = Request::Image(ImageRequest::Remove { request, name: name.clone() });
-        match final_response(&session.client, &request).await {
+        let removed = match final_response(&session.client, &request).await {
+            Err(refusal) if matches!(refusal.reason, Reason::Forbidden | Reason::NotFound) => {
+                final_response(&session.client, &own).await.map_err(|error| first_refusal(refusal, error))
+            }
+            removed => removed,
+        };
+        match removed {
             Ok(_) => writeln!(session.console.out, "image/{name} removed")?,
             Err(error) => failures.push(error),
         }

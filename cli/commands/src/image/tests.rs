@@ -139,8 +139,11 @@ async fn list_shows_images_and_their_nodes() {
         id: "sha256:0123456789abcdef".into(),
         nodes: nodes.iter().map(|node| (*node).to_owned()).collect(),
     };
-    let images = vec![image("docker.io/shop/hello:1", &["n1", "n2"]), image("docker.io/library/old:1", &[])];
-    let transport = MockTransport::new([Ok(vec![Response::Image(ImageResponse::Images(images))])]);
+    let of_cluster = vec![image("docker.io/shop/hello:1", &["n1", "n2"]), image("docker.io/library/old:1", &["n1"])];
+    let of_namespace = vec![image("docker.io/library/old:1", &[])];
+    let transport = MockTransport::new(
+        [of_cluster, of_namespace].map(|images| Ok(vec![Response::Image(ImageResponse::Images(images))])),
+    );
     insta::assert_snapshot!(run_command(&transport, Image::List).await, @r"
     IMAGE                     ID             NODES
     docker.io/shop/hello:1    0123456789ab   n1,n2

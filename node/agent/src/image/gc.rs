@@ -22,8 +22,9 @@ use std::{
 };
 
 use quorate_objects::{
+    compose::release::Release,
     image::Variants,
-    kinds::{IMAGES, JOBS, PODS},
+    kinds::{CONFIGMAPS, IMAGES, JOBS, PODS},
     object::Object,
     snapshot::Snapshot,
 };
@@ -102,6 +103,11 @@ impl ReferencedImages {
             for part in ["spec", "data"] {
                 referenced.add_from_value(stored.object.at(&[part]).unwrap_or(&Value::Null));
             }
+        }
+        // A rollback needs the images of a Compose project's earlier releases.
+        let releases = snapshot.list(&CONFIGMAPS).filter_map(|stored| Release::read(&stored.object)?.ok());
+        for release in releases.filter(|release| !release.is_archived) {
+            release.images.values().filter_map(|image| image.parse().ok()).for_each(|name| referenced.add(name));
         }
         for stored in snapshot.list(&IMAGES) {
             let text = |field: &str| stored.object.text(&["spec", field]).unwrap_or_default();

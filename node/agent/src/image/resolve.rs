@@ -40,7 +40,7 @@ impl ImageManager {
                 return Err(invalid(problem));
             }
             let name = query.name.parse::<ImageName>().map_err(|error| invalid(error.to_string()))?;
-            let loaded = if query.pull { None } else { Variants::find(&name, snapshot) };
+            let loaded = if query.pull { None } else { Variants::find(&name, &query.namespace, snapshot) };
             let image = if query.pull {
                 Box::pin(self.pull_for_namespace(query, &name, snapshot, received)).await?
             } else {

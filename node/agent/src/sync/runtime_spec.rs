@@ -21,12 +21,11 @@ use quorate_objects::{
 };
 use quorate_policy::pod_security::{PodSecurityDefaults, Violations};
 use quorate_proto::rpc::image::ImageName;
-
-pub(crate) use self::images::{ContainerImages, ImageSource, PullPolicy, VolumeImage, container_images};
 use quorate_runtime::{
     ContainerSpec, DnsConfig, FsGroup, SandboxSpec, SeLinuxLabel, SecurityProfile, Volume, VolumeSource,
 };
 
+pub(crate) use self::images::{ContainerImages, ImageSource, PullPolicy, VolumeImage, container_images};
 use self::{error::ContainerConfigError, mounts::PodVolumes};
 use crate::{
     config::Config,
@@ -316,7 +315,7 @@ pub(crate) fn inputs_fingerprint(bound: &BoundPod, snapshot: &Snapshot) -> u64 {
     let of_containers = bound.containers().filter_map(|(container, _)| container.image.as_deref());
     let of_volumes = bound.used_volumes().filter_map(|volume| volume.image.as_ref()?.reference.as_deref());
     for name in of_containers.chain(of_volumes).filter_map(|image| image.parse::<ImageName>().ok()) {
-        Variants::find(&name, snapshot).map(|loaded| loaded.ids).hash(&mut hasher);
+        Variants::find(&name, &bound.reference.namespace, snapshot).map(|loaded| loaded.ids).hash(&mut hasher);
     }
     for (container, _) in bound.containers() {
         bound.hash(&container.name).hash(&mut hasher);

@@ -71,7 +71,7 @@ fn missing_image<'p>(before: &Snapshot, pod: &'p Object, lost: &Object) -> Optio
     let architecture = lost.as_node().architecture()?;
     let is_missing = |reference: &&str| {
         let name = reference.parse::<ImageName>().ok();
-        let variants = name.and_then(|name| Variants::find(&name, before));
+        let variants = name.and_then(|name| Variants::find(&name, pod.namespace()?, before));
         let Some(id) = variants.as_ref().and_then(|variants| variants.id_for(architecture)) else { return false };
         let mut others = before.nodes().map(|node| &node.object).filter(|node| node.name() != lost.name());
         // A node lists only its largest images, so the absence from all lists means nothing.

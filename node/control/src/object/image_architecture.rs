@@ -26,7 +26,8 @@ impl ImageArchitectures {
             return restrictions;
         }
         for PodImage { pin_name, reference: image } in pod_images(pod.as_pod().spec()) {
-            let loaded = image.parse::<ImageName>().ok().and_then(|name| Variants::find(&name, objects));
+            let loaded =
+                image.parse::<ImageName>().ok().and_then(|name| Variants::find(&name, pod.namespace()?, objects));
             let Some(loaded) = loaded.filter(|loaded| !loaded.ids.contains_key(ANY_ARCHITECTURE)) else { continue };
             let mut architectures: Vec<String> = loaded.ids.into_keys().collect();
             // A template keeps the images that it pinned before the name was loaded.

@@ -8,7 +8,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use quorate_objects::{image::Variants, image::pod_images, object::Object};
+use quorate_objects::{
+    image::{Variants, namespace_of, pod_images},
+    object::Object,
+};
 use quorate_proto::rpc::image::ImageName;
 use serde_json::Value;
 
@@ -77,10 +80,12 @@ impl ImageIndex {
     /// Updates the index for an imported image that was added, changed or deleted.
     pub(super) fn update_imported(&mut self, before: Option<&Object>, after: Option<&Object>) {
         let spec = |image: &Object, field: &str| image.text(&["spec", field]).unwrap_or_default().to_owned();
-        if let Some(image) = before {
+        // The index is by name, which a namespace may use for another image.
+        let is_shared = |image: &&Object| namespace_of(image).is_none();
+        if let Some(image) = before.filter(is_shared) {
             self.loaded.remove(&spec(image, "name"));
         }
-        if let Some(image) = after {
+        if let Some(image) = after.filter(is_shared) {
             self.loaded.insert(spec(image, "name"), Variants::from_record(image));
         }
     }

@@ -146,7 +146,7 @@ fn images_in_use(pod: &Object, architecture: &str, objects: &Snapshot) -> Vec<St
         let id = match (pins.own, pins.first) {
             (Some(own), _) => Some(own.id),
             (None, Some(first)) if first.id == running => Some(first.id),
-            (None, _) => loaded_id(image, architecture, objects),
+            (None, _) => loaded_id(pod, image, architecture, objects),
         };
         ids.extend(id);
     }
@@ -155,16 +155,16 @@ fn images_in_use(pod: &Object, architecture: &str, objects: &Snapshot) -> Vec<St
         for PodImage { pin_name, reference } in volume_images(pod.as_pod().spec()) {
             let slot = PinSlot { container: &pin_name, image: reference, architecture };
             let pinned = template.and_then(|template| slot.find(&template.object, objects).own);
-            ids.extend(pinned.map(|pin| pin.id).or_else(|| loaded_id(reference, architecture, objects)));
+            ids.extend(pinned.map(|pin| pin.id).or_else(|| loaded_id(pod, reference, architecture, objects)));
         }
     }
     ids
 }
 
-/// Returns the ID of the image that is loaded under a name for an architecture.
-fn loaded_id(image: &str, architecture: &str, objects: &Snapshot) -> Option<String> {
+/// Returns the ID of the image that is loaded under a name for a pod and an architecture.
+fn loaded_id(pod: &Object, image: &str, architecture: &str, objects: &Snapshot) -> Option<String> {
     let name: ImageName = image.parse().ok()?;
-    Variants::find(&name, objects)?.id_for(architecture).map(str::to_owned)
+    Variants::find(&name, pod.namespace()?, objects)?.id_for(architecture).map(str::to_owned)
 }
 
 /// Orders the nodes for an image: members first, and then by the distance between the two IDs, which

@@ -17,6 +17,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::{
     StreamExt as _, TryStreamExt as _,
     future::{BoxFuture, join_all},
@@ -25,7 +26,8 @@ use futures_util::{
 use quorate_agent::{Agent, ImageOffer, ImagePeers};
 use quorate_apiserver::ObjectStore;
 use quorate_objects::{
-    image::{can_run, is_loaded},
+    image::{can_run, find_record, is_loaded},
+    kinds::IMAGES,
     live_nodes::{live_hosts, live_members},
     snapshot::Snapshot,
 };
@@ -43,7 +45,7 @@ use quorate_proto::{
     random::Random,
     rpc::{
         Request, Response,
-        image::{ImageRequest, ImageResponse, LoadedImage},
+        image::{ImageAction, ImageName, ImageQuery, ImageRequest, ImageResponse, LoadedImage},
     },
 };
 use quorate_runtime::RuntimeError;
@@ -115,21 +117,14 @@ impl ImageService {
     /// Fails if the request is rejected before the first response.
     pub(crate) async fn handle(&self, request: ImageRequest, forwarded: bool) -> Result<ResponseStream, ApiError> {
         let shared = Arc::clone(&self.0);
-        let one = |response| stream::once(std::future::ready(Ok(response))).boxed();
+
         match request {
-            ImageRequest::Upload { upload, offset, part } => {
-                // Acknowledge immediately so that the client does not fail over to another node,
-                // which would not know the upload.
-                let take = async move {
-                    let images = shared.agent()?.images();
-                    shared.uploads.write_chunk(upload, offset, part, images).await.map(ImageResponse::Received)
-                };
-                Ok(with_progress(Box::pin(take), Arc::default()))
-            }
+            ImageRequest::Upload { upload, offset, part } => Ok(shared.receive(upload, offset, part)),
             ImageRequest::Load { request, upload, size } => {
-                let load = async move { shared.load(request, upload, size).await.map(ImageResponse::Loaded) };
+                let load = async move { shared.load(request, upload, size, None).await.map(ImageResponse::Loaded) };
                 Ok(with_progress(Box::pin(load), Arc::default()))
             }
+            ImageRequest::InNamespace { namespace, action } => Box::pin(shared.handle_in(namespace, action)).await,
             ImageRequest::Fetch { node, id } if node == shared.deps.name => {
                 let arrived = Arc::new(AtomicU64::new(0));
                 let count = Arc::clone(&arrived);
@@ -146,21 +141,17 @@ impl ImageService {
                 shared.forward(to, ImageRequest::Fetch { node, id }, what).await
             }
             ImageRequest::List if forwarded => {
-                let mut images = catalog::list(&shared.deps.snapshots.borrow());
+                let mut images =
+                    catalog::list(shared.deps.snapshots.borrow().list(&IMAGES).map(|stored| &stored.object));
                 shared.mark_local(&mut images).await?;
                 Ok(one(ImageResponse::Images(images)))
             }
-            ImageRequest::List => Ok(one(ImageResponse::Images(shared.list().await?))),
+            ImageRequest::List => Ok(one(ImageResponse::Images(shared.list(None).await?))),
             ImageRequest::Remove { request, name } => {
-                shared.update_catalog(request, |snapshot| Ok((catalog::remove(&name, snapshot)?, ()))).await?;
+                shared.update_catalog(request, |snapshot| Ok((catalog::remove(&name, None, snapshot)?, ()))).await?;
                 Ok(one(ImageResponse::Done))
             }
-            ImageRequest::Resolve(query) => {
-                let arrived = Arc::new(AtomicU64::new(0));
-                let count = Arc::clone(&arrived);
-                let resolve = async move { shared.resolve(&query, forwarded, &count).await };
-                Ok(with_progress(Box::pin(resolve), arrived))
-            }
+            ImageRequest::Resolve(query) => Ok(shared.stream_resolution(query, forwarded)),
         }
     }
 
@@ -223,6 +214,62 @@ impl ImageFetcher for ImageService {
 }
 
 impl Shared {
+    /// Passes a chunk of an archive to the runtime. It is acknowledged immediately, so that the client does not fail
+    /// over to another node, which would not know the upload.
+    fn receive(self: Arc<Self>, upload: RequestId, offset: u64, part: Bytes) -> ResponseStream {
+        let take = async move {
+            let images = self.agent()?.images();
+            self.uploads.write_chunk(upload, offset, part, images).await.map(ImageResponse::Received)
+        };
+        with_progress(Box::pin(take), Arc::default())
+    }
+
+    fn stream_resolution(self: Arc<Self>, query: ImageQuery, is_local: bool) -> ResponseStream {
+        let arrived = Arc::new(AtomicU64::new(0));
+        let count = Arc::clone(&arrived);
+        let resolve = async move { self.resolve(&query, is_local, &count).await };
+        with_progress(Box::pin(resolve), arrived)
+    }
+
+    /// Handles a request about the images of a namespace.
+    async fn handle_in(self: Arc<Self>, namespace: String, action: ImageAction) -> Result<ResponseStream, ApiError> {
+        match action {
+            ImageAction::Upload { upload, offset, part } => Ok(self.receive(upload, offset, part)),
+            ImageAction::Load { request, upload, size } => {
+                let load =
+                    async move { self.load(request, upload, size, Some(&namespace)).await.map(ImageResponse::Loaded) };
+                Ok(with_progress(Box::pin(load), Arc::default()))
+            }
+            ImageAction::List => Ok(one(ImageResponse::Images(self.list(Some(&namespace)).await?))),
+            ImageAction::Find(names) => {
+                let snapshot = self.deps.objects.snapshot(ReadConsistency::Linearizable).await?;
+                let names: BTreeSet<ImageName> = names.iter().filter_map(|name| name.parse().ok()).collect();
+                let records = names.iter().filter_map(|name| find_record(name, &namespace, &snapshot));
+                Ok(one(ImageResponse::Images(catalog::list(records))))
+            }
+            ImageAction::Remove { request, name } => {
+                let decide = |snapshot: &Snapshot| Ok((catalog::remove(&name, Some(&namespace), snapshot)?, ()));
+                self.update_catalog(request, decide).await?;
+                Ok(one(ImageResponse::Done))
+            }
+            ImageAction::Retain { request, name } => {
+                let ImageServiceDeps { random, clock, .. } = &self.deps;
+                let decide =
+                    |snapshot: &Snapshot| catalog::retain(&name, &namespace, snapshot, &**random, clock.wall());
+                Ok(one(ImageResponse::Loaded(self.update_catalog(request, decide).await?)))
+            }
+            ImageAction::ResolveOn { node, name, pull } if node == self.deps.name => {
+                Ok(self.stream_resolution(ImageQuery { namespace, name, pull }, true))
+            }
+            ImageAction::ResolveOn { node, name, pull } => {
+                let what = format!("failed to fetch image {name:.300} on node {node:.64}");
+                let known = registration::id_of(&self.deps.snapshots.borrow(), &node);
+                let to = known.ok_or_else(|| ApiError::new(Reason::Unavailable, what.clone(), "node not found"))?;
+                self.forward(to, ImageRequest::Resolve(ImageQuery { namespace, name, pull }), what).await
+            }
+        }
+    }
+
     fn agent(&self) -> Result<&Agent, ApiError> {
         let starting = || {
             ApiError::new(Reason::Unavailable, "failed to access the node's images", "the node is still starting")
@@ -250,7 +297,13 @@ impl Shared {
         Some(self.agent().ok()?.images().offer(id, machine).await)
     }
 
-    async fn load(&self, request: RequestId, upload: RequestId, size: u64) -> Result<Vec<LoadedImage>, ApiError> {
+    async fn load(
+        &self,
+        request: RequestId,
+        upload: RequestId,
+        size: u64,
+        namespace: Option<&str>,
+    ) -> Result<Vec<LoadedImage>, ApiError> {
         let mut packed = self.uploads.finish(upload, size).await?;
         let images = self.agent()?.images();
         for image in &mut packed {
@@ -262,7 +315,7 @@ impl Shared {
             }
         }
         let ImageServiceDeps { random, clock, name, snapshots, .. } = &self.deps;
-        let decide = |snapshot: &Snapshot| catalog::load(&packed, snapshot, &**random, clock.wall());
+        let decide = |snapshot: &Snapshot| catalog::load(&packed, namespace, snapshot, &**random, clock.wall());
         let registered = self.update_catalog(request, decide).await;
 
         let snapshot = Arc::clone(&snapshots.borrow());
@@ -331,10 +384,10 @@ impl Shared {
         Err(ApiError::new(Reason::Conflict, "failed to update the image catalog", because).hint("try again"))
     }
 
-    /// Lists the loaded images, each with the nodes that report having it.
-    async fn list(&self) -> Result<Vec<LoadedImage>, ApiError> {
+    /// Lists the images of a namespace or of the cluster, each with the nodes that report having it.
+    async fn list(&self, namespace: Option<&str>) -> Result<Vec<LoadedImage>, ApiError> {
         let snapshot = self.deps.objects.snapshot(ReadConsistency::Stale).await?;
-        let mut images = catalog::list(&snapshot);
+        let mut images = catalog::list(catalog::records(namespace, &snapshot));
         self.mark_local(&mut images).await?;
         let others = live_hosts(&snapshot, self.deps.local_id);
         let held = join_all(others.into_iter().map(|node| self.list_on_peer(node))).await;
@@ -343,7 +396,11 @@ impl Shared {
                 known.nodes.extend(image.nodes);
             }
         }
-        images.iter_mut().for_each(|image| image.nodes.sort());
+        for image in &mut images {
+            image.nodes.sort();
+            // A peer lists a name once for each namespace that has it.
+            image.nodes.dedup();
+        }
         Ok(images)
     }
 
@@ -396,6 +453,10 @@ impl Shared {
         });
         Ok(responses.boxed())
     }
+}
+
+fn one(response: ImageResponse) -> ResponseStream {
+    stream::once(std::future::ready(Ok(response))).boxed()
 }
 
 /// Streams progress responses until `work` completes, then its result.

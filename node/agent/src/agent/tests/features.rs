@@ -137,7 +137,7 @@ async fn missing_image_of_a_volume_backs_off_until_it_is_loaded() {
 
     let loaded_at = tokio::time::Instant::now();
     let name: ImageName = "model:1".parse().unwrap();
-    let key = quorate_objects::image::key(&name).unwrap();
+    let key = quorate_objects::image::key(&name, None).unwrap();
     sim.store.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": key.name()},
         "spec": {"name": name.to_string(), "id": id}}));
     sim.store.until_ready("web").await;

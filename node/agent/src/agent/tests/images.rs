@@ -78,7 +78,7 @@ async fn imported_image_is_fetched_from_peer() {
     // Importing the image starts the pod immediately, regardless of the back-off.
     let loaded = tokio::time::Instant::now();
     let name: ImageName = "web:1".parse().unwrap();
-    let key = quorate_objects::image::key(&name).unwrap();
+    let key = quorate_objects::image::key(&name, None).unwrap();
     sim.store.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": key.name()},
         "spec": {"name": name.to_string(), "id": id}}));
     sim.store.until_ready("web").await;
@@ -101,7 +101,7 @@ async fn peer_image_for_other_architecture_is_rejected() {
     let id = other.import(stream::iter([Ok(Bytes::from(archive))]).boxed()).await.unwrap().remove(0).id;
     sim.runtime.set_image_missing("web:1", false);
     let name: ImageName = "web:1".parse().unwrap();
-    let key = quorate_objects::image::key(&name).unwrap();
+    let key = quorate_objects::image::key(&name, None).unwrap();
     sim.store.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": key.name()},
         "spec": {"name": name.to_string(), "id": id}}));
     sim.store.pod("web", pod("web:1", "IfNotPresent"));

@@ -33,7 +33,7 @@ fn images_of_templates_without_replicas_are_referenced() {
     let pinned = image::TemplateImage { name: "moved:1".into(), id: "sha256:old".into(), source: None };
     let loaded = |name: &str, id: &str| {
         let name: ImageName = name.parse().unwrap();
-        json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": quorate_objects::image::key(&name).unwrap().name()},
+        json!({"apiVersion": "quorate.dev/v1", "kind": "Image", "metadata": {"name": quorate_objects::image::key(&name, None).unwrap().name()},
             "spec": {"name": name.to_string(), "id": id}})
     };
     let snapshot = snapshot(&[

@@ -150,7 +150,7 @@ fn resolve(bound: &BoundPod, image: NamedImage<'_>, snapshot: &Snapshot) -> Imag
     // With policy `Never`, each node uses its local image, so nothing is pinned.
     let can_pin = template.is_some() && !is_overridden && policy != PullPolicy::Never;
     let parsed = reference.parse::<ImageName>().ok();
-    let loaded = parsed.as_ref().and_then(|name| Variants::find(name, snapshot));
+    let loaded = parsed.as_ref().and_then(|name| Variants::find(name, namespace, snapshot));
     ImageSource {
         policy,
         last: None,

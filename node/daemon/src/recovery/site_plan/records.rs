@@ -6,15 +6,12 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    image::Variants,
+    image::{IMAGE_SOURCES, Variants},
     kinds::{IMAGES, PERSISTENTVOLUMECLAIMS},
     record::RecordError,
     snapshot::Snapshot,
 };
-use quorate_operations::site::{
-    image_import::IMAGE_SOURCES,
-    plan::{PlannedRestore, SitePlan},
-};
+use quorate_operations::site::plan::{PlannedRestore, SitePlan};
 use quorate_proto::{
     ids::ClusterId,
     kv::{key::KeyError, txn::Txn},
