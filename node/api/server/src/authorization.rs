@@ -84,7 +84,10 @@ pub(crate) fn authorize(
         Request::Image(request) => match request {
             // Nodes forward these on behalf of users.
             ImageRequest::Fetch { .. } | ImageRequest::List | ImageRequest::Resolve(_) => Ok(()),
-            ImageRequest::Upload { .. } | ImageRequest::Load { .. } | ImageRequest::Remove { .. } => only_users(caller),
+            ImageRequest::Upload { .. }
+            | ImageRequest::Load { .. }
+            | ImageRequest::Remove { .. }
+            | ImageRequest::InNamespace { .. } => only_users(caller),
         },
         Request::Heartbeat { .. } => only_nodes(caller),
         Request::Report { updates, .. } => {

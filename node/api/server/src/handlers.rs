@@ -55,8 +55,10 @@ use quorate_proto::{
 use serde_json::json;
 use tokio::sync::Semaphore;
 
-pub use self::identity_provider::KeyRefreshError;
-pub use self::pod_review::{PodReviewError, PodReviewer};
+pub use self::{
+    identity_provider::KeyRefreshError,
+    pod_review::{PodReviewError, PodReviewer},
+};
 use self::{
     shared_revision::ReplayCounter,
     status_report::ReportContext,
@@ -335,7 +337,7 @@ impl Shared {
                 Request::Status => Ok(single_response(Response::Status(self.cluster.status().await?))),
                 Request::NodeSummary => {
                     let snapshot = self.objects.snapshot(ReadConsistency::Stale).await?;
-                    Ok(single_response(node_summary::respond(&snapshot)?))
+                    Ok(single_response(node_summary::respond(&snapshot, caller.user().username.clone())?))
                 }
                 Request::Endpoints => Ok(single_response(Response::Endpoints(self.cluster.endpoints()))),
                 Request::Overview { forwarded } => {

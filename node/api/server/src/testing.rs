@@ -616,6 +616,7 @@ impl VolumeBackend for StubBackend {
         _now: i64,
     ) -> Result<SiteObjects, ApiError> {
         Ok(SiteObjects {
+            images: std::collections::BTreeMap::new(),
             id: "cc01".to_owned(),
             time: 60,
             cluster: "7".to_owned(),

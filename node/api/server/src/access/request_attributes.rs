@@ -15,7 +15,7 @@ use quorate_proto::{
     rpc::{
         Logs, Reference, Request, Selection,
         cluster::ClusterRequest,
-        image::ImageRequest,
+        image::{ImageAction, ImageRequest},
         kv::KvRequest,
         streaming::{Connect, StreamKind},
         upgrade::UpgradeRequest,
@@ -143,6 +143,11 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             ImageRequest::Remove { name, .. } => own("delete", "images").on("", name),
             // A pod in that namespace can use the same pull secrets and the same local images.
             ImageRequest::Resolve(query) => on_object("create", &PODS, "", &query.namespace, ""),
+            ImageRequest::InNamespace { namespace, action: ImageAction::List | ImageAction::Find(_) } => {
+                on_object("list", &PODS, "", namespace, "")
+            }
+            // Whoever may create a pod chooses its image anyway.
+            ImageRequest::InNamespace { namespace, .. } => on_object("create", &PODS, "", namespace, ""),
         },
         Request::Volume(request) => volume_attributes::attributes(request),
         Request::User(request) => match request {

@@ -16,10 +16,11 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
             on_claims("list", namespace.as_deref().unwrap_or_default())
         }
         VolumeRequest::Snapshots { namespace, .. } => on_claims("list", namespace),
+        VolumeRequest::Writers { namespace } => Attributes::new("create", "", "pods").on(namespace, ""),
         VolumeRequest::Start { namespace, .. }
         | VolumeRequest::Cancel { namespace: Some(namespace), .. }
         | VolumeRequest::Verify { namespace: Some(namespace), .. } => on_claims("update", namespace),
-        VolumeRequest::Promote { .. } => volume_administration(),
+        VolumeRequest::Promote { .. } | VolumeRequest::Nodes => volume_administration(),
         VolumeRequest::BackUpSite { .. }
         | VolumeRequest::Cancel { namespace: None, .. }
         | VolumeRequest::Verify { namespace: None, .. } => site_backups(),
@@ -38,6 +39,19 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
 /// Returns the permission to start, see and cancel backups of the site.
 pub(crate) fn site_backups() -> Attributes {
     Attributes::new("create", GROUP, "backups")
+}
+
+/// Returns a permission that a user may have in place of a request's [`attributes`]. A user who may back up the site
+/// may follow that backup, and make those of the volumes, which it needs to be complete.
+pub(crate) fn alternative_permission(request: &VolumeRequest) -> Option<Attributes> {
+    let is_part_of_site_backup = matches!(
+        request,
+        VolumeRequest::Target
+            | VolumeRequest::List { .. }
+            | VolumeRequest::Operations { .. }
+            | VolumeRequest::Start { intent: Intent::Backup, .. }
+    );
+    is_part_of_site_backup.then(site_backups)
 }
 
 /// Returns the permission to see the host paths and other storage of workloads.
@@ -59,7 +73,7 @@ fn volume_administration() -> Attributes {
 pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes, &'static str)> {
     let mut permissions = Vec::new();
     if let VolumeRequest::Start { namespace, intent, .. } = request
-        && !matches!(intent, Intent::Backup | Intent::TestRestore { .. })
+        && !matches!(intent, Intent::Backup | Intent::Checkpoint { .. } | Intent::TestRestore { .. })
     {
         let hint = "a move, a restore or a migration deletes the pods that use the claims";
         permissions.push((Attributes::new("delete", "", "pods").on(namespace, ""), hint));
@@ -87,7 +101,8 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
             let action = match intent {
                 Intent::Move { .. } => "move",
                 Intent::Backup => "backup",
-                Intent::Restore { .. } | Intent::RestoreOn { .. } => "restore",
+                Intent::Checkpoint { .. } => "checkpoint",
+                Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::RestoreCheckpoint { .. } => "restore",
                 Intent::Migrate { .. } => "migrate",
                 Intent::Undo { .. } => "undo",
                 Intent::TestRestore { .. } => "test-restore",
@@ -96,6 +111,8 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         }
         VolumeRequest::Cancel { id, .. } => format!("cancel/{id}"),
         VolumeRequest::Target => "target".to_owned(),
+        VolumeRequest::Nodes => "nodes".to_owned(),
+        VolumeRequest::Writers { .. } => "writers".to_owned(),
         VolumeRequest::SetTarget { target: Some(_), .. } => "target/set".to_owned(),
         VolumeRequest::SetTarget { target: None, .. } => "target/remove".to_owned(),
         VolumeRequest::ResetTarget { .. } => "target/reset".to_owned(),

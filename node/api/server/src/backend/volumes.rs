@@ -1,5 +1,7 @@
 //! The parts of volume requests that need other nodes or the backup target.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
@@ -21,6 +23,8 @@ pub struct SiteObjects {
     pub revision: Option<u64>,
     /// All objects. Only the Secrets of the requested namespace are decrypted.
     pub objects: Snapshot,
+    /// The snapshots of the loaded images, by image ID.
+    pub images: BTreeMap<String, String>,
 }
 
 /// A member's access to volumes and backups. Requests are already authorized.

@@ -59,6 +59,13 @@ impl Shared {
         };
         let Some(attributes) = attributes else { return Ok((caller, RequestRecord::default())) };
         let mut decision = self.access.authorize(&user.info, &attributes).await;
+        if decision.is_err()
+            && let Request::Volume(request) = request
+            && let Some(alternative) = volume_attributes::alternative_permission(request)
+        {
+            // The refusal names the usual permission.
+            decision = Box::pin(self.access.authorize(&user.info, &alternative)).await.or(decision);
+        }
         for (additional, hint) in additional_permissions(request) {
             if decision.is_ok() {
                 let denial = Box::pin(self.access.authorize(&user.info, &additional)).await;

@@ -22,7 +22,7 @@ use quorate_proto::{
     },
     rpc::{
         ChangeKind, Reference, Request, Response,
-        image::{ImageRequest, ImageResponse},
+        image::{ImageAction, ImageRequest, ImageResponse},
         write::{PatchType, Preconditions, WriteOperation, WriteRequest},
     },
 };
@@ -47,7 +47,10 @@ pub(super) fn attempt_id(request: RequestId, attempt: u32) -> RequestId {
 pub(super) fn removal(request: &Request) -> Option<(RequestId, Response)> {
     match request {
         Request::RevokeToken { request, .. } => Some((*request, Response::Done)),
-        Request::Image(ImageRequest::Remove { request, .. }) => Some((*request, Response::Image(ImageResponse::Done))),
+        Request::Image(
+            ImageRequest::Remove { request, .. }
+            | ImageRequest::InNamespace { action: ImageAction::Remove { request, .. }, .. },
+        ) => Some((*request, Response::Image(ImageResponse::Done))),
         _ => None,
     }
 }

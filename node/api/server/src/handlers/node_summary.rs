@@ -12,21 +12,23 @@ use quorate_proto::{
     rpc::{Response, nodes::NodeSummary},
 };
 
-pub(super) fn respond(snapshot: &Snapshot) -> Result<Response, ApiError> {
-    let encoded = serde_json::to_vec(&summarize(snapshot)).map_err(|error| {
+pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, ApiError> {
+    let encoded = serde_json::to_vec(&NodeSummary { user, ..summarize(snapshot) }).map_err(|error| {
         ApiError::new(Reason::Internal, "failed to encode the summary of the nodes", error.to_string())
     })?;
     Ok(Response::Overview(Document(encoded.into())))
 }
 
-fn summarize(snapshot: &Snapshot) -> NodeSummary {
+pub(super) fn summarize(snapshot: &Snapshot) -> NodeSummary {
     let supports_projects = feature_gate::member_without(snapshot, Capability::ComposeProjects).is_none();
-    let mut summary = NodeSummary { supports_projects, ..NodeSummary::default() };
+    let supports_releases = feature_gate::member_without(snapshot, Capability::ComposeReleases).is_none();
+    let mut summary = NodeSummary { supports_projects, supports_releases, ..NodeSummary::default() };
     let (mut has_docker_node, mut has_unknown_runtime) = (false, false);
     for node in snapshot.nodes().filter(|node| !node_role::is_witness(&node.object)) {
         summary.node_count += 1;
         summary.has_legacy_nodes |= !node.object.supports(Capability::ComposeExtensions);
         summary.supports_projects &= node.object.supports(Capability::ComposeProjects);
+        summary.supports_releases &= node.object.supports(Capability::ComposeReleases);
         let runtime = node.object.as_node().runtime();
         has_docker_node |= runtime == Some(DOCKER_RUNTIME);
         has_unknown_runtime |= runtime.is_none();
@@ -37,8 +39,7 @@ fn summarize(snapshot: &Snapshot) -> NodeSummary {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::NODES;
-    use quorate_objects::{node_role::NodeRole, object::Object};
+    use quorate_objects::{kinds::NODES, node_role::NodeRole, object::Object};
     use quorate_proto::kv::txn::Txn;
     use serde_json::json;
 
@@ -58,7 +59,13 @@ mod tests {
             let mut node = Object::from_value(node).unwrap();
             node_role::set_role(&mut node, role);
             snapshot.commit(&Txn::new().put(NODES.key(None, name).unwrap(), node.to_document())).unwrap();
-            let expected = NodeSummary { node_count, has_legacy_nodes, supports_projects, has_docker_node };
+            let expected = NodeSummary {
+                node_count,
+                has_legacy_nodes,
+                supports_projects,
+                has_docker_node,
+                ..NodeSummary::default()
+            };
             assert_eq!(summarize(&snapshot), expected, "{name}");
         }
     }

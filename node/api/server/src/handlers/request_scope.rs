@@ -14,7 +14,12 @@ use quorate_proto::{
     ids::RequestId,
     kv::txn::Command,
     rpc::{
-        Request, cluster::ClusterRequest, image::ImageRequest, kv::KvRequest, user::UserRequest, volume::VolumeRequest,
+        Request,
+        cluster::ClusterRequest,
+        image::{ImageAction, ImageRequest},
+        kv::KvRequest,
+        user::UserRequest,
+        volume::VolumeRequest,
     },
 };
 use ring::digest::{Context, SHA256};
@@ -24,7 +29,14 @@ use crate::backend::{Caller, ObjectStore, UserInfo};
 /// Replaces the IDs in a request with ones that no other user or request can have.
 pub(super) fn scope_ids(request: &mut Request, caller: &Caller, objects: &dyn ObjectStore) -> Result<(), ApiError> {
     // All chunks of an upload share its ID, so that ID cannot depend on their contents.
-    if let Request::Image(ImageRequest::Upload { upload, .. } | ImageRequest::Load { upload, .. }) = request {
+    if let Request::Image(
+        ImageRequest::Upload { upload, .. }
+        | ImageRequest::Load { upload, .. }
+        | ImageRequest::InNamespace {
+            action: ImageAction::Upload { upload, .. } | ImageAction::Load { upload, .. }, ..
+        },
+    ) = request
+    {
         *upload = digest(&caller.user(), &upload.0.to_be_bytes());
     }
     if request_id(request).is_none() {
@@ -90,6 +102,14 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | Command::Grant { request, .. }
             | Command::Revoke { request, .. },
         )) => Some(request),
+        Request::Image(ImageRequest::InNamespace { action, .. }) => match action {
+            ImageAction::Load { request, .. }
+            | ImageAction::Remove { request, .. }
+            | ImageAction::Retain { request, .. } => Some(request),
+            ImageAction::Upload { .. } | ImageAction::List | ImageAction::Find(_) | ImageAction::ResolveOn { .. } => {
+                None
+            }
+        },
         Request::Write(write) => Some(&mut write.request),
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),
         // The server proposes these under IDs of its own.
@@ -131,7 +151,9 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             VolumeRequest::List { .. }
             | VolumeRequest::Operations { .. }
             | VolumeRequest::Snapshots { .. }
-            | VolumeRequest::Target,
+            | VolumeRequest::Target
+            | VolumeRequest::Nodes
+            | VolumeRequest::Writers { .. },
         )
         | Request::Image(
             ImageRequest::Upload { .. } | ImageRequest::Fetch { .. } | ImageRequest::List | ImageRequest::Resolve(_),

@@ -17,9 +17,11 @@ use quorate_objects::{
     capability::Capability,
     feature_gate,
     kinds::NAMESPACES,
+    object::Object,
     record::RecordError,
     snapshot::{Snapshot, Stored},
 };
+use quorate_policy::security_settings;
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason, chain},
@@ -41,6 +43,7 @@ use quorate_storage::{
         Action, Operation, Origin,
         create::{self, CreateError, NewOperation},
     },
+    writers,
 };
 use serde::Serialize;
 
@@ -64,6 +67,7 @@ const MAX_RESPONSE: usize = cap::API - 1024;
 const NOT_MOVED: &str = "failed to start the move";
 const NOT_MIGRATED: &str = "failed to start the migration";
 const NOT_BACKED_UP: &str = "failed to start the backup";
+const NOT_COPIED: &str = "failed to copy the data";
 const NOT_UNDONE: &str = "failed to undo the restore";
 const NOT_VERIFIED: &str = "failed to start the verification";
 const NOT_DELETED: &str = "failed to delete the backup";
@@ -115,6 +119,17 @@ impl Shared {
                     backups.retain(|backup| backup.volumes.iter().any(|volume| volume.claim == claim));
                 }
                 respond(&backups)
+            }
+            VolumeRequest::Nodes => {
+                let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+                respond(&snapshot.nodes().map(|node| placement_facts(&node.object)).collect::<Vec<_>>())
+            }
+            VolumeRequest::Writers { namespace } => {
+                check_namespace(&namespace)?;
+                let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+                // Such pods could read every directory anyway. Others can neither harm one nor learn of it.
+                let may_mount = security_settings::allows_host_paths_in(&snapshot, Some(&namespace));
+                respond(&if may_mount { writers::of_projects(&snapshot) } else { Vec::new() })
             }
             VolumeRequest::Target => {
                 let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
@@ -213,6 +228,18 @@ impl Shared {
                     |new: NewOperation, snapshot: &Snapshot| new.undo(snapshot, namespace, claims, &operation, force);
                 self.create_operation(NOT_UNDONE, request, Some(namespace), construct).await
             }
+            Intent::Checkpoint { is_local } => {
+                let construct =
+                    |new: NewOperation, snapshot: &Snapshot| new.checkpoint(snapshot, namespace, claims, is_local);
+                self.create_operation(NOT_COPIED, request, Some(namespace), construct).await
+            }
+            Intent::RestoreCheckpoint { operation, force } => {
+                check_backup_id(restore::NOT_RESTORED, &operation)?;
+                let construct = |new: NewOperation, snapshot: &Snapshot| {
+                    new.restore_checkpoint(snapshot, namespace, claims, &operation, force)
+                };
+                self.create_operation(restore::NOT_RESTORED, request, Some(namespace), construct).await
+            }
             Intent::TestRestore { snapshot } => {
                 let backup = self.select_own_backup(caller, namespace, claims, snapshot.as_deref()).await?;
                 let construct =
@@ -283,6 +310,16 @@ impl Shared {
             }
         }
     }
+}
+
+/// Reduces a Node to its labels, its release and its conditions.
+fn placement_facts(node: &Object) -> serde_json::Value {
+    serde_json::json!({
+    "apiVersion": "v1",
+    "kind": node.kind(),
+    "metadata": {"name": node.name(), "labels": node.labels(), "annotations": node.strings(&["metadata", "annotations"])},
+    "status": {"conditions": node.items(&["status", "conditions"]), "nodeInfo": node.at(&["status", "nodeInfo"])},
+    })
 }
 
 /// Returns the ID of the operation or the target that a request creates. A retry gets the same one.

@@ -4,6 +4,7 @@
 //! object is changed. A repeated request therefore continues an interrupted one.
 
 mod access;
+mod images;
 mod plan;
 
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use serde_json::json;
 use self::plan::{Creation, NamespacePlan, Stage};
 use super::{MAX_RESPONSE, Planned, batch::Batch, check_backup_id, internal};
 use crate::{
-    backend::{Caller, SiteObjects},
+    authorization::rbac,
+    backend::{Attributes, Caller, SiteObjects},
     handlers::{Shared, write::IdOrigin},
 };
 
@@ -75,14 +77,14 @@ impl Shared {
         backup.map(|id| check_backup_id(NOT_RESTORED, id)).transpose()?;
         let (snapshot, permit) = self.begin_repository_read(NOT_RESTORED, caller).await?;
         let now = self.clock.wall().as_second();
-        let SiteObjects { id, time, cluster, revision, objects } =
+        let SiteObjects { id, time, cluster, revision, objects, images: sources } =
             self.cluster.volumes().site_objects(&snapshot, namespace, backup, now).await?;
         let backed_up = objects.find(&NAMESPACES, None, namespace);
         let identity = backed_up.map(|stored| namespace_identity::of(&stored.object).to_owned());
         // A user may have been revoked during the download.
         let state = self.objects.snapshot(ReadConsistency::Linearizable).await?;
         let present = &*state;
-        let NamespacePlan { creations, claims, void_bindings } =
+        let NamespacePlan { creations, claims, void_bindings, images } =
             offload(move || plan::plan(&objects, present, namespace, project));
         // The permit also bounds the number of backups in memory.
         drop((snapshot, permit));
@@ -100,7 +102,18 @@ impl Shared {
         };
         let mut restorer = Restorer { shared: self, caller, dry_run, state, report };
         void_bindings.iter().for_each(|warning| restorer.warn_of_access(warning));
-        Box::pin(restorer.restore_all(&creations)).await?;
+        let (before_pods, others) = creations.split_at(creations.partition_point(|it| it.stage < Stage::Workload));
+        Box::pin(restorer.restore_all(before_pods)).await?;
+        // Without its record, a loaded name would be pulled from a registry, where anyone may own it.
+        let may_load = Attributes::new("create", "", "pods").on(namespace, "");
+        let state = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+        if !dry_run && rbac::is_allowed(&caller.user(), &may_load, &state) {
+            for txn in images.transactions(namespace, &sources, &state, &*self.random, self.clock.wall()) {
+                // A stale one means that the name has just been loaded.
+                self.objects.propose(self.random.request_id(), txn).await?;
+            }
+        }
+        Box::pin(restorer.restore_all(others)).await?;
         Ok(offload(|| shorten(restorer.report, MAX_RESPONSE)))
     }
 

@@ -42,7 +42,7 @@ use crate::{
     handlers::{Shared, write::IdOrigin},
 };
 
-const NOT_RESTORED: &str = "failed to start the restore";
+pub(super) const NOT_RESTORED: &str = "failed to start the restore";
 const LIST_HINT: &str = "`quorate volume snapshots` lists the backups of the namespace";
 
 /// A user's request for a restore.

@@ -1,7 +1,7 @@
 //! The objects of a backed-up namespace that a restore creates, their order and their manifests (pure).
 //!
-//! As in Velero, whatever a controller makes is left to that controller. That includes the ReplicaSets and
-//! ControllerRevisions with image pins, so the first pod of each template pins its image again.
+//! As in Velero, whatever a controller makes is left to that controller.  That includes the ReplicaSets and
+//! ControllerRevisions with image pins, so their workloads name the pinned images themselves.
 //!
 //! Invariant: no claim that had data can bind to an empty volume. It is held, or still names its volume.
 
@@ -34,7 +34,8 @@ use quorate_storage::{
 };
 use serde_json::Value;
 
-use super::access::Grant;
+use super::{access::Grant, images::RestoredImages};
+use crate::handlers::node_summary;
 
 /// The kinds whose objects describe only the moment of the backup.
 const TRANSIENT_KINDS: [&Kind; 3] = [&CSISTORAGECAPACITIES, &EVENTS, &LEASES];
@@ -84,6 +85,7 @@ pub(super) struct NamespacePlan {
     pub claims: BTreeMap<String, String>,
     /// The warnings about the RoleBindings that are left out.
     pub void_bindings: Vec<String>,
+    pub images: RestoredImages,
 }
 
 /// Plans the restore of a namespace, or of one project in it, from the objects of a backup into the `present` cluster.
@@ -102,6 +104,10 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
     let mut creations = Vec::new();
     let mut claims = BTreeMap::new();
     let mut void_bindings = Vec::new();
+    // A node before release 0.5 cannot see the images of a namespace, and would pull their names.
+    let has_own_images = node_summary::summarize(present).supports_releases;
+    let mut images =
+        if has_own_images { RestoredImages::new(backup, present, namespace) } else { RestoredImages::default() };
     for kind in backup.kinds().served().filter(|kind| kind.namespaced || *kind == &NAMESPACES) {
         let of_namespace = backup.list_in(kind, namespace).filter(|it| kind.namespaced || it.key.name() == namespace);
         for stored in of_namespace.filter(|stored| is_wanted(kind, &stored.object)) {
@@ -114,6 +120,9 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
             let is_held = kind == &PERSISTENTVOLUMECLAIMS && detach_claim(backup, object, &mut manifest);
             if is_held {
                 claims.insert(object.name().to_owned(), object.as_claim().volume_name().unwrap_or_default().to_owned());
+            }
+            if has_own_images && kind.is_builtin() && present.get(&stored.key).is_none() {
+                images.pin(object, &mut manifest, backup, present);
             }
             let mut access_warning = None;
             if kind == &ROLEBINDINGS && !object.items(&["subjects"]).is_empty() {
@@ -137,7 +146,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
         }
     }
     creations.sort_by_key(|creation| creation.stage);
-    NamespacePlan { creations, claims, void_bindings }
+    NamespacePlan { creations, claims, void_bindings, images }
 }
 
 fn display_name(kind: &Kind, object: &Object) -> String {
