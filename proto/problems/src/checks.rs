@@ -7,7 +7,7 @@ use quorate_proto::{
 };
 
 use crate::{
-    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, replicas, replication,
+    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, release, replicas, replication,
     report::{CLUSTER_KIND, Report},
     service, settings, volume,
     warnings::Warnings,
@@ -30,6 +30,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let warnings = Warnings::collect(snapshot, now);
     workload::report(inspector, &warnings, &mut report);
     replicas::report(inspector, &mut report);
+    release::report(inspector, &mut report);
     claim::report(inspector, &mut report);
     record::report(inspector, &mut report);
     backup::report(inspector, &mut report);

@@ -19,6 +19,7 @@ mod node;
 pub mod notification_state;
 pub mod pod;
 pub mod record;
+mod release;
 mod replicas;
 pub mod replication;
 mod report;

@@ -107,6 +107,7 @@ const fn failure_reason(operation: &Operation) -> Option<&'static str> {
         Action::Clone { .. } => Some("CloneFailed"),
         Action::Migrate { .. } => Some("MigrationFailed"),
         Action::Backup { .. }
+        | Action::Checkpoint
         | Action::SiteBackup { .. }
         | Action::Verify
         | Action::TestRestore
@@ -194,6 +195,10 @@ fn check_usage(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
         return None;
     }
     let requested = claim.as_claim().requested_storage()?;
+    // Nobody has chosen that size, and Docker has no limit either.
+    if requested == compose::DEFAULT_SIZE && claim.label(compose::PROJECT_LABEL).is_some() {
+        return None;
+    }
     let cause = format!("its volume uses about {}Mi, but it requests {requested}", used.div_ceil(1 << 20));
     let command = format!("quorate edit pvc {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
     Some(

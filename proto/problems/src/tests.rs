@@ -20,6 +20,7 @@ use crate::{
 };
 
 mod local_volumes;
+mod releases;
 mod replication;
 mod resource_claims;
 mod volumes;

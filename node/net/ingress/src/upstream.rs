@@ -16,12 +16,12 @@ use std::{
     io,
     sync::{
         Arc, Weak,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use hyper::{Request, Response, Uri, Version, body::Incoming, header::HOST};
 use parking_lot::Mutex;
 use quorate_proto::clock::{Clock, Instant};
@@ -49,6 +49,12 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Time between two attempts while no pod is reachable.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// Time for which a Compose service that restarts has its requests held.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time between two attempts of a held request.
+const HOLD_DELAY: Duration = Duration::from_millis(50);
+
 /// A request that produced no response.
 #[derive(Debug, Error)]
 pub(crate) enum UpstreamError {
@@ -69,6 +75,8 @@ pub(crate) struct Addresses {
     pub active: Vec<Address>,
     /// The other pods that still exist on a live node. They finish the requests that they have.
     pub draining: Vec<Address>,
+    /// Whether requests wait for an endpoint that accepts them. Most Compose services have one pod, and a gap between two.
+    pub holds_requests: bool,
 }
 
 /// A port of a Service.
@@ -79,16 +87,28 @@ pub(crate) struct Backend {
     /// Has an entry for each active endpoint, and for each former one that still has a connection.
     presences: Mutex<BTreeMap<Address, Weak<Presence>>>,
     next: AtomicUsize,
+    holds_requests: AtomicBool,
+    /// The end of the hold, from the first request that has found no endpoint until the next response or new endpoint.
+    /// A service that stays down thus fails its requests at once.
+    hold_deadline: ArcSwapOption<Instant>,
 }
 
 impl Backend {
     pub(crate) fn new(protocol: BackendProtocol) -> Self {
-        Self { protocol, endpoints: ArcSwap::default(), presences: Mutex::default(), next: AtomicUsize::new(0) }
+        Self {
+            protocol,
+            endpoints: ArcSwap::default(),
+            presences: Mutex::default(),
+            next: AtomicUsize::new(0),
+            holds_requests: AtomicBool::new(false),
+            hold_deadline: ArcSwapOption::empty(),
+        }
     }
 
     /// Replaces the endpoints. Those that remain active keep their idle connections.
     pub(crate) fn set_addresses(&self, addresses: Addresses) {
-        let Addresses { mut active, mut draining } = addresses;
+        let Addresses { mut active, mut draining, holds_requests } = addresses;
+        self.holds_requests.store(holds_requests, Relaxed);
         active.sort();
         active.dedup();
         draining.sort();
@@ -100,6 +120,7 @@ impl Backend {
                 endpoints.push(Arc::clone(&previous[index]));
                 continue;
             }
+            self.hold_deadline.store(None);
             // An endpoint that returns must reach the connections that have outlived its absence.
             let presence: Arc<Presence> = presences.get(address).and_then(Weak::upgrade).unwrap_or_default();
             presences.insert(address.clone(), Arc::downgrade(&presence));
@@ -150,10 +171,14 @@ impl Backend {
         let mut failed_attempts = 0;
         // Set when the first pod turns out to be unreachable.
         let mut deadline: Option<Instant> = None;
+        let mut held_until: Option<Instant> = None;
         while failed_attempts < MAX_ATTEMPTS {
             let is_retry = !matches!(failure, UpstreamError::NoEndpoints);
             let pinned = affinity_key.and_then(|key| self.pinned_endpoint(key, clock));
             let Some(endpoint) = pinned.or_else(|| self.next_endpoint(&mut position, clock)) else {
+                if Box::pin(self.hold(&mut held_until, clock)).await {
+                    continue;
+                }
                 // The node of an unreachable pod may be NotReady for a moment only.
                 if deadline.is_none_or(|deadline| clock.now() >= deadline) {
                     break;
@@ -179,7 +204,7 @@ impl Backend {
                     let is_unreachable_pod = matches!(endpoint.address, Address::Pod(_)) && is_unreachable(&error);
                     failure = UpstreamError::Connect(endpoint.address.to_string(), error);
                     if !is_unreachable_pod {
-                        failed_attempts += 1;
+                        failed_attempts += usize::from(!Box::pin(self.hold(&mut held_until, clock)).await);
                         continue;
                     }
                     let now = clock.now();
@@ -196,6 +221,9 @@ impl Backend {
             let upload = request.body().upload();
             let again = match connection.send(request, copy.is_some()).await {
                 Ok(response) => {
+                    if self.hold_deadline.load().is_some() {
+                        self.hold_deadline.store(None);
+                    }
                     let limit = Duration::from_secs(dialer.keep_alive_seconds.load(Relaxed).into());
                     let reuse = Reuse::after(response.headers(), limit, clock.now());
                     return Ok((response, Lease::new(connection, reuse, endpoint, upload)));
@@ -218,6 +246,24 @@ impl Backend {
             }
         }
         Err(failure)
+    }
+
+    /// Delays a request that no endpoint accepts, and returns whether it may try again. `own_deadline` is the request's.
+    async fn hold(&self, own_deadline: &mut Option<Instant>, clock: &dyn Clock) -> bool {
+        if !self.holds_requests.load(Relaxed) {
+            return false;
+        }
+        let now = clock.now();
+        let shared = self.hold_deadline.load_full().unwrap_or_else(|| {
+            let deadline = Arc::new(now + HOLD_TIMEOUT);
+            self.hold_deadline.store(Some(Arc::clone(&deadline)));
+            deadline
+        });
+        if now >= (*own_deadline.get_or_insert(now + HOLD_TIMEOUT)).min(*shared) {
+            return false;
+        }
+        sleep(HOLD_DELAY).await;
+        true
     }
 
     /// Returns the endpoint with an affinity key, unless it is ejected.

@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use quorate_objects::{
+    compose::SERVICE_LABEL,
     kinds::PODS,
     object::Object,
     pod::{
@@ -13,7 +14,7 @@ use quorate_objects::{
     },
     snapshot::Stored,
 };
-use quorate_policy::workload::rollout::{MAX_REPLICAS, ROLLOUT_OPTIONS};
+use quorate_policy::workload::rollout::{MAX_REPLICAS, ROLLED_OUT, ROLLOUT_OPTIONS};
 use quorate_proto::kv::txn::Revision;
 
 use super::rollout::SetSize;
@@ -37,6 +38,8 @@ pub(super) struct SetState<'a> {
     pub(super) alive: usize,
     /// Number of unfinished pods on unreachable nodes.
     pub(super) lost: usize,
+    /// Whether a pod keeps exiting. It is checked only for a Compose service that has not been rolled out.
+    pub(super) is_crashing: bool,
 }
 
 impl<'a> SetState<'a> {
@@ -77,7 +80,9 @@ impl<'a> SetState<'a> {
         let alive = pods.iter().filter(|pod| !pod.object.as_pod().is_finished());
         let lost = alive.clone().filter(|pod| pod.object.as_pod().is_lost()).count();
         let (ready, alive) = (count(&|pod| pod.object.as_pod().is_ready()), alive.count());
-        Self { before: set, after: Cow::Borrowed(object), size, ready, alive, lost }
+        let is_on_trial = object.labels().contains_key(SERVICE_LABEL) && object.annotation(ROLLED_OUT).is_none();
+        let is_crashing = is_on_trial && active.iter().any(|pod| pod.object.as_pod().keeps_exiting());
+        Self { before: set, after: Cow::Borrowed(object), size, ready, alive, lost, is_crashing }
     }
 
     pub(super) const fn created(&self) -> Revision {

@@ -1,6 +1,7 @@
 //! Automatic rollback of Deployments.
 //!
-//! Applies to a Deployment that opts in and whose rollout exceeds its progress deadline. The pod
+//! Applies to a Deployment that opts in and whose rollout exceeds its progress deadline. That of a
+//! Compose service also fails when a pod keeps exiting, because its site may be down meanwhile. The pod
 //! template and the failure condition are left unchanged. The ReplicaSet of the newest fully rolled
 //! out revision runs until the template changes.
 //!
@@ -25,11 +26,12 @@ pub(super) fn fallback_set(
     others: &[SetState<'_>],
 ) -> Option<usize> {
     let enabled = deployment.annotation(AUTO_ROLLBACK) == Some("true");
+    let is_crashing = current.is_crashing;
     let current = &current.before.object;
     let is_good = || current.annotation(ROLLED_OUT).is_some_and(|good| current.annotation(REVISION) == Some(good));
     // After a pause, missing pods can make a completed rollout appear to be stalled.
-    let fails =
-        || !paused && condition_field(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED) && !is_good();
+    let is_late = || condition_field(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED);
+    let fails = || !paused && (is_crashing || is_late()) && !is_good();
     if !enabled || !deployment.is_true(ROLLED_BACK) && !fails() {
         return None;
     }
@@ -51,9 +53,12 @@ pub(super) fn update_condition(
         return None;
     };
     let [failed, good] = [&**deployment, &good.before.object].map(|object| revision(object).unwrap_or_default());
-    let message = format!(
-        "Revision {failed} exceeded its progress deadline: rolled back to revision {good} until the pod template \
-         changes."
+    let is_late = condition_field(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED);
+    let cause = if is_late { "exceeded its progress deadline" } else { "kept exiting" };
+    // The rollback itself makes the Deployment late, so only the first message has the cause.
+    let message = condition_field(deployment, ROLLED_BACK, "message").map_or_else(
+        || format!("Revision {failed} {cause}: rolled back to revision {good} until the pod template changes."),
+        str::to_owned,
     );
     let condition = Condition { kind: ROLLED_BACK, status: "True", reason: DEADLINE_EXCEEDED, message: &message };
     set_condition(deployment.to_mut(), condition, wall);

@@ -6,6 +6,7 @@ use std::{
 };
 
 use quorate_objects::{
+    compose::PROJECT_LABEL,
     kinds::{NODES, PODS, SERVICES},
     ports::Protocol,
     snapshot::Snapshot,
@@ -115,7 +116,9 @@ impl AddressSource<'_> {
         let endpoints = &port?.endpoints;
         let standings: Vec<Option<Standing>> = endpoints.iter().map(|entry| self.standing(namespace, entry)).collect();
         let best = standings.iter().flatten().min().copied();
-        let mut addresses = Addresses::default();
+        let stored = self.snapshot.find(&SERVICES, Some(namespace), name);
+        let holds_requests = stored.is_some_and(|stored| stored.object.label(PROJECT_LABEL).is_some());
+        let mut addresses = Addresses { holds_requests, ..Addresses::default() };
         for (entry, standing) in endpoints.iter().zip(standings) {
             let is_active = standing.is_some() && standing == best;
             // An endpoint without a pod comes from an EndpointSlice, whose writer chose the address.
@@ -179,5 +182,5 @@ enum Standing {
 }
 
 fn only(host: ExternalHost) -> Addresses {
-    Addresses { active: vec![Address::External(host)], draining: Vec::new() }
+    Addresses { active: vec![Address::External(host)], ..Addresses::default() }
 }

@@ -109,7 +109,11 @@ impl Upstream {
         fn addresses(pods: &[&TcpListener]) -> Vec<Address> {
             pods.iter().map(|pod| Address::Pod(pod.local_addr().unwrap())).collect()
         }
-        self.backend.set_addresses(Addresses { active: addresses(active), draining: addresses(draining) });
+        self.backend.set_addresses(Addresses {
+            active: addresses(active),
+            draining: addresses(draining),
+            ..Addresses::default()
+        });
     }
 
     fn start(&self, method: Method) -> JoinHandle<Outcome> {
@@ -449,4 +453,28 @@ async fn request_body_does_not_double_the_read_timeout() {
     let _silent = accept_request(&pod).await;
     skip(Duration::from_secs(120)).await;
     assert_eq!(status(&read_to_close(&mut client).await), "504");
+}
+
+#[tokio::test]
+async fn request_to_a_compose_service_waits_for_its_next_pod_but_not_for_one_that_stays_down() {
+    let (pod, address) = listen().await;
+    let upstream = Upstream::new(&pod);
+    let set =
+        |active| upstream.backend.set_addresses(Addresses { active, holds_requests: true, ..Addresses::default() });
+    set(Vec::new());
+    let held = upstream.start(Method::POST);
+    skip(Duration::from_secs(1)).await;
+    assert!(!held.is_finished());
+    set(vec![Address::Pod(address)]);
+    accept_request(&pod).await.0.write_all(NO_CONTENT).await.unwrap();
+    assert_eq!(finish(held).await.unwrap().0.status(), 204);
+
+    set(Vec::new());
+    let held = upstream.start(Method::GET);
+    skip(Duration::from_secs(1)).await;
+    upstream.clock.advance(SHORT_PAUSE);
+    // The clock stands still, so the second one can only end without a hold.
+    for request in [held, upstream.start(Method::GET)] {
+        assert!(matches!(finish(request).await, Err(UpstreamError::NoEndpoints)));
+    }
 }

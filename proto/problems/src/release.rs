@@ -1,0 +1,83 @@
+//! The releases of Compose projects that have failed, or that their command has left unfinished.
+
+use std::collections::BTreeMap;
+
+use quorate_objects::{
+    compose::{
+        ONE_OFF_LABEL, PROJECT_LABEL, RECORD_LABEL,
+        release::{Outcome, RELEASE, Release},
+    },
+    diagnosis::{Finding, Inspector},
+    kinds::{CONFIGMAPS, PODS},
+    object::Object,
+    pod::{container_options::has_completed, run_state},
+};
+
+use crate::report::Report;
+
+/// Seconds after which a command that deploys a release has ended. It waits five minutes by default.
+const UNFINISHED_GRACE: i64 = 900;
+
+/// Seconds for which a crash counts against a release whose command has not waited for its health.
+const PROBATION: i64 = 3600;
+
+pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
+    let mut newest: BTreeMap<(&str, &str), (&Object, Release)> = BTreeMap::new();
+    for object in inspector.snapshot.list(&CONFIGMAPS).map(|stored| &stored.object) {
+        // Unlike `label`, this does not parse the ConfigMap.
+        let labels = object.labels();
+        let Some(project) = labels.get(RECORD_LABEL).copied().filter(|_| labels.contains_key(RELEASE)) else {
+            continue;
+        };
+        // The commands that need an unreadable summary report it.
+        let Some(Ok(release)) = Release::read(object) else { continue };
+        let key = (object.namespace().unwrap_or_default(), project);
+        if newest.get(&key).is_none_or(|(_, known)| known.number < release.number) {
+            newest.insert(key, (object, release));
+        }
+    }
+    for ((namespace, project), (object, release)) in newest {
+        // The first release has nothing to return to, and its pods report their own problems.
+        if release.outcome == Outcome::Ready || release.number == 1 {
+            continue;
+        }
+        let pods = inspector.snapshot.list_in(&PODS, namespace).map(|stored| &stored.object);
+        let is_own = |pod: &&Object| pod.label(PROJECT_LABEL) == Some(project) && pod.label(ONE_OFF_LABEL).is_none();
+        let pods: Vec<&Object> = pods.filter(is_own).collect();
+        let finding = check(&release, project, &pods, inspector.now.as_second());
+        report.add(object, finding.map(|finding| finding.hint(hint(&release, project, namespace))));
+    }
+}
+
+fn check(release: &Release, project: &str, pods: &[&Object], now: i64) -> Option<Finding> {
+    let subject = format!("release {} of project {project}", release.number);
+    let age = now.saturating_sub(release.time);
+    let is_failing = |pod: &&Object| pod.as_pod().status().phase() == Some("Failed") || pod.as_pod().keeps_exiting();
+    let is_unready = |pod: &&Object| {
+        pod.as_pod().is_active() && !pod.as_pod().is_ready() && !run_state::is_stopped(pod) && !has_completed(pod)
+    };
+    let has_failing_pod = pods.iter().any(is_failing);
+    let has_failed = match release.outcome {
+        // Otherwise it has recovered, the earlier version runs again, or the project is down.
+        Outcome::Failed => has_failing_pod || pods.iter().any(is_unready),
+        Outcome::Deploying => has_failing_pod,
+        Outcome::Started => has_failing_pod && age < PROBATION,
+        Outcome::Ready => false,
+    };
+    if has_failed {
+        let cause = release.cause.as_deref().unwrap_or("a container keeps exiting");
+        return Some(Finding::error("ReleaseFailed", format!("{subject} has failed: {cause}")));
+    }
+    let is_unfinished = release.outcome == Outcome::Deploying && age > UNFINISHED_GRACE && !pods.is_empty();
+    let cause = format!("the command of {subject} was interrupted, so some services may run the earlier version");
+    is_unfinished.then(|| Finding::warning("ReleaseUnfinished", cause))
+}
+
+fn hint(release: &Release, project: &str, namespace: &str) -> String {
+    let command = format!("quorate compose -p {project} -n {namespace} rollback");
+    let mut hint = format!("run `quorate compose up` again; or `{command}`, which keeps the data as it is now");
+    if release.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty()) {
+        hint.push_str("; with `--data`, it also returns to the data from before the release");
+    }
+    hint
+}
