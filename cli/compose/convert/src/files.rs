@@ -6,6 +6,8 @@ use std::{
     str::Utf8Chunk,
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::diagnostic::{Diagnostic, Result};
 
 /// Maximum size of a Compose file or an env file in bytes.
@@ -15,7 +17,8 @@ pub const MAX_FILE_BYTES: usize = 4 << 20;
 pub(crate) const INVALID: char = '\u{10fffd}';
 
 /// The type of a file, after following symbolic links.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum FileKind {
     /// A regular file.
     File,
@@ -26,7 +29,8 @@ pub enum FileKind {
 }
 
 /// The attributes of a file.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Metadata {
     /// The type.
     pub kind: FileKind,

@@ -1,7 +1,7 @@
 //! Variable interpolation: `$NAME`, `${NAME}`, the operators `-`, `?` and `+` with and without a
 //! colon, and the escape `$$`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     diagnostic::{Diagnostic, Location, Result},
@@ -31,10 +31,22 @@ impl Interpolator<'_> {
     pub(crate) fn tree(&mut self, node: &mut Node) -> Result<()> {
         match &mut node.value {
             Value::Null => Ok(()),
-            Value::Scalar(text) => self.text(text, &node.location).map(|result| *text = result),
+            Value::Scalar(text) => {
+                node.variables = self.set_variables(text);
+                self.text(text, &node.location).map(|result| *text = result)
+            }
             Value::List(items) => items.iter_mut().try_for_each(|item| self.tree(item)),
             Value::Map(entries) => entries.values_mut().try_for_each(|entry| self.tree(entry)),
         }
+    }
+
+    /// Returns the variables in a text that have a value.
+    fn set_variables(&self, text: &str) -> Vec<String> {
+        let unescaped = text.split("$$").flat_map(|part| part.split('$').skip(1));
+        let names: BTreeSet<&str> = unescaped.map(|rest| split_name(rest.trim_start_matches('{')).0).collect();
+        let is_set =
+            |name: &&str| self.scopes.iter().find_map(|scope| scope.get(*name)).is_some_and(|it| !it.is_empty());
+        names.into_iter().filter(is_set).map(str::to_owned).collect()
     }
 
     pub(crate) fn text(&mut self, text: &str, location: &Location) -> Result<String> {

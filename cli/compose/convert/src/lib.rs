@@ -20,7 +20,9 @@ mod merge;
 mod names;
 mod node;
 mod project;
+mod replay;
 mod site;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod units;
@@ -33,8 +35,10 @@ pub use cluster::{
 pub use convert::{
     anonymous::image_volume_paths,
     convert,
+    environment::VARIABLES_SUFFIX,
     outline::{Declarations, Outline, ServiceOutline, declarations, outline},
     render::{EnvFiles, Rendered, render},
+    update::written_claims,
 };
 pub use diagnostic::{Diagnostic, Location};
 pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata};
@@ -43,7 +47,8 @@ pub use load::{FileVariables, Options, file_paths, identify, read_variables};
 pub use names::dns_label;
 pub use project::{
     Build, ClaimMount, ClaimOrigin, Condition, Dependency, ONE_OFF_LABEL, PROJECT_LABEL, Project, ProjectId,
-    ProjectStorage, PullPolicy, Resource, SERVICE_LABEL, Service, ServiceStorage,
+    ProjectStorage, PullPolicy, Resource, SERVICE_LABEL, Service, ServiceStorage, UpdateOrder,
 };
 pub use site::{ResolvedImage, Site};
+pub use sources::{RecordedFiles, Sources};
 pub use yaml::is_compose_file;

@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use crate::{
@@ -16,6 +17,7 @@ use crate::{
     node::{Budget, Node, Value},
     project::ProjectId,
     site::Site,
+    sources::RecordedFiles,
     yaml,
 };
 
@@ -39,6 +41,8 @@ pub struct Options {
     pub files: Vec<PathBuf>,
     /// Whether the project has no files here, so that none is searched for.
     pub ignores_files: bool,
+    /// The files of a release, which take the place of the file system.
+    pub recorded_files: Option<Arc<RecordedFiles>>,
     /// The contents of standard input.
     pub stdin: Vec<u8>,
     /// The absolute base of the relative paths in these options.
@@ -66,6 +70,13 @@ pub struct Options {
     pub memory_limit: Option<usize>,
 }
 
+impl Options {
+    /// Returns the file system that the project is in.
+    pub(crate) fn file_system<'a>(&'a self, system: &'a dyn FileSystem) -> &'a dyn FileSystem {
+        self.recorded_files.as_deref().map_or(system, |recorded| recorded)
+    }
+}
+
 /// Returns a project's name and namespace. Reads no file if the options name the project.
 ///
 /// # Errors
@@ -73,7 +84,7 @@ pub struct Options {
 pub fn identify(options: &Options, system: &dyn FileSystem) -> std::result::Result<ProjectId, Diagnostic> {
     let name = match options.project_name.as_ref().or(non_empty(&options.environment, PROJECT_NAME)) {
         Some(name) => name.clone(),
-        None => Loader::new(options, system).discover()?.name,
+        None => Loader::new(options, options.file_system(system)).discover()?.name,
     };
     Ok(project_id(options, &name))
 }
@@ -85,7 +96,7 @@ pub fn identify(options: &Options, system: &dyn FileSystem) -> std::result::Resu
 pub fn file_paths(options: &Options, system: &dyn FileSystem) -> std::result::Result<Vec<PathBuf>, Diagnostic> {
     let absolute = |path: &PathBuf| resolve(&options.working_directory, path);
     let env_files: Vec<_> = options.env_files.iter().map(absolute).collect();
-    let paths = Loader::new(options, system).paths(&env_files)?;
+    let paths = Loader::new(options, options.file_system(system)).paths(&env_files)?;
     Ok(paths.iter().map(|path| if path.as_os_str() == "-" { path.clone() } else { absolute(path) }).collect())
 }
 
@@ -107,7 +118,7 @@ pub fn read_variables(
     system: &dyn FileSystem,
     paths: &[PathBuf],
 ) -> std::result::Result<FileVariables, Diagnostic> {
-    let mut loader = Loader::new(options, system);
+    let mut loader = Loader::new(options, options.file_system(system));
     let outer = loader.discover()?.variables;
     // The conversion reports those of the project.
     loader.warnings.clear();

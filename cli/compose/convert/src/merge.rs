@@ -90,7 +90,10 @@ pub(crate) fn merge(base: &mut Node, overlay: Node) {
             items.retain(|item| scalar(item).is_none_or(|text| !added.contains(&text)));
             items.extend(overlays);
         }
-        (_, value) => *base = Node::new(value, overlay.key, overlay.location, overlay.directory),
+        (_, value) => {
+            *base = Node::new(value, overlay.key, overlay.location, overlay.directory);
+            base.variables = overlay.variables;
+        }
     }
 }
 

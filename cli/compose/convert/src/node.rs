@@ -40,17 +40,28 @@ pub(crate) struct Node {
     /// The base of relative paths in this node.
     pub(crate) directory: Rc<Path>,
     pub(crate) merge_mode: MergeMode,
+    /// The variables whose values are part of its text.
+    pub(crate) variables: Vec<String>,
     is_read: Cell<bool>,
 }
 
 impl Node {
     pub(crate) const fn new(value: Value, key: Rc<str>, location: Location, directory: Rc<Path>) -> Self {
-        Self { value, key, location, directory, merge_mode: MergeMode::Merge, is_read: Cell::new(false) }
+        Self {
+            value,
+            key,
+            location,
+            directory,
+            merge_mode: MergeMode::Merge,
+            variables: Vec::new(),
+            is_read: Cell::new(false),
+        }
     }
 
     /// Returns a new node at the same location.
     pub(crate) fn derive(&self, key: &str, value: Value) -> Self {
-        Self::new(value, key.into(), self.location.clone(), Rc::clone(&self.directory))
+        let node = Self::new(value, key.into(), self.location.clone(), Rc::clone(&self.directory));
+        Self { variables: self.variables.clone(), ..node }
     }
 
     /// Returns a diagnostic whose message is this node's key followed by `predicate`.

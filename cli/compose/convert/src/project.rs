@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::{
     cluster::MountRecord,
     diagnostic::{Diagnostic, Location},
+    sources::Sources,
 };
 
 /// The name of a project and its place in the cluster.
@@ -32,6 +33,8 @@ pub struct Project {
     pub id: ProjectId,
     /// The name as Docker Compose writes it in its labels.
     pub engine_name: String,
+    /// Whether the file has the key `name`.
+    pub is_named_by_file: bool,
     /// The Namespace object.
     pub namespace: Resource,
     /// The claims and volumes, which outlive the services.
@@ -46,6 +49,8 @@ pub struct Project {
     pub warnings: Vec<Diagnostic>,
     /// Keys that the objects alone do not implement: builds, start order and volume copies.
     pub manifest_warnings: Vec<Diagnostic>,
+    /// What it was converted from.
+    pub sources: Sources,
 }
 
 impl Project {
@@ -94,6 +99,20 @@ pub struct Service {
     pub claims: Vec<ClaimMount>,
     /// Its paths on a node, and what keeps it there.
     pub storage: ServiceStorage,
+    /// How its pods are replaced.
+    pub update_order: UpdateOrder,
+    /// The names in `x-quorate.domain`.
+    pub domains: Vec<String>,
+}
+
+/// How the pods of a service are replaced. A release stores it, so fields can only be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct UpdateOrder {
+    /// Why an old pod stops before the new one starts, as in "it has a host port". `None` if it does not.
+    pub stops_first_because: Option<String>,
+    /// Whether the file asks for one pod at a time, which then keeps its host name.
+    pub is_single: bool,
 }
 
 /// An entry of `depends_on`.
@@ -235,4 +254,6 @@ pub struct ProjectStorage {
     pub local_directories: BTreeSet<String>,
     /// The claims in place whose directories the file now excludes. Deleting them deletes no data.
     pub released: BTreeSet<String>,
+    /// The claims that opt out of the copy before a release.
+    pub uncopied: BTreeSet<String>,
 }

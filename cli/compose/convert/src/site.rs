@@ -17,6 +17,7 @@ pub struct Site {
     pub has_legacy_nodes: bool,
     /// Whether a node runs a release before 0.4, which has no volumes in place and replaces restarted containers.
     pub lacks_project_support: bool,
+
     /// Whether the namespace admits no pod with a host path.
     pub forbids_host_paths: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
