@@ -11,6 +11,8 @@ mod context;
 mod device_rules;
 mod directories;
 mod discovery;
+mod domain;
+pub(crate) mod environment;
 mod external;
 mod file_mount;
 mod graph;
@@ -38,6 +40,7 @@ mod security;
 mod storage;
 mod traefik;
 mod traefik_labels;
+pub(crate) mod update;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -57,7 +60,8 @@ use crate::{
     diagnostic::{Diagnostic, Result, without_repetitions},
     files::FileSystem,
     load::Options,
-    project::{Project, Resource, Service},
+    project::{Project, Resource, Service, ServiceStorage, UpdateOrder},
+    sources::Sources,
 };
 
 /// Loads a project and converts it.
@@ -72,6 +76,12 @@ pub fn convert(options: &Options, system: &dyn FileSystem) -> std::result::Resul
 fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) -> Result<Project> {
     // The new binding shortens the context's lifetime to that of the groups, which plans borrow.
     let mut context = context;
+    let mut definitions = context.recorder.read_paths();
+    definitions.extend(home::env_files(context.root));
+    if options.env_files.is_empty() {
+        // A project without one can get it in an edit.
+        definitions.insert(context.directory.join(".env"));
+    }
     let Graph { groups, disabled } = graph::resolve(&mut context, options)?;
     let plans = groups.iter().map(|group| Plan::new(&mut context, group, &groups)).collect::<Result<Vec<_>>>()?;
     let consumers = plans.iter().map(|plan| Consumer {
@@ -90,14 +100,16 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
         let is_job = plans.iter().any(|it| it.group.name() == dependency.service && it.replication.is_job());
         dependency.restarts_dependent |= !is_job && is_headless.get(dependency.service.as_str()) == Some(&true);
     }
+    update::roll_back_without_data(&context, &groups, &mut services);
     proxy::warn(&mut context, &storage, &plans)?;
     traefik::warn_about_middlewares(&mut context, &groups)?;
     images::warn_missing_health_checks(&mut context, &groups)?;
     keys::warn_unread(&mut context, &groups)?;
 
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
-    let Context { id, root, warnings, manifest_warnings, host_gateway, .. } = context;
     let (volumes, mut storage) = storage.finish();
+    storage.uncopied = update::uncopied_claims(&mut context, &services, &volumes)?;
+    let Context { id, root, warnings, manifest_warnings, host_gateway, recorder, .. } = context;
     // A service of a disabled profile may still use the recorded node.
     if host_gateway.is_some() {
         storage.record.host_gateway = host_gateway;
@@ -105,6 +117,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     Ok(Project {
         id,
         engine_name,
+        is_named_by_file: root.get("name").is_some(),
         namespace: Resource { object, location: root.location.clone() },
         volumes,
         storage,
@@ -112,6 +125,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
         disabled,
         warnings: without_repetitions(warnings),
         manifest_warnings: without_repetitions(manifest_warnings),
+        sources: Sources::new(options, definitions, recorder.take()),
     })
 }
 
@@ -131,6 +145,7 @@ impl<'a> Plan<'a> {
         for member in &group.members {
             let own = ports::parse(context, member.node)?;
             routes.extend(traefik::routes(context, member, &own, groups)?);
+            routes.extend(domain::routes(context, member, &own)?);
             ports.push(own);
         }
         let is_server = ports.iter().any(|ports| !ports.is_empty()) || !routes.is_empty();
@@ -172,13 +187,18 @@ impl<'a> Plan<'a> {
             ports: &ports,
             routed_ports: self.routes.iter().map(|route| route.port).chain(auth_ports).collect(),
             is_headless: self.is_headless,
-            includes_unready: includes_unready && !replication.starts_first,
+            includes_unready: includes_unready && replication.starts_first != Some(true),
         };
         let mut resources = discovery::services(context, group, groups, &endpoints)?;
         resources.extend(network::policy(context, &mut pod, group, groups, &ports)?);
         resources.extend(traefik::ingresses(context, group, &self.routes)?);
         resources.append(&mut pod.resources);
-        let mut workload = workload::convert(context, group, pod, replication)?;
+        let update_order = self.update_order(&pod, &storage);
+        let starts_first = update_order.stops_first_because.is_none();
+        if let Some(route) = self.routes.first().filter(|_| starts_first) {
+            update::await_port(&mut pod, route.port);
+        }
+        let mut workload = workload::convert(context, group, pod, replication, starts_first)?;
         if !storage.excluded_paths.is_empty() {
             workload.object["metadata"]["annotations"][EXCLUDED_PATHS] =
                 json!(json!(storage.excluded_paths).to_string());
@@ -194,6 +214,22 @@ impl<'a> Plan<'a> {
             dependencies: group.dependencies.clone(),
             claims,
             storage,
+            update_order,
+            domains: self.routes.iter().filter_map(|route| route.domain.clone()).collect(),
         })
+    }
+
+    fn update_order(&self, pod: &Pod, storage: &ServiceStorage) -> UpdateOrder {
+        let Replication { controller, replicas, starts_first } = self.replication;
+        let stops_first_because = match starts_first {
+            _ if self.replication.is_job() => Some("it runs to completion".to_owned()),
+            Some(true) => None,
+            Some(false) => Some("its `update_config.order` says so".to_owned()),
+            // Two instances of a worker could do the same work twice.
+            None => update::obstacle_to_overlap(self.group, pod, storage)
+                .or_else(|| self.routes.is_empty().then(|| "it has no domain".to_owned())),
+        };
+        let is_single = controller == Controller::Deployment && replicas == 1 && starts_first != Some(true);
+        UpdateOrder { stops_first_because, is_single }
     }
 }

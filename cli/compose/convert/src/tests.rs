@@ -6,6 +6,7 @@ mod images;
 mod loading;
 mod networking;
 mod properties;
+mod releases;
 mod rendering;
 mod replication;
 mod storage;
@@ -13,6 +14,7 @@ mod traefik;
 mod warning_rules;
 mod workloads;
 
+use data_encoding::BASE64;
 use serde_json::Value;
 
 use crate::{
@@ -68,10 +70,18 @@ fn container(project: &Project) -> &Value {
     &pod(project, "web")["containers"][0]
 }
 
-/// Returns the literal variables of `web` as `NAME=VALUE`.
+/// Returns the variables that `web` lists as `NAME=VALUE`.
 fn environment(project: &Project) -> Vec<String> {
+    let value = |variable: &Value| match variable.pointer("/valueFrom/secretKeyRef") {
+        None => variable["value"].as_str().unwrap().to_owned(),
+        Some(reference) => {
+            let secret = object(project, "Secret", reference["name"].as_str().unwrap());
+            let encoded = secret["data"][reference["key"].as_str().unwrap()].as_str().unwrap();
+            String::from_utf8(BASE64.decode(encoded.as_bytes()).unwrap()).unwrap()
+        }
+    };
     let variables = container(project)["env"].as_array().unwrap().iter();
-    variables.map(|it| format!("{}={}", it["name"].as_str().unwrap(), it["value"].as_str().unwrap())).collect()
+    variables.map(|it| format!("{}={}", it["name"].as_str().unwrap(), value(it))).collect()
 }
 
 fn warnings(project: &Project) -> Vec<String> {

@@ -11,7 +11,7 @@ use super::context::Context;
 use crate::{diagnostic::Result, node::Node, units};
 
 /// The requested size of a claim that has none in the file. The default storage class does not enforce it.
-pub(super) const DEFAULT_SIZE: &str = "1Gi";
+pub(super) const DEFAULT_SIZE: &str = quorate_objects::compose::DEFAULT_SIZE;
 
 /// Returns the size of a top-level volume if it has `driver: replicated`.
 pub(super) fn replicated_size(definition: &Node) -> Result<Option<String>> {

@@ -1,12 +1,11 @@
-//! A service's container: command, environment, hooks and resources.
+//! A service's container: command, hooks and resources.
 
-use data_encoding::BASE64;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::{
-    build::value_or_variable,
-    context::{Context, escape, push},
+    context::{Context, push},
     device_rules,
+    environment::Environment,
     graph::Member,
     health_check, images, kernel_limits,
     pod::Pod,
@@ -14,10 +13,7 @@ use super::{
 };
 use crate::{
     diagnostic::Result,
-    dotenv::EnvFile,
-    files::{INVALID, resolve},
-    interpolate::Variables,
-    names::dns_label,
+    files::INVALID,
     node::{self, Node},
     units,
 };
@@ -47,9 +43,10 @@ pub(super) fn convert<'a>(
         }
         both => both,
     };
+    let mut environment = Environment::new(member);
     for (field, words) in [("command", command), ("args", arguments)] {
         if let Some(words) = words.filter(|words| !words.is_empty()) {
-            container[field] = words.iter().map(|word| escape(word)).collect();
+            container[field] = words.iter().map(|word| environment.conceal(context, word)).collect();
         }
     }
     if let Some(directory) = service.text_of("working_dir")? {
@@ -70,7 +67,7 @@ pub(super) fn convert<'a>(
             push(&mut container["ports"], entry);
         }
     }
-    environment(context, pod, &mut container, member)?;
+    environment.apply(context, pod, &mut container)?;
     health_check::apply(context, pod, &mut container, member)?;
     kernel_limits::apply(context, pod, member)?;
     device_rules::apply(context, pod, &mut container, member)?;
@@ -91,53 +88,6 @@ fn words(node: &Node) -> Result<Vec<String>> {
         }
         _ => node.items()?.iter().map(|word| Ok(word.text()?.to_owned())).collect::<Result<Vec<_>>>()?,
     })
-}
-
-/// Returns the variables of a service's env files. A later file overrides an earlier one.
-pub(super) fn read_env_files(context: &mut Context<'_>, service: &Node) -> Result<Variables> {
-    let mut from_files = Variables::new();
-    for item in service.items_of("env_file")? {
-        let path = if item.is_map() { item.require("path")? } else { item };
-        let path = resolve(&path.directory, path.text()?);
-        let is_raw =
-            item.get("format").map(|it| it.parse("`raw`", |text| (text == "raw").then_some(()))).transpose()?;
-        if !item.get("required").map_or(Ok(true), Node::boolean)? && context.files.find(&path)?.is_none() {
-            continue;
-        }
-        let text = context.files.read_text(&path).map_err(|error| error.at(&item.location))?;
-        context.budget.charge(text.len()).map_err(|error| error.at(&item.location))?;
-        let file = EnvFile { name: &context.files.display(&path), text: &text, is_raw: is_raw.is_some() };
-        file.read(&mut from_files, context.variables, &mut context.budget, &mut context.warnings)?;
-    }
-    Ok(from_files)
-}
-
-/// Converts `environment` to literal variables, and `env_file` to a Secret.
-fn environment<'a>(context: &mut Context<'a>, pod: &mut Pod, container: &mut Value, member: &Member<'a>) -> Result<()> {
-    let mut from_files = read_env_files(context, member.node)?;
-    let mut variables = Vec::new();
-    for (name, node) in member.node.entries_of("environment")? {
-        let value = value_or_variable(context, name, node)?;
-        if name.is_empty() || !name.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'=') {
-            return Err(node.report("a variable's name must be printable ASCII without `=`"));
-        }
-        if let Some(value) = value {
-            from_files.remove(name);
-            variables.push(json!({"name": name, "value": escape(value)}));
-        }
-    }
-    if !variables.is_empty() {
-        container["env"] = json!(variables);
-    }
-    if let Some(node) = member.node.get("env_file").filter(|_| !from_files.is_empty()) {
-        let name = dns_label(&format!("{}-env", member.label));
-        let data: Map<_, _> =
-            from_files.into_iter().map(|(key, it)| (key, json!(BASE64.encode(it.as_bytes())))).collect();
-        let secret = context.object("Secret", &name, Some(&pod.service), &node.location, json!({"data": data}))?;
-        pod.resources.push(secret);
-        container["envFrom"] = json!([{"secretRef": {"name": name}}]);
-    }
-    Ok(())
 }
 
 fn lifecycle(context: &mut Context<'_>, pod: &mut Pod, container: &mut Value, service: &Node) -> Result<()> {

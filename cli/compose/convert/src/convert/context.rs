@@ -1,23 +1,19 @@
 //! The state of one conversion, and the construction of objects.
 
-use std::{
-    cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    io,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::Path};
 
 use serde_json::{Value, json};
 
 use super::known_keys;
 use crate::{
     diagnostic::{Diagnostic, Location, Result},
-    files::{FileSystem, Files, Metadata},
+    files::{FileSystem, Files},
     interpolate::Variables,
     load::{self, Document, Options},
     node::{Budget, Node},
     project::{PROJECT_LABEL, ProjectId, Resource, SERVICE_LABEL},
     site::Site,
+    sources::Recorder,
 };
 
 /// Approximate size in memory of a map without its contents, in bytes. Even a small one has a B-tree node.
@@ -30,8 +26,7 @@ pub(super) struct Context<'a> {
     /// The project directory.
     pub(super) directory: &'a Path,
     pub(super) files: Files<'a>,
-    /// The files that have been read so far, which are those that the project needs.
-    pub(super) read_paths: &'a RefCell<BTreeSet<PathBuf>>,
+    pub(super) recorder: &'a Recorder<'a>,
     pub(super) variables: &'a Variables,
     pub(super) budget: Budget,
     pub(super) warnings: Vec<Diagnostic>,
@@ -49,7 +44,7 @@ pub(super) fn with_context<T>(
     system: &dyn FileSystem,
     read: impl FnOnce(Context<'_>, String) -> Result<T>,
 ) -> Result<T> {
-    let recorder = Recorder { system, read_paths: RefCell::default() };
+    let recorder = Recorder::new(options.file_system(system));
     let system: &dyn FileSystem = &recorder;
     let Document { id, engine_name, root, directory, variables, budget, warnings } = load::load(options, system)?;
     known_keys::check(&root)?;
@@ -59,7 +54,7 @@ pub(super) fn with_context<T>(
         site: &options.site,
         directory: &directory,
         files: Files { system, working_directory: &options.working_directory },
-        read_paths: &recorder.read_paths,
+        recorder: &recorder,
         variables: &variables,
         budget,
         warnings,
@@ -68,28 +63,6 @@ pub(super) fn with_context<T>(
         objects: BTreeMap::new(),
     };
     read(context, engine_name)
-}
-
-/// A file system that notes which files are read.
-struct Recorder<'a> {
-    system: &'a dyn FileSystem,
-    read_paths: RefCell<BTreeSet<PathBuf>>,
-}
-
-impl FileSystem for Recorder<'_> {
-    fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        self.system.metadata(path)
-    }
-
-    fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
-        let bytes = self.system.read(path, limit)?;
-        self.read_paths.borrow_mut().insert(path.to_owned());
-        Ok(bytes)
-    }
-
-    fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        self.system.list(directory)
-    }
 }
 
 impl Context<'_> {

@@ -17,7 +17,7 @@ use super::{
     context::Context,
     graph::{Group, Member},
     network,
-    ports::{Port, Publication},
+    ports::{MAX_LISTED_PORTS, Port, Publication},
 };
 use crate::{diagnostic::Result, names::dns_label, node::Node, project::Resource};
 
@@ -68,7 +68,8 @@ pub(super) fn services(
     endpoints: &Endpoints<'_>,
 ) -> Result<Vec<Resource>> {
     let mut spec = json!({"selector": context.selector(group.name())});
-    let declared = endpoints.ports.iter().map(|port| (port.target, port.protocol));
+    // The name reaches all ports, listed or not.
+    let declared = endpoints.ports.iter().map(|port| (port.target, port.protocol)).take(MAX_LISTED_PORTS);
     let mut ports: BTreeSet<_> = declared.chain(endpoints.routed_ports.iter().map(|port| (*port, "TCP"))).collect();
     if ports.is_empty() && !endpoints.is_headless {
         ports.insert((PLACEHOLDER_PORT, "TCP"));
@@ -215,9 +216,12 @@ fn published_services(
         if endpoints.includes_unready {
             spec["publishNotReadyAddresses"] = json!(true);
         }
-        spec["ports"] = ports.iter().map(|(port, _)| port.clone()).collect();
-        let name = dns_label(&format!("{}-{suffix}", group.name()));
-        resources.push(context.object("Service", &name, service, &first.location, json!({"spec": spec}))?);
+        for (index, part) in ports.chunks(MAX_LISTED_PORTS).enumerate() {
+            spec["ports"] = part.iter().map(|(port, _)| port.clone()).collect();
+            let number = if index == 0 { String::new() } else { format!("-{}", index + 1) };
+            let name = dns_label(&format!("{}-{suffix}{number}", group.name()));
+            resources.push(context.object("Service", &name, service, &first.location, json!({"spec": spec}))?);
+        }
     }
     Ok(resources)
 }

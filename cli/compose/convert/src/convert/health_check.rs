@@ -27,7 +27,7 @@ const START_INTERVAL: u32 = 2;
 
 /// A failure threshold that a startup probe does not reach. Compose never restarts an unhealthy
 /// container.
-const UNLIMITED_FAILURES: u32 = 1_000_000;
+pub(super) const UNLIMITED_FAILURES: u32 = 1_000_000;
 
 /// The time in seconds that a failing check is assumed to take. Docker's interval begins when a check ends.
 const CHECK_SECONDS: u64 = 1;

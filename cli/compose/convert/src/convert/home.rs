@@ -273,10 +273,16 @@ impl<'a, 'b> Planner<'a, 'b> {
         let existing = site.claim(HOME_CLAIM).and_then(|claim| claim.in_place.clone());
         let local_files = context.files;
         let is_present = |path: &Path| Local::inspect(local_files, path) != Local::Missing;
-        // Another directory may hold a second part of the project.
-        let belongs_to_other = existing.as_ref().is_some_and(|place| {
+        // Another directory may hold a second part of the project. If these files have all of it, they take over.
+        let services = context.root.entries_of("services").unwrap_or_default();
+        let is_defined = |deployed: &String| services.iter().any(|(name, _)| dns_label(name) == *deployed);
+        let is_whole = self.cluster.services.keys().all(is_defined);
+        // A mounted file of the other directory is data, which only the present claim has.
+        let has_data = |place: &InPlace| paths.iter().any(|mounted| place.contains(mounted.path));
+        let belongs_to_other = existing.as_ref().filter(|place| !is_whole || has_data(place)).is_some_and(|place| {
             Path::new(&place.directory) != context.directory && place.paths().iter().any(|path| is_present(path))
         });
+
         if let Some((place, node)) =
             existing.as_ref().zip(node).filter(|(_, it)| site.local_node.as_deref() != Some(it))
         {
@@ -292,7 +298,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         let mut wanted: Vec<PathBuf> = paths.iter().filter(|it| it.node == node).map(|it| it.path.into()).collect();
         let mounts = self.workloads.iter().flat_map(|workload| &workload.mounts);
         wanted.extend(mounts.filter_map(|mount| mount.options.copied_from.clone()));
-        wanted.extend(context.read_paths.borrow().iter().cloned());
+        wanted.extend(context.recorder.read_paths());
         wanted.extend(env_files(context.root).into_iter().filter(|path| is_present(path)));
         // The services of other profiles need theirs too.
         wanted.extend(existing.iter().flat_map(InPlace::paths).filter(|path| is_present(path)));
@@ -320,7 +326,7 @@ impl<'a, 'b> Planner<'a, 'b> {
 }
 
 /// Returns the env files of all services, which the conversion has yet to read. It reports their mistakes then.
-fn env_files(root: &Node) -> Vec<PathBuf> {
+pub(super) fn env_files(root: &Node) -> Vec<PathBuf> {
     let mut paths = Vec::new();
     for (_, service) in root.entries_of("services").unwrap_or_default() {
         for item in service.items_of("env_file").unwrap_or_default() {

@@ -11,7 +11,7 @@ use super::{
     external::external_name,
     graph::Group,
     pod::Pod,
-    ports::{Port, Publication},
+    ports::{MAX_LISTED_PORTS, Port, Publication},
     traefik_labels,
 };
 use crate::{diagnostic::Result, names::dns_label, node::Node, project::Resource};
@@ -66,9 +66,7 @@ pub(super) fn policy(
     let published = ports.iter().filter(|port| port.publication != Publication::None);
     let published: BTreeSet<_> = published.map(|port| (port.target, port.protocol)).collect();
     if !published.is_empty() {
-        let entries: Value =
-            published.into_iter().map(|(port, protocol)| json!({"port": port, "protocol": protocol})).collect();
-        push(&mut spec["ingress"], json!({"ports": entries}));
+        push(&mut spec["ingress"], json!({"ports": policy_ports(published)}));
     }
     if networks.iter().all(|network| network.is_internal) {
         push(&mut spec["policyTypes"], json!("Egress"));
@@ -83,6 +81,21 @@ pub(super) fn policy(
     context
         .object("NetworkPolicy", group.name(), Some(group.name()), &service.location, json!({"spec": spec}))
         .map(Some)
+}
+
+/// Returns the entries of a policy for these ports. Too many for a list become ranges.
+fn policy_ports(ports: BTreeSet<(u16, &str)>) -> Vec<Value> {
+    if ports.len() <= MAX_LISTED_PORTS {
+        return ports.into_iter().map(|(port, protocol)| json!({"port": port, "protocol": protocol})).collect();
+    }
+    let mut sorted: Vec<(&str, u16)> = ports.into_iter().map(|(port, protocol)| (protocol, port)).collect();
+    sorted.sort_unstable();
+    let ranges = sorted.chunk_by(|(left, port), (right, next)| left == right && next - port == 1);
+    let entry = |range: &[(&str, u16)]| {
+        let ((protocol, first), (_, last)) = (range.first()?, range.last()?);
+        Some(json!({"port": first, "endPort": last, "protocol": protocol}))
+    };
+    ranges.filter_map(entry).collect()
 }
 
 /// Returns the networks of a service, or `None` if it is on the host's network.

@@ -5,8 +5,11 @@ use std::{net::IpAddr, ops::RangeInclusive};
 use super::context::Context;
 use crate::{diagnostic::Result, node::Node};
 
-/// Maximum number of ports of a service. Each port of a range is a separate entry in a Service.
-const MAX_PORTS: usize = 1024;
+/// Maximum number of ports of a service. It has room for the 16,384 dynamic ports, which relays of media use.
+const MAX_PORTS: usize = 17_408;
+
+/// Maximum number of ports in one object. Each port of a range is a separate entry there.
+pub(super) const MAX_LISTED_PORTS: usize = 1024;
 
 /// Approximate size in memory of a port's entry in a Service, in bytes.
 const PORT_SIZE: usize = 768;
@@ -46,6 +49,7 @@ struct Entry<'a> {
 
 pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<Vec<Port<'a>>> {
     let mut ports = Vec::new();
+    let mut unsplit = 0;
     let mut published = service.items_of("ports")?;
     if let Some(node) = service.get("ports")
         && service.text_of("network_mode")? == Some("host")
@@ -62,8 +66,18 @@ pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<
             _ => return Err(node.problem("must use the protocol `tcp` or `udp`")),
         };
         let targets = range(node, entry.target)?;
-        if ports.len() + targets.len() > MAX_PORTS {
-            let error = node.problem(format!("exceeds the limit of {MAX_PORTS} ports per service"));
+        // Host ports are listed in the pod, and the others must be in one Service.
+        let is_balanced =
+            matches!(entry.address, "" | "0.0.0.0" | "[::]") && !entry.is_host_mode && !entry.published.is_empty();
+        let can_split = (is_balanced || !is_published) && !context.site.has_legacy_nodes;
+        unsplit += if can_split { 0 } else { targets.len() };
+        if ports.len() + targets.len() > MAX_PORTS || unsplit > MAX_LISTED_PORTS {
+            let limit = if can_split {
+                format!("{MAX_PORTS} ports")
+            } else {
+                format!("{MAX_LISTED_PORTS} host or random ports")
+            };
+            let error = node.problem(format!("exceeds the limit of {limit} per service"));
             return Err(error.hint("use `network_mode: host` for a large range"));
         }
         // Services that share a pod put all their ports in one object, which is measured only once it exists.

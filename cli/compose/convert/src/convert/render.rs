@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::{Map, Value, json};
 
-use super::{container::read_env_files, context::Context, outline::with_selected_groups};
+use super::{context::Context, environment, outline::with_selected_groups};
 use crate::{
     diagnostic::{Diagnostic, Result, without_repetitions},
     files::{FileSystem, resolve},
@@ -183,7 +183,7 @@ fn service(context: &mut Context<'_>, node: &Node, env_files: EnvFiles) -> Resul
     }
     match env_files {
         EnvFiles::Inline => {
-            for (name, value) in read_env_files(context, node)? {
+            for (name, value) in environment::read_env_files(context, node)? {
                 let entry = &mut rendered["environment"][name.as_str()];
                 if entry.is_null() {
                     *entry = literal(&value);

@@ -9,6 +9,7 @@ mod rule;
 use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU16};
 
 use data_encoding::BASE64;
+use quorate_objects::compose::name_hash;
 use serde_json::{Value, json};
 
 use self::{
@@ -38,7 +39,21 @@ const HTTP_ENTRY_POINTS: [&str; 2] = ["http", "web"];
 const HTTPS_ENTRY_POINTS: [&str; 3] = ["https", "web-secure", "websecure"];
 
 /// Top-level domains for which no public CA issues certificates.
-const PRIVATE_DOMAINS: [&str; 7] = ["example", "internal", "invalid", "lan", "local", "localhost", "test"];
+const PRIVATE_DOMAINS: [&str; 13] = [
+    "arpa",
+    "corp",
+    "example",
+    "home",
+    "internal",
+    "intranet",
+    "invalid",
+    "lan",
+    "local",
+    "localdomain",
+    "localhost",
+    "private",
+    "test",
+];
 
 /// A router that can be published.
 #[derive(Debug)]
@@ -51,9 +66,25 @@ pub(super) struct Route {
     /// The value of `quorate.dev/tls`.
     issuer: Option<&'static str>,
     settings: Settings,
+    /// The name in `x-quorate.domain` that it stands for.
+    pub(super) domain: Option<String>,
 }
 
 impl Route {
+    /// Returns the route of all requests to a host, with a certificate from the CA that can issue one.
+    pub(super) fn for_domain(host: String, port: u16, location: &Location) -> Self {
+        Self {
+            // The digest keeps `a-b.c` and `a.b.c` apart, and both from a wildcard.
+            name: format!("{}-{:08x}", host.trim_start_matches("*."), name_hash(&host)),
+            location: location.clone(),
+            matches: vec![Match { host: Some(host.clone()), ..Match::default() }],
+            port,
+            issuer: Some(if is_public(&host) { "acme" } else { "cluster-ca" }),
+            settings: Settings::default(),
+            domain: Some(host),
+        }
+    }
+
     /// Returns the port of a group that the route's forward authentication connects to.
     pub(super) fn auth_port(&self, group: &Group<'_>) -> Option<u16> {
         let address = AuthAddress::parse(self.settings.annotations.get("auth-url")?)?;
@@ -240,7 +271,15 @@ fn route(
     if issuer.is_some() && matches.iter().any(|it| it.host.is_none()) {
         settings.annotations.insert("force-ssl-redirect", "true".to_owned());
     }
-    Ok(Some(Route { name: name.to_owned(), location: rule.location.clone(), matches, port, issuer, settings }))
+    Ok(Some(Route {
+        name: name.to_owned(),
+        location: rule.location.clone(),
+        matches,
+        port,
+        issuer,
+        settings,
+        domain: None,
+    }))
 }
 
 /// Returns the setting by which a router's connections may be restricted, if it has one.
@@ -275,11 +314,12 @@ fn issuer(router: &Labels<'_>, matches: &[Match]) -> Result<Option<&'static str>
         Some(node) => node.boolean()?,
         None => router.keys().any(|key| key.starts_with("tls.")) || entry_points.iter().any(is_secure),
     };
-    let is_public = |it: &Match| {
-        let domain = it.host.as_ref().and_then(|host| host.rsplit_once('.'));
-        domain.is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain))
-    };
-    Ok(uses_tls.then(|| if has_resolver && matches.iter().all(is_public) { "acme" } else { "cluster-ca" }))
+    let are_public = matches.iter().all(|it| it.host.as_deref().is_some_and(is_public));
+    Ok(uses_tls.then_some(if has_resolver && are_public { "acme" } else { "cluster-ca" }))
+}
+
+fn is_public(host: &str) -> bool {
+    host.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain))
 }
 
 /// What the conversion of a middleware needs to know about the project and the cluster.
@@ -410,7 +450,7 @@ pub(super) fn warn_about_middlewares(context: &mut Context<'_>, groups: &[Group<
 /// Returns an Ingress for each route, and a Secret for each one with basic authentication.
 pub(super) fn ingresses(context: &mut Context<'_>, group: &Group<'_>, routes: &[Route]) -> Result<Vec<Resource>> {
     let (mut resources, service) = (Vec::new(), group.name());
-    for Route { name, location, matches, port, issuer, settings } in routes {
+    for Route { name, location, matches, port, issuer, settings, .. } in routes {
         let name = dns_label(&if name == service { name.clone() } else { format!("{service}-{name}") });
         let mut ingress = json!({});
         let mut annotations = settings.annotations.clone();
@@ -434,7 +474,7 @@ pub(super) fn ingresses(context: &mut Context<'_>, group: &Group<'_>, routes: &[
                 if let Some(issuer) = issuer {
                     ingress["metadata"]["annotations"]["quorate.dev/tls"] = json!(issuer);
                     // Routers of one host share its certificate.
-                    let secret = dns_label(&format!("{host}-tls"));
+                    let secret = dns_label(&format!("{}-tls", host.replace('*', "wildcard")));
                     push(&mut ingress["spec"]["tls"], json!({"hosts": [host], "secretName": secret}));
                 }
             }

@@ -19,6 +19,9 @@ use crate::{
 /// Time in seconds that a pod must stay ready to count, so that one that crashes at startup does not.
 const MIN_READY_SECONDS: u32 = 2;
 
+/// The annotation with which a Deployment returns to its last good revision.
+pub(super) const AUTO_ROLLBACK: &str = "quorate.dev/auto-rollback";
+
 /// A backoff limit that a Job does not reach.
 const UNLIMITED_RETRIES: u32 = 1_000_000;
 
@@ -34,8 +37,8 @@ pub(super) enum Controller {
 pub(super) struct Replication {
     pub(super) controller: Controller,
     pub(super) replicas: u16,
-    /// Whether an update starts a new pod before it stops an old one.
-    pub(super) starts_first: bool,
+    /// Whether `update_config.order` starts a new pod before it stops an old one, if it is given.
+    pub(super) starts_first: Option<bool>,
 }
 
 impl Replication {
@@ -114,7 +117,7 @@ pub(super) fn replication(
         let parse = |text: &str| ["start-first", "stop-first"].contains(&text).then_some(text == "start-first");
         order.parse("`start-first` or `stop-first`", parse)
     });
-    Ok(Replication { controller, replicas, starts_first: order.transpose()?.unwrap_or(false) })
+    Ok(Replication { controller, replicas, starts_first: order.transpose()? })
 }
 
 /// Returns whether a service without ports shows another sign of running until it is stopped.
@@ -192,8 +195,9 @@ pub(super) fn convert(
     group: &Group<'_>,
     mut pod: Pod,
     replication: &Replication,
+    starts_first: bool,
 ) -> Result<Resource> {
-    let Replication { controller, replicas, starts_first } = *replication;
+    let Replication { controller, replicas, .. } = *replication;
     let service = group.node();
     let mut metadata = json!({});
     annotate(context, &mut metadata, service, &["deploy", "labels"])?;
@@ -228,7 +232,7 @@ pub(super) fn convert(
             spec["strategy"] = if replicas == 1 && !starts_first { json!({"type": "Recreate"}) } else { rolling };
             if let Some(action) = update("failure_action") {
                 match action.text()? {
-                    "rollback" => metadata["annotations"]["quorate.dev/auto-rollback"] = json!("true"),
+                    "rollback" => metadata["annotations"][AUTO_ROLLBACK] = json!("true"),
                     "pause" => {}
                     _ => context.ignore(action, "a failed update pauses or rolls back"),
                 }

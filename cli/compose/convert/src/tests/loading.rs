@@ -167,7 +167,7 @@ fn limits_and_cycles_are_named() {
         (web("extends: web"), String::new(), "`extends` forms a cycle: compose.yaml:web → compose.yaml:web"),
         ("include: [compose.yaml]".to_owned(), String::new(), "`include` forms a cycle"),
         (web("depends_on: [web2]") + "  web2: {image: i, links: [web]}", String::new(), "of web, web2 form a cycle"),
-        (web("ports: ['1-65535:1-65535']"), String::new(), "exceeds the limit of 1024 ports"),
+        (web("ports: ['1-65535:1-65535']"), String::new(), "exceeds the limit of 17408 ports"),
     ] {
         let message = convert_files(&options(), &[("compose.yaml", &compose), (".env", &env)]).unwrap_err();
         assert!(message.contains(expected), "{message}");

@@ -1,0 +1,114 @@
+//! The order of an update, what follows a failed one, and the data that is copied before it (pure).
+
+use std::{collections::BTreeSet, path::Path};
+
+use quorate_objects::{accessors::PodSpec, host_paths::written_paths};
+use quorate_storage::in_place::HOST_PATH;
+use serde_json::{Value, json};
+
+use super::{
+    context::Context, file_mount, graph::Group, health_check::UNLIMITED_FAILURES, pod::Pod, workload::AUTO_ROLLBACK,
+};
+use crate::{
+    cluster::ClaimRole,
+    diagnostic::Result,
+    project::{ClaimOrigin, Resource, Service, ServiceStorage},
+};
+
+/// The keys of a service that give it a device.
+const DEVICE_KEYS: [&[&str]; 4] =
+    [&["devices"], &["device_cgroup_rules"], &["gpus"], &["deploy", "resources", "reservations", "devices"]];
+
+/// Returns why two pods of a service must not run at once, if they must not.
+pub(super) fn obstacle_to_overlap(group: &Group<'_>, pod: &Pod, storage: &ServiceStorage) -> Option<String> {
+    let has_key = |path: &[&str]| group.members.iter().any(|member| member.node.at(path).is_some());
+    let mut ports = PodSpec::new(&pod.spec).containers().flat_map(|container| container.ports());
+    if let Some(place) = written_data(&pod.spec, storage) {
+        Some(format!("it writes to {place}"))
+    } else if pod.uses_host_network {
+        Some("it is on the host's network".to_owned())
+    } else if ports.any(|port| port.host_port().is_some()) {
+        Some("it has a host port".to_owned())
+    } else if DEVICE_KEYS.into_iter().any(has_key) {
+        Some("it has a device".to_owned())
+    } else {
+        has_key(&["container_name"]).then(|| "it has a `container_name`".to_owned())
+    }
+}
+
+/// Names one place where a pod can write data.
+fn written_data(spec: &Value, storage: &ServiceStorage) -> Option<String> {
+    let mut paths = written_paths(PodSpec::new(spec)).into_iter().map(|written| written.path);
+    let path = paths.find(|path| storage.host_paths.iter().any(|data| path.starts_with(data)));
+    let claim = written_claims(spec).into_iter().next();
+    claim.map(|claim| format!("the volume {claim}")).or_else(|| Some(path?.display().to_string()))
+}
+
+/// Returns the claims that a container of a pod mounts without `readOnly`.
+#[must_use]
+pub fn written_claims(spec: &Value) -> BTreeSet<&str> {
+    let spec = PodSpec::new(spec);
+    let mounts = spec.containers().flat_map(|container| container.volume_mounts());
+    let written: BTreeSet<_> = mounts.filter(|mount| !mount.read_only()).map(|mount| mount.name()).collect();
+    spec.volumes().filter(|volume| written.contains(&volume.name())).filter_map(|volume| volume.claim_name()).collect()
+}
+
+/// Makes a pod without a health check wait for its port, so that it gets no request before it listens.
+pub(super) fn await_port(pod: &mut Pod, port: u16) {
+    if PodSpec::new(&pod.spec).containers().all(|container| container.readiness_probe().is_none()) {
+        let probe = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": UNLIMITED_FAILURES});
+        pod.spec["containers"][0]["startupProbe"] = probe;
+    }
+}
+
+/// Lets the cluster undo a failed update if the project has no data. Otherwise the new version of any service may have
+/// migrated it, and only the user knows whether the old one still can run.
+pub(super) fn roll_back_without_data(context: &Context<'_>, groups: &[Group<'_>], services: &mut [Service]) {
+    // Those of other files and profiles count too.
+    let mut claims = context.site.cluster.iter().flat_map(|cluster| cluster.claims.values());
+    let has_claim = claims.any(|claim| claim.is_own && !matches!(claim.role, Some(ClaimRole::Home | ClaimRole::Pin)));
+    let writes = |it: &Service| written_data(&it.workload.object["spec"]["template"]["spec"], &it.storage).is_some();
+    if has_claim || services.iter().any(writes) {
+        return;
+    }
+    for (service, group) in services.iter_mut().zip(groups) {
+        let has_choice = group.node().at(&["deploy", "update_config", "failure_action"]).is_some();
+        if service.workload.object["kind"] == "Deployment" && !has_choice {
+            service.workload.object["metadata"]["annotations"][AUTO_ROLLBACK] = json!("true");
+        }
+    }
+}
+
+/// Returns the claims of the volumes and directories in `x-quorate.no-data-copy`.
+pub(super) fn uncopied_claims(
+    context: &mut Context<'_>,
+    services: &[Service],
+    volumes: &[Resource],
+) -> Result<BTreeSet<String>> {
+    let root = context.root;
+    let Some(extension) = root.get("x-quorate") else { return Ok(BTreeSet::new()) };
+    let mut uncopied = BTreeSet::new();
+    for node in extension.items_of("no-data-copy")? {
+        let given = node.text()?;
+        let path =
+            given.starts_with(['.', '/', '~']).then(|| file_mount::local_path(context, given, node)).transpose()?;
+        if path.is_none() && root.definition("volumes", given).is_none() {
+            return Err(node.report(format!("volume `{given}` is not defined under the top-level `volumes`")));
+        }
+        let is_below = |directory: &Path| path.as_ref().is_some_and(|path| directory.starts_with(path));
+        for mount in services.iter().flat_map(|service| &service.claims) {
+            let is_named = match &mount.origin {
+                ClaimOrigin::Named { key, .. } => key == given,
+                ClaimOrigin::External { engine_name } => engine_name == given,
+                ClaimOrigin::Bind { directory } => is_below(directory),
+                ClaimOrigin::Nfs | ClaimOrigin::Anonymous { .. } => false,
+            };
+            uncopied.extend(is_named.then(|| mount.claim.clone()));
+        }
+        for metadata in volumes.iter().map(|volume| &volume.object["metadata"]) {
+            let is_named = metadata["annotations"][HOST_PATH].as_str().is_some_and(|it| is_below(Path::new(it)));
+            uncopied.extend(metadata["name"].as_str().filter(|_| is_named).map(str::to_owned));
+        }
+    }
+    Ok(uncopied)
+}

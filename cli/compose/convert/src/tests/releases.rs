@@ -1,0 +1,74 @@
+//! Tests of domains, of the order of an update, and of what a failed one leads to.
+
+use super::*;
+
+const DOMAIN: &str = "restart: always\nx-quorate: {domain: Shop.Example.com, port: 80}";
+
+fn strategy(keys: &str) -> (String, Option<String>) {
+    let project = project(&format!("{}volumes: {{db: {{}}}}\n", web(&format!("{DOMAIN}\n{keys}"))));
+    let kind = workload(&project, "web")["spec"]["strategy"]["type"].as_str().unwrap().to_owned();
+    (kind, project.services[0].update_order.stops_first_because.clone())
+}
+
+#[test]
+fn service_with_a_domain_starts_first_unless_two_pods_would_collide() {
+    for keys in ["", "volumes: ['db:/db:ro']", "ports: ['8080:80']"] {
+        assert_eq!(strategy(keys), ("RollingUpdate".to_owned(), None), "{keys}");
+    }
+    let obstacles = [
+        ("volumes: ['db:/db']", "writes to the volume db"),
+        ("container_name: shop", "container_name"),
+        ("devices: ['/dev/ttyUSB0:/dev/ttyUSB0']", "device"),
+        ("ports: ['127.0.0.1:8080:80']", "host port"),
+    ];
+    for (keys, cause) in obstacles {
+        let (kind, because) = strategy(keys);
+        assert!(kind == "Recreate" && because.as_ref().is_some_and(|it| it.contains(cause)), "{keys}: {because:?}");
+    }
+    assert_eq!(strategy("deploy: {update_config: {order: stop-first}}").0, "Recreate");
+    assert_eq!(container(&project(&web(DOMAIN)))["startupProbe"]["tcpSocket"]["port"], 80);
+}
+
+#[test]
+fn domain_takes_the_only_port_and_names_what_is_wrong() {
+    let inferred = project(&web("expose: [3000]\nx-quorate: {domain: Shop.Example.com.}"));
+    let ingress = inferred.resources().find(|it| it.object["kind"] == "Ingress").unwrap();
+    let rule = &ingress.object["spec"]["rules"][0];
+    assert_eq!(rule["host"], "shop.example.com");
+    assert_eq!(rule["http"]["paths"][0]["backend"]["service"]["port"]["number"], 3000);
+
+    assert!(error(&web("expose: [80, 443]\nx-quorate: {domain: a.example.com}")).contains("several ports"));
+    assert!(error(&web("x-quorate: {domain: 'https://a.example.com', port: 80}")).contains("DNS name"));
+    let unset = project(&web("x-quorate: {domain: '${EMPTY}', port: 80}"));
+    assert!(unset.resources().all(|it| it.object["kind"] != "Ingress"));
+}
+
+#[test]
+fn cluster_rolls_back_only_a_project_without_data_or_on_request() {
+    let rolls_back = |keys: &str, others: &str| {
+        let project = project(&format!("{}{others}volumes: {{db: {{}}}}\n", web(&format!("restart: always\n{keys}"))));
+        workload(&project, "web")["metadata"]["annotations"]["quorate.dev/auto-rollback"] == "true"
+    };
+    let database = "  db: {image: db, volumes: ['db:/db']}\n";
+    assert!(rolls_back("", ""));
+    assert!(!rolls_back("", database));
+    assert!(!rolls_back("deploy: {update_config: {failure_action: pause}}", ""));
+    assert!(rolls_back("deploy: {update_config: {failure_action: rollback}}", database));
+}
+
+#[test]
+fn volume_opts_out_of_the_copy_by_its_name() {
+    let file = |name: &str| {
+        format!("{}volumes: {{media: {{}}}}\nx-quorate: {{no-data-copy: [{name}]}}\n", web("volumes: ['media:/media']"))
+    };
+    assert_eq!(Vec::from_iter(project(&file("media")).storage.uncopied), ["media"]);
+    assert!(error(&file("medai")).contains("`medai` is not defined"));
+}
+
+#[test]
+fn interpolated_password_is_only_in_a_secret() {
+    let text = web("environment: {URL: 'db://app:${DB_PASSWORD}@db'}\ncommand: [serve, '--password=${DB_PASSWORD}']");
+    let project = convert_files(&options(), &[("compose.yaml", &text), (".env", "DB_PASSWORD=hunter2")]).unwrap();
+    assert!(find(&project, "Secret", "web-variables").is_some());
+    assert!(project.resources().all(|it| !it.object.to_string().contains("hunter2")));
+}
