@@ -7,6 +7,7 @@ mod containers;
 mod data;
 mod inspect;
 mod lifecycle;
+mod release;
 mod up;
 mod views;
 
@@ -25,6 +26,7 @@ pub use self::{
     lifecycle::{
         ComposeDown, ComposeKill, ComposePause, ComposeRemove, ComposeRestart, ComposeStart, ComposeStop, RemovedImages,
     },
+    release::{ComposeHistory, ComposeRollback, DataCopyFlag},
     up::{ComposeBuild, ComposeCreate, ComposePull, ComposeScale, ComposeUp, PullFlag, Scale},
     views::{ComposeImages, ComposeStats, ComposeTop, ComposeVolumes},
 };
@@ -128,6 +130,10 @@ pub enum ComposeCommand {
     Create(ComposeCreate),
     /// Set the number of pods of services until the next `up`
     Scale(ComposeScale),
+    /// List the project's releases
+    History(ComposeHistory),
+    /// Return to an earlier release, with or without its data
+    Rollback(ComposeRollback),
     /// Delete the services, and keep their volumes
     Down(ComposeDown),
     /// Pull the images of the services, which the next `up` deploys
@@ -190,6 +196,8 @@ impl ComposeCommand {
         match self {
             Self::Up(ComposeUp { files, .. })
             | Self::Down(ComposeDown { files, .. })
+            | Self::History(ComposeHistory { files, .. })
+            | Self::Rollback(ComposeRollback { files, .. })
             | Self::Pull(ComposePull { files, .. })
             | Self::Build(ComposeBuild { files, .. })
             | Self::Stop(ComposeStop { files, .. })

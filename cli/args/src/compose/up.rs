@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::ComposeFiles;
+use super::{ComposeFiles, DataCopyFlag};
 use crate::values::seconds_or_duration;
 
 /// A policy that overrides the `pull_policy` of every service.
@@ -58,6 +58,9 @@ pub struct ComposeUp {
     /// Run a service even if another project, or another replica, runs it on the same data
     #[arg(long)]
     pub share_data: bool,
+    /// Copy the project's data first, so that `rollback --data` can return to it
+    #[arg(long, value_enum, value_name = "WHEN", default_value = "auto")]
+    pub data_copy: DataCopyFlag,
     /// Run this many pods of a service until the next `up`; may be repeated
     #[arg(long, value_name = "SERVICE=COUNT", value_parser = scale)]
     pub scale: Vec<Scale>,

@@ -12,7 +12,7 @@ use quorate_client::{
     session::{Filter, Session},
     volumes,
 };
-use quorate_objects::{capability::Capability, kinds::NODES, object::Object};
+use quorate_objects::{capability::Capability, compose::release, kinds::NODES, object::Object};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
@@ -36,6 +36,11 @@ pub(super) async fn list(session: &Session<'_>, claim: Option<&str>) -> Result<V
         Err(error) if claim.is_some() => Err(Box::pin(claims::with_suggestion(session, error, claim.as_slice())).await),
         listed => listed,
     }
+}
+
+/// Returns the ID of the Compose release that ran on the volumes of a backup.
+pub(super) fn release_of(backup: &BackupSnapshot) -> Option<&str> {
+    backup.volumes.iter().find_map(|volume| Some(volume.release.as_ref()?.id.as_str()))
 }
 
 /// The view from which the origin of a backup is described.
@@ -96,10 +101,15 @@ impl<'a> Origins<'a> {
         now: Timestamp,
         out: &mut dyn Write,
     ) -> io::Result<()> {
+        let has_releases = backups.iter().any(|backup| release_of(backup).is_some());
         let rows = backups.iter().map(|backup| {
             let claims: Vec<&str> = backup.volumes.iter().map(|volume| volume.claim.as_str()).collect();
-            let trigger = if backup.is_scheduled { "schedule" } else { "manual" };
-            vec![
+            let trigger = match backup {
+                BackupSnapshot { is_scheduled: true, .. } => "schedule",
+                BackupSnapshot { is_before_release: true, .. } => "release",
+                _ => "manual",
+            };
+            let mut row = vec![
                 short_backup_id(&backup.id).to_owned(),
                 format::timestamp(backup.time),
                 format::age(backup.time, now),
@@ -107,9 +117,16 @@ impl<'a> Origins<'a> {
                 claims.join(","),
                 format::backup_size(backup.bytes),
                 self.origin(backup),
-            ]
+            ];
+            let number = release_of(backup).and_then(release::number_of);
+            row.extend(
+                has_releases.then(|| number.map_or_else(|| format::NONE.to_owned(), |number| number.to_string())),
+            );
+            row
         });
-        output::table(&["ID", "TIME", "AGE", "TRIGGER", "CLAIMS", "SIZE", "ORIGIN"], rows, out)
+        let mut headings = vec!["ID", "TIME", "AGE", "TRIGGER", "CLAIMS", "SIZE", "ORIGIN"];
+        headings.extend(has_releases.then_some("RELEASE"));
+        output::table(&headings, rows, out)
     }
 
     /// Returns the newest few backups of each origin among those with these IDs, oldest first.
@@ -155,12 +172,10 @@ pub(super) fn selection_error(what: &str, error: &SelectError, namespace: &str) 
 }
 
 /// Asks a question, and fails under `what` unless the answer is yes.
-pub(super) fn confirm(
-    session: &mut Session<'_>,
-    question: &str,
-    what: &str,
-    stdin: &mut dyn Read,
-) -> Result<(), CliError> {
+///
+/// # Errors
+/// Fails without a confirmation.
+pub fn confirm(session: &mut Session<'_>, question: &str, what: &str, stdin: &mut dyn Read) -> Result<(), CliError> {
     if ask(question, &mut BufReader::new(stdin), &mut session.console)? {
         return Ok(());
     }

@@ -237,7 +237,7 @@ impl OperationFollower {
     }
 }
 
-async fn reread(client: &Client, status: &OperationStatus) -> Result<OperationStatus, ApiError> {
+pub(super) async fn reread(client: &Client, status: &OperationStatus) -> Result<OperationStatus, ApiError> {
     let what = "failed to read the operation";
     let request = VolumeRequest::Operations { namespace: status.namespace.clone(), id: Some(status.id.clone()) };
     let mut found: Vec<OperationStatus> = volumes::request(client, request, what).await?;

@@ -119,6 +119,7 @@ pub(super) fn verb(operation: &OperationStatus) -> String {
     match operation.action.as_str() {
         "Backup" | "SiteBackup" => "back up".to_owned(),
         "Restore" if operation.undoes.is_some() => "undo the restore of".to_owned(),
+        "Checkpoint" => "copy".to_owned(),
         "TestRestore" => "test the restore of".to_owned(),
         "DeleteBackup" => "delete".to_owned(),
         action => action.to_lowercase(),
@@ -133,9 +134,11 @@ pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
         ("Move", _) => format!("{subject} moved to node/{}", operation.target_node.as_deref().unwrap_or(NONE)),
         ("Backup", Some(millis @ 1..)) => format!("{subject} backed up as snapshot {snapshot}, frozen for {millis} ms"),
         ("Backup" | "SiteBackup", _) => format!("{subject} backed up as snapshot {snapshot}"),
+        ("Checkpoint", _) => format!("{subject} copied on node/{}", operation.node.as_deref().unwrap_or(NONE)),
         ("Migrate", _) => format!("{subject} migrated to a replicated volume"),
         ("Restore", _) => match &operation.undoes {
             Some(undone) => format!("{subject} reverted to the data from before restore {undone}"),
+            None if operation.snapshot.is_none() => format!("{subject} restored from the copy on its node"),
             None => format!("{subject} restored from snapshot {snapshot}"),
         },
         ("Verify", _) => format!("{subject} verified"),

@@ -3,25 +3,31 @@
 //! They read the project from the cluster, so they need none of its files.
 
 mod backup;
+pub mod release_copy;
 mod relocation;
 mod restoration;
 
 use std::{collections::BTreeMap, io};
 
-use quorate_client::session::{Filter, Session};
+use quorate_client::{
+    session::{Filter, Session},
+    volumes,
+};
 use quorate_objects::{
     compose::{HOME_CLAIM, PIN_CLAIM, PROJECT_LABEL, is_pin_claim},
-    kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
+    kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
     pod::container_options::{PodDefinition, PodOptions},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::VolumeSummary,
+    rpc::volume::{VolumeRequest, VolumeSummary},
 };
 use quorate_storage::in_place::InPlace;
+use serde_json::Value;
 
-pub use self::{backup::back_up, relocation::move_project, restoration::restore};
+pub use self::{backup::back_up, relocation::move_project, restoration::Restoration};
+pub use super::backups::confirm;
 use super::{bind_mounts, claims};
 use crate::compose_state::inventory::{self, WORKLOAD_KINDS};
 
@@ -145,6 +151,24 @@ fn by_node<'a>(volumes: impl IntoIterator<Item = &'a VolumeSummary>) -> BTreeMap
 /// Removes the optional kind from the name of a node.
 fn node_name(argument: &str) -> &str {
     argument.strip_prefix("node/").unwrap_or(argument)
+}
+
+/// Lists the nodes for a user who may see them, or may choose the node of a volume.
+async fn list_nodes(session: &Session<'_>) -> Result<Vec<Object>, ApiError> {
+    let refusal = match session.list(&NODES, &Filter::default()).await {
+        Err(error) if error.reason == Reason::Forbidden => error,
+        listed => return listed,
+    };
+    let what = "failed to list the nodes";
+    match volumes::request::<Vec<Value>>(&session.client, VolumeRequest::Nodes, what).await {
+        // A node before release 0.5 cannot decode the request.
+        Err(error) if error.reason == Reason::BadRequest => Err(refusal),
+        Err(error) => Err(error),
+        Ok(nodes) => {
+            let decoded: Result<Vec<Object>, _> = nodes.into_iter().map(Object::from_value).collect();
+            decoded.map_err(|error| ApiError::new(Reason::Internal, what, error.to_string()))
+        }
+    }
 }
 
 #[cfg(test)]

@@ -140,7 +140,8 @@ pub(super) async fn start(
     let verb = match intent {
         Intent::Move { .. } => "move",
         Intent::Backup => "back up",
-        Intent::Restore { .. } | Intent::RestoreOn { .. } => "restore",
+        Intent::Checkpoint { .. } => "copy",
+        Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::RestoreCheckpoint { .. } => "restore",
         Intent::Migrate { .. } => "migrate",
         Intent::Undo { .. } => "undo the restore of",
         Intent::TestRestore { .. } => "test the restore of",

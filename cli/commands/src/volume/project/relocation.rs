@@ -4,11 +4,8 @@
 //! start after the move.
 
 use quorate_args::compose::ComposeMove;
-use quorate_client::{
-    error::CliError,
-    session::{Filter, Session},
-};
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_client::{error::CliError, session::Session};
+use quorate_objects::object::Object;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{Intent, MAX_VOLUMES, VolumeSummary},
@@ -33,7 +30,10 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
     let node = node_name(&arguments.node);
     let what = format!("failed to move project {name} to node/{node}");
     let project = Box::pin(Project::load_existing(session, name, &what)).await?;
-    let nodes = session.list(&NODES, &Filter::default()).await?;
+    let nodes = super::list_nodes(session).await.map_err(|error| match error.reason {
+        Reason::Forbidden => error.hint("only an administrator may choose the node of a volume"),
+        _ => error,
+    })?;
     let Some(target) = nodes.iter().find(|listed| listed.name() == node) else {
         let error = ApiError::new(Reason::NotFound, what, "the cluster has no such node");
         return Err(error.hint("`quorate nodes` lists them").into());

@@ -10,11 +10,7 @@ use std::io::Read;
 
 use quorate_args::compose::ComposeRestore;
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
-use quorate_objects::{
-    capability::Capability,
-    kinds::{NAMESPACES, NODES},
-    object::Object,
-};
+use quorate_objects::{capability::Capability, kinds::NAMESPACES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
@@ -27,13 +23,10 @@ use serde_json::json;
 
 use self::plan::{Plan, Situation};
 use super::{Project, by_node, node_name};
-use crate::{
-    compose_state::observed_storage::list_if_allowed,
-    volume::{
-        backups, format,
-        namespace_restore::{refusals, restore_objects},
-        restore::{keeps_replaced_data, name_claims, replace},
-    },
+use crate::volume::{
+    backups, format,
+    namespace_restore::{refusals, restore_objects},
+    restore::{keeps_replaced_data, name_claims, replace},
 };
 
 /// The backups from which a project is restored.
@@ -50,67 +43,134 @@ struct Sources {
     scope: Option<String>,
 }
 
-/// Restores a project in the session's namespace. One of which nothing is left comes back on `local_node` by default.
-///
-/// # Errors
-/// Fails unless it is clear which backup is meant, without a confirmation, or if a part is not restored.
-pub async fn restore(
-    session: &mut Session<'_>,
-    name: &str,
-    arguments: &ComposeRestore,
-    local_node: Option<&str>,
-    stdin: &mut dyn Read,
-) -> Result<(), CliError> {
-    let what = format!("failed to restore project {name}");
-    let project = Box::pin(Project::load(session, name)).await?;
-    let nodes = list_if_allowed(session, &NODES).await?;
-    let can_limit = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::ProjectRestore));
-    let scope = can_limit.then_some(name);
-    let sources = Box::pin(Sources::read(session, &project, scope, arguments.snapshot.as_deref(), &what)).await?;
-    // Only an administrator may choose a node.
-    let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
-    let node = arguments.node.as_deref().map(node_name).or(default_node);
-    let plan = Plan::new(&Situation {
-        project: &project,
-        sources: &sources,
-        nodes: &nodes,
-        node,
-        is_point_in_time: arguments.snapshot.is_some() && sources.named.is_none(),
-        namespace: session.namespace(),
-        now: session.clock.wall().as_second(),
-        what: &what,
-    })?;
-    print_plan(session, &project, &sources, &plan)?;
-    if let Some(target) = nodes.iter().find(|listed| Some(listed.name()) == node) {
-        warn_of_obstacles(session, &project, target)?;
-    }
-    if !arguments.yes {
-        let place = node.map(|node| format!(" on node/{node}")).unwrap_or_default();
-        let question =
-            format!("Stop project {name}, and replace its volumes, bind mounts and files{place} with these?");
-        backups::confirm(session, &question, &what, stdin)?;
+/// The restore of a project in the session's namespace, in the steps between which its release can change.
+pub struct Restoration<'a> {
+    name: &'a str,
+    arguments: &'a ComposeRestore,
+    /// The summary of the errors.
+    what: String,
+    project: Project,
+    sources: Sources,
+    plan: Plan,
+    node: Option<String>,
+    /// The objects that were refused.
+    errors: Vec<ApiError>,
+}
+
+impl<'a> Restoration<'a> {
+    /// Chooses the backups and prints them. A project of which nothing is left comes back on `local_node` by default.
+    ///
+    /// # Errors
+    /// Fails unless it is clear which backup is meant.
+    pub async fn plan(
+        session: &mut Session<'_>,
+        name: &'a str,
+        arguments: &'a ComposeRestore,
+        local_node: Option<&str>,
+    ) -> Result<Self, CliError> {
+        let what = format!("failed to restore project {name}");
+        let project = Box::pin(Project::load(session, name)).await?;
+        let nodes = match super::list_nodes(session).await {
+            Err(error) if error.reason == Reason::Forbidden => Vec::new(),
+            listed => listed?,
+        };
+        let can_limit = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::ProjectRestore));
+        let scope = can_limit.then_some(name);
+        let sources = Box::pin(Sources::read(session, &project, scope, arguments.snapshot.as_deref(), &what)).await?;
+        // Only an administrator may choose a node.
+        let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
+        let node = arguments.node.as_deref().map(node_name).or(default_node);
+        let plan = Plan::new(&Situation {
+            project: &project,
+            sources: &sources,
+            nodes: &nodes,
+            node,
+            is_point_in_time: arguments.snapshot.is_some() && sources.named.is_none(),
+            namespace: session.namespace(),
+            now: session.clock.wall().as_second(),
+            what: &what,
+        })?;
+        print_plan(session, &project, &sources, &plan)?;
+        if let Some(target) = nodes.iter().find(|listed| Some(listed.name()) == node) {
+            warn_of_obstacles(session, &project, target)?;
+        }
+        Ok(Self { name, arguments, what, project, sources, plan, node: node.map(str::to_owned), errors: Vec::new() })
     }
 
-    let mut errors = Box::pin(create_objects(session, &project, &sources, &plan, &what)).await?;
-    let is_undoable = Box::pin(keeps_replaced_data(session)).await?;
-    for (backup, claims) in &plan.restores {
-        let (snapshot, force) = (backup.clone(), arguments.force);
-        let intent = match node {
-            Some(node) => Intent::RestoreOn { snapshot, node: node.to_owned(), force },
-            None => Intent::Restore { snapshot: Some(snapshot), from: None, force },
+    /// Returns the ID of the release that has written the newest of the chosen backups. A release can run on older data,
+    /// which it migrates, but not on newer data.
+    #[must_use]
+    pub fn release(&self) -> Option<&str> {
+        let newest = self.sources.volumes.iter().rfind(|backup| self.plan.restores.contains_key(&backup.id))?;
+        let mut releases = newest.volumes.iter().filter_map(|volume| volume.release.as_ref());
+        releases.find(|release| release.project == self.name).map(|release| release.id.as_str())
+    }
+
+    /// Asks for a confirmation, and creates the objects that the cluster lacks. Their claims wait for their data.
+    ///
+    /// # Errors
+    /// Fails without a confirmation.
+    pub async fn begin(&mut self, session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), CliError> {
+        if !self.arguments.yes {
+            let place = self.node.as_ref().map(|node| format!(" on node/{node}")).unwrap_or_default();
+            let question = format!(
+                "Stop project {}, and replace its volumes, bind mounts and files{place} with these?",
+                self.name
+            );
+            backups::confirm(session, &question, &self.what, stdin)?;
+        }
+        self.errors = Box::pin(create_objects(session, &self.project, &self.sources, &self.plan, &self.what)).await?;
+        Ok(())
+    }
+
+    /// Restores the data, and prints where it is. Returns the errors of the objects and claims that it had to omit.
+    ///
+    /// # Errors
+    /// Fails if a restore does.
+    pub async fn restore_data(self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
+        let Self { name, arguments, plan, node, mut errors, .. } = self;
+        let is_undoable = Box::pin(keeps_replaced_data(session)).await?;
+        for (backup, claims) in &plan.restores {
+            let (snapshot, force) = (backup.clone(), arguments.force);
+            let intent = match node.clone() {
+                Some(node) => Intent::RestoreOn { snapshot, node, force },
+                None => Intent::Restore { snapshot: Some(snapshot), from: None, force },
+            };
+            let mut undoable = claims.clone();
+            undoable.retain(|claim| is_undoable && plan.replaced.contains(claim));
+            Box::pin(replace(session, claims, &intent, &undoable, arguments.wait)).await?;
+        }
+        errors.extend(plan.unrestorable);
+        if arguments.wait.no_wait || !errors.is_empty() {
+            return Ok(errors);
+        }
+        let restored: Vec<String> = plan.restores.into_values().flatten().collect();
+        let is_undoable = is_undoable && restored.iter().all(|claim| plan.replaced.contains(claim));
+        let project = Box::pin(Project::load(session, name)).await?;
+        let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));
+        for (node, claims) in by_node(volumes) {
+            project.print_places(session, &claims, node.unwrap_or(format::NONE), is_undoable)?;
+        }
+        Ok(errors)
+    }
+
+    /// Says that a project is restored, and what follows. `runs` tells whether its services start by themselves.
+    ///
+    /// # Errors
+    /// Fails if the project cannot be read.
+    pub async fn print_result(session: &mut Session<'_>, name: &str, runs: bool) -> Result<(), CliError> {
+        let project = Box::pin(Project::load(session, name)).await?;
+        if runs && !project.workloads.is_empty() {
+            let next = "`quorate compose ps` shows its services as they start";
+            return Ok(writeln!(session.console.out, "Project {name} is restored. {next}.")?);
+        }
+        let home = project.directory_volume().and_then(|home| home.host_path.as_ref().zip(home.node.as_ref()));
+        let place = match home {
+            Some((directory, node)) => format!("in {directory} on node/{node}"),
+            None => "with its files".to_owned(),
         };
-        let mut undoable = claims.clone();
-        undoable.retain(|claim| is_undoable && plan.replaced.contains(claim));
-        Box::pin(replace(session, claims, &intent, &undoable, arguments.wait)).await?;
+        Ok(writeln!(session.console.out, "The data of project {name} is restored. Run `quorate compose up` {place}.")?)
     }
-    errors.extend(plan.unrestorable);
-    CliError::if_any(errors)?;
-    if arguments.wait.no_wait {
-        return Ok(());
-    }
-    let restored: Vec<String> = plan.restores.into_values().flatten().collect();
-    let is_undoable = is_undoable && restored.iter().all(|claim| plan.replaced.contains(claim));
-    Box::pin(print_result(session, name, &restored, is_undoable)).await
 }
 
 impl Sources {
@@ -206,7 +266,8 @@ async fn create_objects(
         let objects =
             restore_objects(session, sources.scope.as_deref(), Some(planned.snapshot.clone()), false, what).await?;
         writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
-        if !objects.created.is_empty() {
+        // Later releases restore them.
+        if !objects.created.is_empty() && sources.scope.is_none() {
             let remedy = "if the cluster lacks one, run `quorate compose up --build`, or load it";
             writeln!(session.console.err, "note: built and loaded images are not restored; {remedy}")?;
         }
@@ -223,27 +284,4 @@ async fn create_objects(
         session.create(&json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata})).await?;
     }
     Ok(Vec::new())
-}
-
-async fn print_result(
-    session: &mut Session<'_>,
-    name: &str,
-    restored: &[String],
-    is_undoable: bool,
-) -> Result<(), CliError> {
-    let project = Box::pin(Project::load(session, name)).await?;
-    let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));
-    for (node, claims) in by_node(volumes) {
-        project.print_places(session, &claims, node.unwrap_or(format::NONE), is_undoable)?;
-    }
-    if !project.workloads.is_empty() {
-        let next = "`quorate compose ps` shows its services as they start";
-        return Ok(writeln!(session.console.out, "Project {name} is restored. {next}.")?);
-    }
-    let home = project.directory_volume().and_then(|home| home.host_path.as_ref().zip(home.node.as_ref()));
-    let place = match home {
-        Some((directory, node)) => format!("in {directory} on node/{node}"),
-        None => "with its files".to_owned(),
-    };
-    Ok(writeln!(session.console.out, "The data of project {name} is restored. Run `quorate compose up` {place}.")?)
 }

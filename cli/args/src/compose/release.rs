@@ -1,0 +1,50 @@
+//! Arguments of the Compose commands that list a project's releases and return to one.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use super::{ComposeFiles, ListFormat};
+use crate::values::seconds_or_duration;
+
+/// When a release copies the project's data first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+pub enum DataCopyFlag {
+    /// Before an image or a command changes, for at most a minute
+    #[default]
+    Auto,
+    /// Before any change, however long it takes
+    Always,
+    /// Make no copy
+    Never,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposeHistory {
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    /// Print a table or JSON
+    #[arg(long, value_enum, default_value = "table")]
+    pub format: ListFormat,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposeRollback {
+    /// Number of the release, as shown by `quorate compose history` [default: the last good one before this one]
+    #[arg(value_name = "RELEASE")]
+    pub release: Option<u32>,
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    /// Also return to the data that the release had last, and give up all writes since
+    #[arg(long)]
+    pub data: bool,
+    /// Copy the project's data first
+    #[arg(long, value_enum, value_name = "WHEN", default_value = "auto", conflicts_with = "data")]
+    pub data_copy: DataCopyFlag,
+    /// Replace the current data without asking
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Wait at most this long for the services: 30s, 5m
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = seconds_or_duration)]
+    pub wait_timeout: Duration,
+}
