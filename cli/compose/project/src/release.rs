@@ -1,0 +1,249 @@
+//! The history of a project's releases: reading it, adding one, and forgetting the oldest.
+//!
+//! Invariant: a release is recorded, and its claims name it, before any of its pods can see the data.
+
+mod contents;
+pub(crate) mod copy;
+mod store;
+
+use std::{collections::BTreeSet, ops::Range};
+
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+};
+use quorate_commands::{compose_state::inventory, image, volume::project::release_copy};
+use quorate_compose::RECORD_LABEL;
+use quorate_objects::{
+    compose::release::{CopyKind, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS},
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::{Propagation, image::ImageAction},
+};
+use quorate_storage::volume_backup;
+use serde_json::json;
+
+pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
+use crate::site;
+
+/// The number of releases in the history.
+const HISTORY_LENGTH: usize = 10;
+
+/// Every this many releases, the backup target is asked which of the archived ones it still names.
+const ARCHIVE_CHECK_INTERVAL: u32 = 5;
+
+/// The releases of a project in the session's namespace.
+pub(crate) struct History {
+    pub(crate) project: String,
+    /// Oldest first, with the archived ones.
+    pub(crate) releases: Vec<Release>,
+    /// Whether the cluster can copy data and keep loaded images.
+    pub(crate) is_supported: bool,
+    user: String,
+}
+
+impl History {
+    pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
+        let summary = site::node_summary(session).await?.unwrap_or_default();
+        let releases = list(session, &format!("{RECORD_LABEL}={project},{RELEASE}")).await?;
+        Ok(Self { project: project.to_owned(), releases, is_supported: summary.supports_releases, user: summary.user })
+    }
+
+    pub(crate) fn current(&self) -> Option<&Release> {
+        self.releases.last()
+    }
+
+    pub(crate) fn next_number(&self) -> u32 {
+        self.current().map_or(1, |current| current.number.saturating_add(1))
+    }
+
+    pub(crate) async fn contents(&self, session: &Session<'_>, release: &Release) -> Result<Contents, ApiError> {
+        store::read(session, &self.project, release).await
+    }
+
+    /// Returns the contents of the current release. One that cannot be read must not block the next one.
+    pub(crate) async fn current_contents(&self, session: &mut Session<'_>) -> Result<Option<Contents>, CliError> {
+        let Some(current) = self.current() else { return Ok(None) };
+        match self.contents(session, current).await {
+            Err(error) if matches!(error.reason, Reason::NotFound | Reason::Invalid) => {
+                session.warn(&[format!("{}: {}", error.what, error.because)])?;
+                Ok(None)
+            }
+            read => Ok(Some(read?)),
+        }
+    }
+
+    /// Records the next release. `draft` has its source, its outcome so far and its copy of the data.
+    pub(crate) async fn add(
+        &mut self,
+        session: &Session<'_>,
+        contents: &Contents,
+        draft: Release,
+    ) -> Result<(), ApiError> {
+        let number = self.next_number();
+        let random = session.client.request_id().to_string();
+        let release = Release {
+            id: format!("{number}-{}", &random[..8]),
+            number,
+            time: session.clock.wall().as_second(),
+            author: if draft.source == Source::Found { String::new() } else { self.user.clone() },
+            images: contents.images(),
+            retained_images: contents.retained_images(),
+            ..draft
+        };
+
+        let mut summary = store::manifest(session, "ConfigMap", &self.project, &release);
+        summary["data"] = json!({SUMMARY_KEY: json!(release).to_string()});
+        let written = async {
+            store::write(session, &self.project, &release, contents).await?;
+            session.create(&summary).await
+        };
+        if let Err(error) = written.await {
+            // What a quota has let through would take the place of the project's own Secrets.
+            if error.reason == Reason::Forbidden {
+                match store::remove_unused(session, &self.project, &self.releases, &[release]).await {
+                    Err(other) if other.reason != Reason::Forbidden => return Err(other),
+                    _ => {}
+                }
+            }
+            return Err(error);
+        }
+        self.releases.push(release);
+        Ok(())
+    }
+
+    /// Makes the project's claims name the current release, which their next backups then record.
+    pub(crate) async fn mark_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
+        self.mark_claims_with(session, self.current().map(|current| current.id.as_str())).await
+    }
+
+    pub(crate) async fn mark_claims_with(&self, session: &Session<'_>, id: Option<&str>) -> Result<(), ApiError> {
+        for claim in inventory::list(session, &self.project, &[&PERSISTENTVOLUMECLAIMS]).await? {
+            if claim.annotation(RELEASE) != id && !claim.is_terminating() {
+                let patch = json!({"metadata": {"annotations": {RELEASE: id}}});
+                session.patch(&PERSISTENTVOLUMECLAIMS, claim.name(), &patch, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Records how the deployment of the current release has ended.
+    pub(crate) async fn end(
+        &mut self,
+        session: &Session<'_>,
+        outcome: Outcome,
+        cause: Option<String>,
+    ) -> Result<(), ApiError> {
+        let Some(current) = self.releases.last_mut() else { return Ok(()) };
+        // A repeated `up` has not waited, or has met a later fault, which is not the release's.
+        if current.outcome == Outcome::Ready || (current.outcome, &current.cause) == (outcome, &cause) {
+            return Ok(());
+        }
+        current.outcome = outcome;
+        current.cause = cause;
+        update(session, &self.project, current).await
+    }
+
+    /// Removes the current release, none of whose objects was written.
+    pub(crate) async fn discard_current(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        let discarded = Vec::from_iter(self.releases.pop());
+        self.mark_claims(session).await?;
+        self.delete(session, &discarded).await
+    }
+
+    /// Archives the releases that leave the history, and deletes those that no backup names.
+    pub(crate) async fn forget_oldest(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        let count = self.releases.len().saturating_sub(HISTORY_LENGTH);
+        let needed = needed_for_rollback(&self.releases);
+        let mut has_changed = false;
+        for (index, release) in self.releases.iter_mut().enumerate().take(count) {
+            if !release.is_archived && !needed.contains(&index) {
+                release.is_archived = true;
+                update(session, &self.project, release).await?;
+                has_changed = true;
+            }
+        }
+        if !has_changed {
+            return Ok(());
+        }
+        let claims = inventory::list(session, &self.project, &[&PERSISTENTVOLUMECLAIMS]).await?;
+        let mut parts = self.releases.iter().flat_map(|release| &release.data_before).flat_map(|copy| &copy.parts);
+        let has_backups = claims.iter().any(|claim| volume_backup::last_backup(claim).is_some())
+            || parts.any(|part| part.kind == CopyKind::Backup);
+        let named = match has_backups {
+            false => BTreeSet::new(),
+            // That takes seconds on a slow link.
+            true if self.next_number().is_multiple_of(ARCHIVE_CHECK_INTERVAL) => {
+                release_copy::backed_up_releases(session).await?
+            }
+            true => return Ok(()),
+        };
+        let unused: Vec<Release> =
+            self.releases.extract_if(.., |it| it.is_archived && !named.contains(&it.id)).collect();
+        self.delete(session, &unused).await
+    }
+
+    /// Deletes all releases.
+    pub(crate) async fn clear(mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        let all = std::mem::take(&mut self.releases);
+        self.delete(session, &all).await
+    }
+
+    /// Deletes releases that are no longer in [`Self::releases`], with the contents and images that only they have.
+    async fn delete(&self, session: &Session<'_>, releases: &[Release]) -> Result<(), ApiError> {
+        if releases.is_empty() {
+            return Ok(());
+        }
+        for release in releases {
+            let name = store::name(&self.project, release);
+            session.delete_if_exists(&CONFIGMAPS, &name, None, Propagation::Background).await?;
+        }
+        store::remove_unused(session, &self.project, &self.releases, releases).await?;
+
+        // Another project of the namespace may run the same image.
+        let remaining = list(session, RELEASE).await?;
+        let mut images: BTreeSet<&String> = releases.iter().flat_map(|release| &release.retained_images).collect();
+        images.retain(|image| remaining.iter().all(|release| !release.retained_images.contains(image)));
+        for name in images {
+            let action = ImageAction::Remove { request: session.client.request_id(), name: name.clone() };
+            match image::wait_for_result(&session.client, &image::in_namespace(session.namespace(), action), |_| {})
+                .await
+            {
+                Err(error) if error.reason == Reason::NotFound => {}
+                removed => drop(removed?),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the indexes from the last good release to the one with the copy of its data. A rollback needs them even
+/// after ten failures in a row.
+fn needed_for_rollback(releases: &[Release]) -> Range<usize> {
+    let Some(last_good) = releases.iter().rposition(Release::is_good) else { return 0..0 };
+    let holder = (last_good + 1..releases.len()).find(|index| releases[*index].data_before.is_some());
+    last_good..holder.unwrap_or(last_good) + 1
+}
+
+/// Lists the releases that a label selector matches, oldest first.
+async fn list(session: &Session<'_>, selector: &str) -> Result<Vec<Release>, ApiError> {
+    let mut releases = Vec::new();
+    for summary in session.list(&CONFIGMAPS, &Filter::labelled(selector)).await? {
+        let invalid = |error| {
+            let because = format!("configmap/{} is invalid: {error}", summary.name());
+            ApiError::new(Reason::Invalid, "failed to read the project's releases", because)
+                .hint("correct or delete it")
+        };
+        releases.extend(Release::read(&summary).transpose().map_err(invalid)?);
+    }
+    // A restore can bring back releases from before `down -v`, whose numbers have been used again.
+    releases.sort_by_key(|release| (release.number, release.time));
+    Ok(releases)
+}
+
+async fn update(session: &Session<'_>, project: &str, release: &Release) -> Result<(), ApiError> {
+    let patch = json!({"data": {SUMMARY_KEY: json!(release).to_string()}});
+    session.patch(&CONFIGMAPS, &store::name(project, release), &patch, false).await.map(drop)
+}

@@ -1,0 +1,275 @@
+//! The contents of a release: everything that deploys it again without its files (pure).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_commands::compose_state::inventory::{ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
+use quorate_compose::{
+    Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service, ServiceStorage,
+    Sources, UpdateOrder, VARIABLES_SUFFIX, dns_label, written_claims,
+};
+use quorate_objects::{accessors::PodSpec, host_paths::written_paths, kinds::Kind, object::Object, pod::run_state};
+use quorate_proto::error::{ApiError, Reason};
+use quorate_schema::patch::LAST_APPLIED;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{definitions::Definitions, renew, write};
+
+/// The services of a release and their files. It is a stored format, so fields can only be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Contents {
+    /// Each follows its dependencies.
+    pub(crate) services: Vec<ReleasedService>,
+    /// The claims that opt out of the copy before a release.
+    pub(crate) uncopied: BTreeSet<String>,
+    /// `None` for a release that no `up` has made.
+    pub(crate) sources: Option<Sources>,
+}
+
+/// A [`Service`] as it is deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct ReleasedService {
+    pub(crate) name: String,
+    resources: Vec<Value>,
+    pub(crate) workload: Value,
+    dependencies: Vec<Dependency>,
+    update_order: UpdateOrder,
+    /// Its images that are loaded, whose names can come to mean others.
+    pub(crate) loaded: Vec<LoadedName>,
+}
+
+/// The images that were loaded under a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct LoadedName {
+    /// The name as the template has it.
+    pub(crate) name: String,
+    /// One for each architecture.
+    pub(crate) ids: Vec<String>,
+    /// The name that keeps these IDs, unless the cluster cannot do that.
+    pub(crate) retained_as: Option<String>,
+}
+
+impl Contents {
+    /// Describes the services that run, from the manifests that the cluster has on record. `objects` are the project's.
+    pub(crate) fn of_deployed(objects: &[Object], definitions: &Definitions) -> Self {
+        let own = objects.iter().filter(|object| !object.is_owned() && object.label(ONE_OFF_LABEL).is_none());
+        let (workloads, others): (Vec<&Object>, Vec<&Object>) =
+            own.partition(|object| WORKLOAD_KINDS.iter().any(|kind| kind.kind == object.kind()));
+        let describe = |workload: &Object| {
+            let name = service_of(workload)?;
+            let inputs = workload.as_workload().pod_annotations_json().and_then(|all| all[renew::INPUTS].as_str());
+            let inputs = inputs.unwrap_or_default().split(' ');
+            let ids: Vec<String> = inputs.filter(|input| input.starts_with("sha256:")).map(str::to_owned).collect();
+            // Among several containers, the names are unknown. The same template still finds its pinned images.
+            let image = match workload.as_workload().pod_spec().containers().as_json() {
+                [only] => only["image"].as_str().unwrap_or_default(),
+                _ => "",
+            };
+            let loaded = LoadedName { name: image.to_owned(), ids, retained_as: None };
+            let resources = others.iter().filter(|object| service_of(object) == Some(name));
+            Some(ReleasedService {
+                name: name.to_owned(),
+                resources: resources.filter_map(|object| manifest_of(object)).collect(),
+                workload: manifest_of(workload)?,
+                dependencies: definitions.dependencies(name),
+                update_order: UpdateOrder {
+                    is_single: workload.as_workload().strategy_type() == Some("Recreate"),
+                    stops_first_because: None,
+                },
+                loaded: if loaded.ids.is_empty() { Vec::new() } else { vec![loaded] },
+            })
+        };
+        Self { services: workloads.into_iter().filter_map(describe).collect(), ..Self::default() }
+    }
+
+    /// Fails if an object is of a kind that no Compose service has. Any editor of the namespace can write a release,
+    /// while an administrator may be the one who deploys it.
+    pub(crate) fn check_kinds(&self, number: u32) -> Result<(), ApiError> {
+        let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS].concat();
+        let is_allowed = |object: &&Value| {
+            let [api_version, kind] = ["apiVersion", "kind"].map(|key| object[key].as_str().unwrap_or_default());
+            Kind::from_type_meta(api_version, kind).is_some_and(|kind| kinds.contains(&kind))
+        };
+        let mut objects = self.services.iter().flat_map(|service| service.resources.iter().chain([&service.workload]));
+        let Some(other) = objects.find(|object| !is_allowed(object)) else { return Ok(()) };
+        let because =
+            format!("it has an object of kind {:.64}, which no Compose file creates", other["kind"].to_string());
+        let error = ApiError::new(Reason::Invalid, format!("failed to deploy release {number}"), because);
+        Err(error.hint("its Secret has been edited; run `quorate compose up` with the files"))
+    }
+
+    pub(crate) fn service(&self, name: &str) -> Option<&ReleasedService> {
+        self.services.iter().find(|service| service.name == name)
+    }
+
+    /// Returns whether both run the same services, in whatever order.
+    pub(crate) fn has_same_services(&self, other: &Self) -> bool {
+        let is_in_other = |own: &ReleasedService| other.service(&own.name).is_some_and(|it| it.is_same(own));
+        self.services.len() == other.services.len() && self.services.iter().all(is_in_other)
+    }
+
+    /// Returns whether a service can write to a claim or to a directory of its node.
+    pub(crate) fn writes_data(&self) -> bool {
+        self.services.iter().any(|service| {
+            let has_claims = written_claims(&service.workload["spec"]["template"]["spec"]).into_iter().next().is_some();
+            has_claims || !written_paths(service.pod_spec()).is_empty()
+        })
+    }
+
+    /// Returns the image of each container.
+    pub(super) fn images(&self) -> BTreeMap<String, String> {
+        let containers = self.services.iter().flat_map(|service| service.pod_spec().containers());
+        containers.filter_map(|it| Some((it.name()?.to_owned(), it.image()?.to_owned()))).collect()
+    }
+
+    pub(super) fn retained_images(&self) -> Vec<String> {
+        let loaded = self.services.iter().flat_map(|service| &service.loaded);
+        Vec::from_iter(loaded.filter_map(|image| image.retained_as.clone()).collect::<BTreeSet<_>>())
+    }
+
+    /// Gives each Secret with interpolated values of `project` a new name if they differ from this release's. The pods
+    /// that are replaced, and a rollback by the cluster, then keep the earlier values.
+    pub(crate) fn name_variables(&self, project: &mut Project, number: u32) {
+        for Service { name, resources, workload, .. } in &mut project.services {
+            let Some(earlier) = self.service(name) else { continue };
+            let containers = workload.object["spec"]["template"]["spec"]["containers"].as_array_mut();
+            for container in containers.into_iter().flatten() {
+                let base = dns_label(&format!("{}{VARIABLES_SUFFIX}", container["name"].as_str().unwrap_or_default()));
+                let is_named =
+                    |object: &Value, name: &str| object["kind"] == "Secret" && object["metadata"]["name"] == name;
+                let Some(secret) = resources.iter_mut().find(|it| is_named(&it.object, &base)) else { continue };
+                let Some(used) = earlier.variables_of(&container["name"]) else { continue };
+                let is_same =
+                    earlier.resources.iter().any(|it| is_named(it, used) && it["data"] == secret.object["data"]);
+                let new_name = if is_same { used.to_owned() } else { dns_label(&format!("{base}-{number}")) };
+                secret.object["metadata"]["name"] = json!(new_name);
+                let variables = container["env"].as_array_mut().into_iter().flatten();
+                for name in variables.filter_map(|variable| variable.pointer_mut(SECRET_NAME)) {
+                    *name = json!(new_name);
+                }
+            }
+        }
+    }
+
+    /// Returns the project that has these services, and no volumes to create.
+    pub(crate) fn to_project(&self, id: ProjectId, number: u32) -> Project {
+        let location = Location { file: format!("release {number}").into(), line: 1 };
+        let resource = |object: &Value| Resource { object: object.clone(), location: location.clone() };
+        let service = |released: &ReleasedService| Service {
+            name: released.name.clone(),
+            is_selected: true,
+            resources: released.resources.iter().map(resource).collect(),
+            workload: resource(&released.workload),
+            images: Vec::new(),
+            pull_policies: BTreeMap::new(),
+            builds: Vec::new(),
+            dependencies: released.dependencies.clone(),
+            claims: Vec::new(),
+            storage: ServiceStorage::default(),
+            update_order: released.update_order.clone(),
+            domains: Vec::new(),
+        };
+        Project {
+            engine_name: id.engine_name.clone(),
+            id,
+            is_named_by_file: true,
+            namespace: resource(&Value::Null),
+            volumes: Vec::new(),
+            storage: ProjectStorage::default(),
+            services: self.services.iter().map(service).collect(),
+            disabled: BTreeSet::new(),
+            warnings: Vec::new(),
+            manifest_warnings: Vec::new(),
+            sources: Sources::default(),
+        }
+    }
+}
+
+/// The place of a Secret's name in a container's variable.
+const SECRET_NAME: &str = "/valueFrom/secretKeyRef/name";
+
+impl ReleasedService {
+    pub(crate) fn new(service: &Service, loaded: Vec<LoadedName>) -> Self {
+        Self {
+            name: service.name.clone(),
+            resources: service.resources.iter().map(|resource| resource.object.clone()).collect(),
+            workload: service.workload.object.clone(),
+            dependencies: service.dependencies.clone(),
+            update_order: service.update_order.clone(),
+            loaded,
+        }
+    }
+
+    pub(crate) fn pod_spec(&self) -> PodSpec<'_> {
+        PodSpec::new(&self.workload["spec"]["template"]["spec"])
+    }
+
+    /// Returns the IDs of its loaded images, sorted.
+    pub(crate) fn loaded_ids(&self) -> Vec<String> {
+        let mut ids: Vec<String> = self.loaded.iter().flat_map(|image| image.ids.clone()).collect();
+        ids.sort();
+        ids
+    }
+
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.workload == other.workload && self.resources == other.resources && self.loaded_ids() == other.loaded_ids()
+    }
+
+    /// Returns whether both run the same commands in the same images.
+    pub(crate) fn runs_same_programs(&self, other: &Self) -> bool {
+        let programs = |service: &Self| -> Vec<[Value; 3]> {
+            let containers = service.pod_spec().containers().as_json().iter();
+            containers.map(|container| ["image", "command", "args"].map(|key| container[key].clone())).collect()
+        };
+        programs(self) == programs(other) && self.loaded_ids() == other.loaded_ids()
+    }
+
+    /// Returns the name of the Secret with a container's interpolated values.
+    fn variables_of(&self, container: &Value) -> Option<&str> {
+        let container = self.pod_spec().containers().as_json().iter().find(|it| it["name"] == *container)?;
+        container["env"].as_array()?.iter().find_map(|variable| variable.pointer(SECRET_NAME)?.as_str())
+    }
+}
+
+/// Returns the manifest from which an object was last written.
+fn manifest_of(stored: &Object) -> Option<Value> {
+    if !write::holds_data(stored) {
+        let mut manifest: Value = serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?;
+        // `create` writes its manifests as stopped.
+        if let Some(annotations) = manifest.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+            annotations.remove(run_state::STOPPED);
+        }
+        return Some(manifest);
+    }
+    let metadata = json!({"name": stored.name(), "namespace": stored.namespace(), "labels": stored.labels()});
+    let mut manifest = json!({"apiVersion": "v1", "kind": stored.kind(), "metadata": metadata});
+    for key in ["data", "binaryData"] {
+        if let Some(data) = stored.at(&[key]) {
+            manifest[key] = data.clone();
+        }
+    }
+    Some(manifest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn release_can_have_only_the_kinds_of_a_compose_service() {
+        let check = |api_version: &str, kind: &str| {
+            let service = ReleasedService {
+                resources: vec![json!({"apiVersion": api_version, "kind": kind})],
+                workload: json!({"apiVersion": "apps/v1", "kind": "Deployment"}),
+                ..ReleasedService::default()
+            };
+            Contents { services: vec![service], ..Contents::default() }.check_kinds(1)
+        };
+        check("v1", "Secret").unwrap();
+        check("rbac.authorization.k8s.io/v1", "RoleBinding").unwrap_err();
+        check("example.com/v1", "Service").unwrap_err();
+    }
+}

@@ -1,0 +1,176 @@
+//! The Secrets with the contents of releases.
+//!
+//! The contents are JSON with one value on each line. A release's own Secret has the short lines, and names a chunk for
+//! each long one, such as a file. A chunk is a Secret that is named by its digest, so releases share it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::{BASE64, HEXLOWER};
+use quorate_client::session::{Filter, Session};
+use quorate_compose::{RECORD_LABEL, dns_label};
+use quorate_objects::{
+    compose::release::{self, RELEASE, Release},
+    kinds::SECRETS,
+    object::Object,
+    secret::secret_value,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::Propagation,
+};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::contents::Contents;
+
+/// The key of both kinds of Secret.
+const KEY: &str = "contents";
+
+/// The length from which a line is shared.
+const LONG_LINE: usize = 16 << 10;
+
+/// Maximum size of a chunk, and of the text in a release's own Secret. Escaped and encoded, that stays below 1 MiB.
+const MAX_PART: usize = 256 << 10;
+
+/// A piece of the contents. It is a stored format.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Part {
+    Text(String),
+    /// The name of a Secret.
+    Chunk(String),
+}
+
+/// Returns the name of a release's ConfigMap and of its Secret.
+pub(super) fn name(project: &str, release: &Release) -> String {
+    dns_label(&format!("compose-release-{project}-{}", release.id))
+}
+
+/// Returns one of them without its data. They lack the project's label, so pruning and `down` keep them.
+pub(super) fn manifest(session: &Session<'_>, kind: &str, project: &str, release: &Release) -> Value {
+    let labels = json!({RECORD_LABEL: project, RELEASE: release.id});
+    let metadata = json!({"name": name(project, release), "namespace": session.namespace(), "labels": labels});
+    json!({"apiVersion": "v1", "kind": kind, "metadata": metadata})
+}
+
+/// Splits a text into its parts, and returns them with the chunks by name.
+fn split(project: &str, text: &str) -> (Vec<Part>, BTreeMap<String, String>) {
+    let mut pieces: Vec<(bool, String)> = Vec::new();
+    for mut line in text.split_inclusive('\n') {
+        let is_long = line.len() >= LONG_LINE;
+        match pieces.last_mut() {
+            Some((false, piece)) if !is_long && piece.len() + line.len() <= MAX_PART => piece.push_str(line),
+            _ => {
+                while !line.is_empty() {
+                    let (piece, rest) = line.split_at(line.floor_char_boundary(MAX_PART));
+                    pieces.push((is_long, piece.to_owned()));
+                    line = rest;
+                }
+            }
+        }
+    }
+    let (mut parts, mut chunks) = (Vec::new(), BTreeMap::new());
+    let mut room = MAX_PART;
+    for (is_long, piece) in pieces {
+        if !is_long && piece.len() <= room {
+            room -= piece.len();
+            parts.push(Part::Text(piece));
+            continue;
+        }
+        let name =
+            format!("compose-chunk-{project}-{:.32}", HEXLOWER.encode(digest(&SHA256, piece.as_bytes()).as_ref()));
+        parts.push(Part::Chunk(name.clone()));
+        chunks.insert(name, piece);
+    }
+    (parts, chunks)
+}
+
+pub(super) async fn write(
+    session: &Session<'_>,
+    project: &str,
+    release: &Release,
+    contents: &Contents,
+) -> Result<(), ApiError> {
+    let (parts, chunks) = split(project, &format!("{:#}", json!(contents)));
+    let mut secret = manifest(session, "Secret", project, release);
+    secret["data"] = json!({KEY: BASE64.encode(json!(parts).to_string().as_bytes())});
+    // It comes first, so that no other command takes its chunks for unused.
+    session.create(&secret).await?;
+    secret["metadata"]["labels"] = json!({RECORD_LABEL: project});
+    for (name, text) in chunks {
+        if session.find(&SECRETS, &name).await?.is_none() {
+            secret["metadata"]["name"] = json!(name);
+            secret["data"] = json!({KEY: BASE64.encode(text.as_bytes())});
+            session.create(&secret).await?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn read(session: &Session<'_>, project: &str, release: &Release) -> Result<Contents, ApiError> {
+    let what = format!("failed to read release {}", release.number);
+    let invalid = |error: serde_json::Error| ApiError::new(Reason::Invalid, what.clone(), error.to_string());
+    let fetch = async |name: &str| {
+        let missing = || ApiError::new(Reason::NotFound, what.clone(), format!("secret/{name} has been deleted"));
+        session.find(&SECRETS, name).await?.ok_or_else(missing)
+    };
+    let mut text = Vec::new();
+    for part in parts(&fetch(&name(project, release)).await?).map_err(invalid)? {
+        match part {
+            Part::Text(piece) => text.extend(piece.into_bytes()),
+            Part::Chunk(name) => text.extend(secret_value(&fetch(&name).await?, KEY).unwrap_or_default()),
+        }
+    }
+    serde_json::from_slice(&text).map_err(invalid)
+}
+
+fn parts(secret: &Object) -> serde_json::Result<Vec<Part>> {
+    serde_json::from_slice(&secret_value(secret, KEY).unwrap_or_default())
+}
+
+/// Deletes the Secrets of the `deleted` releases, those that interrupted commands have left, and the unused chunks.
+pub(super) async fn remove_unused(
+    session: &Session<'_>,
+    project: &str,
+    kept: &[Release],
+    deleted: &[Release],
+) -> Result<(), ApiError> {
+    let secrets = session.list(&SECRETS, &Filter::labelled(format!("{RECORD_LABEL}={project}"))).await?;
+    let newest = kept.iter().chain(deleted).map(|release| release.number).max();
+    let mut used = BTreeSet::new();
+    for secret in &secrets {
+        let Some(id) = secret.label(RELEASE) else { continue };
+        // Another command may be writing a later one.
+        if kept.iter().any(|release| release.id == id) || release::number_of(id) > newest {
+            used.insert(secret.name().to_owned());
+            // Nothing can read the chunks of a Secret that is invalid.
+            let chunks = parts(secret).into_iter().flatten();
+            used.extend(chunks.filter_map(|part| if let Part::Chunk(name) = part { Some(name) } else { None }));
+        }
+    }
+    for secret in secrets.iter().filter(|secret| !used.contains(secret.name())) {
+        session.delete_if_exists(&SECRETS, secret.name(), None, Propagation::Background).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_size_is_split_into_parts_that_fit_and_long_lines_are_shared() {
+        let file = format!("\"{}\",\n", "é".repeat(400_000));
+        let text = |version: u32| format!("{{\n{version}\n{file}{}}}", "short\n".repeat(100_000));
+        let (parts, chunks) = split("shop", &text(1));
+        let piece = |part: &Part| match part {
+            Part::Text(text) => text.clone(),
+            Part::Chunk(name) => chunks[name].clone(),
+        };
+        assert!(parts.iter().map(piece).collect::<String>() == text(1));
+        assert!(json!(parts).to_string().len() < 2 * MAX_PART);
+        assert!(chunks.values().all(|chunk| chunk.len() <= MAX_PART));
+        assert!(split("shop", &text(2)).1.keys().eq(chunks.keys()), "only the short line has changed");
+    }
+}
