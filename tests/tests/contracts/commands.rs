@@ -7,7 +7,7 @@ fn is_command(words: &str) -> bool {
     let Err(error) = quorate_args::parse(words.split_whitespace().chain(["--help"])) else { return true };
     let output = error.to_string();
     // A placeholder need not be a valid value for its flag.
-    let is_placeholder = |word: &&str| word.chars().all(|letter| letter.is_ascii_uppercase());
+    let is_placeholder = |word: &&str| word.starts_with('{') || word.chars().all(|letter| letter.is_ascii_uppercase());
     let rejects_placeholder = |output: &str| {
         words.split(' ').filter(is_placeholder).any(|word| output.contains(&format!("invalid value '{word}'")))
     };

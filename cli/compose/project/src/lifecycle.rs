@@ -143,6 +143,34 @@ pub(crate) async fn restart(
     renewed
 }
 
+/// Stops all services of a project until they are written or started again, also the pods that replace theirs.
+/// Returns those that were running.
+pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result<Selection, CliError> {
+    let options = Options { ignores_files: true, ..Options::default() };
+    let deployed = DeployedProject::load(session, &options, project).await?;
+    // A user who may not keep new pods stopped must not get as far as replacing their data.
+    for DeployedService { workload, .. } in &deployed.services {
+        session.patch(kind_of(workload), workload.name(), &json!({}), true).await?;
+    }
+    let services: Vec<&DeployedService> = deployed.services.iter().collect();
+    let active = with_active_pods(&services).iter().map(|service| service.name.clone()).collect();
+    stop_until_started(session, project, services, None).await?;
+    Ok(active)
+}
+
+/// Starts the services that [`stop_all`] has returned.
+pub(crate) async fn start_again(
+    session: &mut Session<'_>,
+    project: &str,
+    stopped: &Selection,
+    timeout: Duration,
+) -> Result<(), CliError> {
+    let options = Options { ignores_files: true, ..Options::default() };
+    let deployed = DeployedProject::load(session, &options, project).await?;
+    let services = deployed.selected(stopped);
+    start_services(session, project, &services, &Selection::new(), Condition::Started, timeout).await
+}
+
 /// Returns the services whose containers a stop ends.
 fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedService> {
     let is_active = |workload: &Object| !is_stopped(workload) && !is_finished_job(workload);
@@ -284,8 +312,17 @@ async fn stop_in_order(
                 StopMode::KeepPods => stop_in_place_patch(workload),
                 StopMode::DeletePods => stop_patch(workload),
             };
-            if let Some(patch) = patch {
-                session.patch(kind_of(workload), workload.name(), &patch, false).await?;
+            let Some(patch) = patch else { continue };
+            match session.patch(kind_of(workload), workload.name(), &patch, false).await {
+                // The right to patch pods suffices for those that exist.
+                Err(error) if error.reason == Reason::Forbidden && mode == StopMode::KeepPods => {
+                    let name = object_name(workload);
+                    writeln!(
+                        session.console.err,
+                        "note: you may not patch {name}, so a pod that replaces a stopped one runs"
+                    )?;
+                }
+                patched => drop(patched?),
             }
         }
         // All of them get their signal before the first is awaited.

@@ -1,0 +1,116 @@
+//! The choice of the data that is copied before a release, and the words for the result.
+//!
+//! The data belongs to the project. It is usually a service without any volume that migrates the database.
+
+use std::collections::BTreeSet;
+
+use quorate_args::compose::DataCopyFlag;
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+};
+use quorate_commands::volume::project::release_copy;
+use quorate_compose::written_claims;
+use quorate_objects::{
+    compose::{
+        PROJECT_LABEL,
+        release::{CopyKind, DataCopy},
+    },
+    host_paths::written_paths,
+    kinds::PERSISTENTVOLUMECLAIMS,
+    object::Object,
+};
+use quorate_storage::{
+    in_place::InPlace,
+    volume_backup::{Interval, ScheduleSettings, restores::UNDO_DAYS},
+};
+
+use super::{Contents, History};
+
+/// Copies the project's data if the change from the current release to `next` calls for it.
+pub(crate) async fn before(
+    session: &mut Session<'_>,
+    history: &History,
+    current: Option<&Contents>,
+    next: &Contents,
+    flag: DataCopyFlag,
+) -> Result<Option<DataCopy>, CliError> {
+    if flag != DataCopyFlag::Always && !changes_programs(current, next) {
+        return Ok(None);
+    }
+    let mut claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    // Another project's release would go on running while its data is replaced.
+    claims.retain(|claim| claim.label(PROJECT_LABEL).is_none_or(|owner| owner == history.project));
+    let written = data_claims(&claims, current.into_iter().chain([next]));
+    if written.is_empty() {
+        return Ok(None);
+    }
+    let mut wanted: BTreeSet<String> = written.difference(&next.uncopied).cloned().collect();
+    // A claim that opts out of backups must not reach the target this way either.
+    for claim in claims.iter().filter(|claim| ScheduleSettings::read(claim).every == Some(Interval::Never)) {
+        wanted.remove(claim.name());
+    }
+    let mut copy = DataCopy::default();
+    if flag != DataCopyFlag::Never && history.is_supported && !wanted.is_empty() {
+        copy = Box::pin(release_copy::take(session, &wanted, flag == DataCopyFlag::Always)).await?;
+    }
+    let is_copied = |claim: &&String| copy.parts.iter().any(|part| part.claims.contains(claim));
+    let missed: Vec<&str> = wanted.iter().filter(|claim| !is_copied(claim)).map(String::as_str).collect();
+    let left_out = written.iter().filter(|claim| !is_copied(claim)).cloned().collect();
+    if !missed.is_empty() && flag != DataCopyFlag::Never {
+        let remedy = match history.is_supported {
+            true => "`--data-copy always` waits for it, and `x-quorate.no-data-copy` leaves a volume out",
+            false => "it needs release 0.5 on all nodes",
+        };
+        session.warn(&[format!("this release has no copy of {} ({remedy})", missed.join(", "))])?;
+    }
+    copy.left_out = left_out;
+    let keeping = if copy.parts.iter().any(|part| part.kind != CopyKind::Backup) {
+        format!(", kept for {UNDO_DAYS} days while there is room")
+    } else {
+        String::new()
+    };
+    writeln!(session.console.out, "Data from before this release: {}{keeping}", describe(&copy))?;
+    Ok(Some(copy))
+}
+
+/// Returns whether a service gets another image or command. One that is only renamed keeps its programs.
+fn changes_programs(current: Option<&Contents>, next: &Contents) -> bool {
+    next.services.iter().any(|service| match current {
+        None => true,
+        Some(current) => match current.service(&service.name) {
+            Some(deployed) => !deployed.runs_same_programs(service),
+            None => !current.services.iter().any(|other| other.runs_same_programs(service)),
+        },
+    })
+}
+
+/// Returns the claims with a volume that a service of these releases can write to.
+fn data_claims<'a>(claims: &[Object], releases: impl Iterator<Item = &'a Contents>) -> BTreeSet<String> {
+    let (mut names, mut paths) = (BTreeSet::new(), Vec::new());
+    for service in releases.flat_map(|contents| &contents.services) {
+        names.extend(written_claims(&service.workload["spec"]["template"]["spec"]));
+        paths.extend(written_paths(service.pod_spec()).into_iter().map(|written| written.path));
+    }
+    // The claim of the project's own files counts only if a container writes to one, so a rollback leaves the others.
+    let is_written = |claim: &&Object| match InPlace::of(claim) {
+        Ok(Some(place)) if paths.iter().any(|path| place.contains(&path.to_string_lossy())) => true,
+        _ => names.contains(claim.name()),
+    };
+    let bound = claims.iter().filter(|claim| claim.as_claim().bound_volume().is_some() && !claim.is_terminating());
+    bound.filter(is_written).map(|claim| claim.name().to_owned()).collect()
+}
+
+/// Names the parts of a copy, and what it lacks.
+pub(crate) fn describe(copy: &DataCopy) -> String {
+    let names = copy.parts.iter().map(|part| match part.kind {
+        CopyKind::Backup => format!("backup {:.8}", part.id),
+        CopyKind::Checkpoint | CopyKind::Replaced => "local copy".to_owned(),
+    });
+    let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" and ");
+    match (names.is_empty(), copy.left_out.is_empty()) {
+        (true, _) => "no copy".to_owned(),
+        (false, true) => names,
+        (false, false) => format!("{names} without {}", copy.left_out.join(", ")),
+    }
+}

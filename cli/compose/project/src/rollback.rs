@@ -1,0 +1,379 @@
+//! `quorate compose rollback`: deploy an earlier release again, with or without its data.
+//!
+//! Invariant: while data is replaced, every service is stopped, and only the release of that data starts afterwards.
+
+use std::{collections::BTreeMap, io::Read, time::Duration};
+
+use quorate_args::{
+    compose::{ComposeRollback, DataCopyFlag},
+    volume::OperationWaitArgs,
+};
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+};
+use quorate_commands::{
+    compose_state::inventory::WORKLOAD_KINDS,
+    volume::{
+        follow, format,
+        project::{confirm, release_copy},
+    },
+};
+use quorate_compose::{Project, ProjectId};
+use quorate_objects::{
+    compose::release::{CopyKind, CopyPart, DataCopy, Release, Source},
+    kinds::PERSISTENTVOLUMECLAIMS,
+    object::Object,
+};
+use quorate_policy::workload::rollout::AUTO_ROLLBACK;
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::OperationStatus,
+};
+use serde_json::{Value, json};
+
+use crate::{
+    admission, build, lifecycle, prepare,
+    release::{Contents, History, copy},
+    up::{self, Rollout, UpSettings},
+    write,
+};
+
+const FAILED: &str = "failed to roll back";
+const HISTORY_HINT: &str = "`quorate compose history` lists the releases";
+
+pub(crate) async fn run(
+    session: &mut Session<'_>,
+    project: &str,
+    arguments: &ComposeRollback,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let mut history = History::read(session, project).await?;
+    let target = choose(&history.releases, arguments.release)?.clone();
+    let data = arguments.data.then(|| data_of(&history.releases, &target)).transpose()?;
+    let earlier = Box::pin(EarlierRelease::prepare(session, &history, &target, arguments.wait_timeout)).await?;
+    Box::pin(earlier.check_claims(session)).await?;
+    if let Some(node) = earlier.contents.sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
+        let consequence = "so the next `up` there deploys them again";
+        writeln!(session.console.err, "note: the Compose files on node {node} stay as they are, {consequence}")?;
+    }
+    let source = Source::Rollback { to: target.number };
+
+    let Some((time, data)) = data else {
+        if !earlier.is_current || !history.current().is_some_and(Release::is_good) {
+            let data_before = Box::pin(earlier.copy_data(session, &history, arguments.data_copy)).await?;
+            history.add(session, &earlier.contents, Release { source, data_before, ..Release::default() }).await?;
+        }
+        writeln!(session.console.out, "Returning to release {}, with the data as it is now", target.number)?;
+        return Box::pin(earlier.deploy(session, &mut history)).await;
+    };
+
+    let loss = describe_loss(time, &data, session);
+    if arguments.yes {
+        writeln!(session.console.err, "Returning to release {} and its data. {loss}", target.number)?;
+    } else {
+        let question = format!("{loss} Stop project {project}, and return to release {} and its data?", target.number);
+        confirm(session, &question, FAILED, stdin)?;
+    }
+    let replaced = history.current().map_or(0, |current| current.number);
+    let stopped = Box::pin(lifecycle::stop_all(session, project)).await?;
+    match Box::pin(replace_data(session, &mut history, &earlier.contents, source, &data)).await {
+        Ok(()) => {}
+        Err(Failure::Unchanged(error)) => {
+            writeln!(session.console.err, "No data was replaced, so release {replaced} starts again")?;
+            if let Err(not_started) =
+                Box::pin(lifecycle::start_again(session, project, &stopped, arguments.wait_timeout)).await
+            {
+                session.warn(&[format!("failed to start the services again: {}", not_started.cause())])?;
+            }
+            return Err(error);
+        }
+        Err(Failure::Uncertain(error)) => return Err(stays_stopped(error)),
+    }
+    writeln!(session.console.err, "note: `quorate compose rollback {replaced} --data` undoes this")?;
+    Box::pin(earlier.deploy_on_restored_data(session, &mut history)).await
+}
+
+/// Returns the release with this number, or else the last good one before the current one.
+fn choose(releases: &[Release], number: Option<u32>) -> Result<&Release, ApiError> {
+    let missing = |because: String| ApiError::new(Reason::NotFound, FAILED, because).hint(HISTORY_HINT);
+    let (current, earlier) = releases.split_last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
+    // Repeating the command must not return to the release that it has just left.
+    let repeated = match current.source {
+        Source::Rollback { to } | Source::Restore { to } => Some(to),
+        Source::Up | Source::Found => None,
+    };
+    match number.or(repeated) {
+        Some(number) => releases
+            .iter()
+            .rfind(|it| it.number == number)
+            .ok_or_else(|| missing(format!("the project has no release {number}"))),
+        None => earlier
+            .iter()
+            .rfind(|it| it.is_good())
+            .ok_or_else(|| missing(format!("no release before {} was ready", current.number))),
+    }
+}
+
+/// Returns the data that a release had last, with its Unix time: the copy from before the next change of a program.
+fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), ApiError> {
+    let later: Vec<&Release> = releases.iter().filter(|release| release.number > target.number).collect();
+    let is_recorded = |number: &u32| later.iter().any(|release| release.number == *number);
+    let holder = later.iter().find_map(|release| Some((release, release.data_before.as_ref()?)));
+    // A release that is gone may have changed the data, so a later copy need not be the target's.
+    let end = holder.map(|(release, _)| release).or(later.last()).map_or(0, |release| release.number);
+    let gap = (target.number..end).skip(1).find(|number| !is_recorded(number));
+    let because = match (gap, holder) {
+        (Some(number), _) => format!("release {number}, which may have changed the data, has left the history"),
+        (None, Some((release, copy))) if !copy.parts.is_empty() => return Ok((release.time, copy.clone())),
+        (None, Some((release, _))) => format!("release {} was deployed without a copy of the data", release.number),
+        (None, None) => format!(
+            "no release after {} has copied the data, because none has changed an image or a command",
+            target.number
+        ),
+    };
+    let hint = "omit --data to keep the present data, or return to a backup with `quorate compose restore`";
+    Err(ApiError::new(Reason::NotFound, FAILED, because).hint(hint))
+}
+
+fn describe_loss(time: i64, data: &DataCopy, session: &Session<'_>) -> String {
+    let claims: Vec<&str> = data.parts.iter().flat_map(|part| &part.claims).map(String::as_str).collect();
+    let (since, age) = (format::timestamp(time), format::age(time, session.clock.wall()));
+    let loss = format!("This gives up all writes to {} since {since} ({age} ago).", claims.join(", "));
+    match data.left_out.is_empty() {
+        true => loss,
+        false => format!("{loss} There is no copy of {}, whose present data stays.", data.left_out.join(", ")),
+    }
+}
+
+/// A restore that has not succeeded.
+enum Failure {
+    /// All data is as it was.
+    Unchanged(CliError),
+    /// Some data may be replaced, now or later.
+    Uncertain(CliError),
+}
+
+impl From<ApiError> for Failure {
+    fn from(error: ApiError) -> Self {
+        Self::Uncertain(error.into())
+    }
+}
+
+/// Restores a copy, and records the release that will run on it with the data that it replaces.
+async fn replace_data(
+    session: &mut Session<'_>,
+    history: &mut History,
+    contents: &Contents,
+    source: Source,
+    data: &DataCopy,
+) -> Result<(), Failure> {
+    let is_single = data.parts.len() == 1;
+    let operations = match release_copy::start_restores(session, data).await {
+        Err(error) if is_single && is_refusal(&error) => return Err(Failure::Unchanged(error.into())),
+        started => started?,
+    };
+    let replaced = |operation: &OperationStatus| CopyPart {
+        kind: CopyKind::Replaced,
+        id: operation.id.clone(),
+        claims: operation.claims.clone(),
+    };
+    let data_before =
+        Some(DataCopy { parts: operations.iter().map(replaced).collect(), left_out: data.left_out.clone() });
+    // The restores end without this command, so the way back is recorded first.
+    history.add(session, contents, Release { source, data_before, ..Release::default() }).await?;
+    history.mark_claims(session).await?;
+
+    let restored =
+        follow::follow(session, operations, OperationWaitArgs { no_wait: false, timeout: Duration::ZERO }).await;
+    match restored {
+        // A restore that has failed has replaced nothing, but one on another node may have.
+        Err(CliError::Api(errors)) if is_single && errors.iter().all(|error| error.reason == Reason::Conflict) => {
+            history.discard_current(session).await?;
+            Err(Failure::Unchanged(CliError::Api(errors)))
+        }
+        restored => restored.map_err(Failure::Uncertain),
+    }
+}
+
+/// Returns whether an error proves that no operation was recorded.
+const fn is_refusal(error: &ApiError) -> bool {
+    matches!(error.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid | Reason::Forbidden)
+}
+
+/// Adds the state of the services to the errors of a restore.
+pub(crate) fn stays_stopped(mut error: CliError) -> CliError {
+    if let CliError::Api(errors) = &mut error
+        && let Some(last) = errors.last_mut()
+    {
+        let state = "the services stay stopped, because they could damage restored data; repeat the command";
+        last.hint = Some(last.hint.as_ref().map_or_else(|| state.to_owned(), |hint| format!("{hint}; {state}")));
+    }
+    error
+}
+
+/// An earlier release that the cluster would accept again.
+pub(crate) struct EarlierRelease {
+    pub(crate) contents: Contents,
+    /// Whether the current release has the same services.
+    pub(crate) is_current: bool,
+    current: Option<Contents>,
+    project: Project,
+    settings: UpSettings,
+}
+
+impl EarlierRelease {
+    /// Reads and checks a release, and brings its images to the nodes. It changes no service.
+    pub(crate) async fn prepare(
+        session: &mut Session<'_>,
+        history: &History,
+        release: &Release,
+        wait_timeout: Duration,
+    ) -> Result<Self, CliError> {
+        let contents = history.contents(session, release).await?;
+        contents.check_kinds(release.number)?;
+        let current = history.current_contents(session).await?;
+        let name = history.project.clone();
+        let id = ProjectId { engine_name: name.clone(), name, namespace: session.namespace().to_owned() };
+        let mut project = contents.to_project(id, release.number);
+        Box::pin(name_exact_images(session, &mut project, &contents)).await?;
+        Box::pin(admission::check(session, project.services.iter_mut().collect())).await?;
+        write::preflight(session, &project, &prepare::selected(&project)).await?;
+
+        let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));
+        let settings = UpSettings { waits_for_health: true, wait_timeout, ..UpSettings::default() };
+        let earlier = Self { contents, is_current, current, project, settings };
+        Box::pin(earlier.rollout().fetch_images(session, earlier.current.as_ref())).await?;
+        Ok(earlier)
+    }
+
+    /// Fails if a claim of the release has been deleted since, for which its pods would wait.
+    async fn check_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
+        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+        let volumes = self.contents.services.iter().flat_map(|service| service.pod_spec().volumes());
+        let mut names = volumes.filter_map(|volume| volume.claim_name());
+        let Some(missing) = names.find(|name| claims.iter().all(|claim| claim.name() != *name)) else { return Ok(()) };
+        let error = ApiError::new(
+            Reason::Conflict,
+            FAILED,
+            format!("the release mounts pvc/{missing}, which has been deleted"),
+        );
+        Err(error
+            .hint("bring it back with `quorate compose restore`, or run `quorate compose up` with the earlier files"))
+    }
+
+    async fn copy_data(
+        &self,
+        session: &mut Session<'_>,
+        history: &History,
+        flag: DataCopyFlag,
+    ) -> Result<Option<DataCopy>, CliError> {
+        copy::before(session, history, self.current.as_ref(), &self.contents, flag).await
+    }
+
+    fn rollout(&self) -> Rollout<'_> {
+        static NONE: BTreeMap<String, Object> = BTreeMap::new();
+        Rollout {
+            project: &self.project,
+            contents: &self.contents,
+            settings: &self.settings,
+            named: &[],
+            kept: &NONE,
+            spared: &[],
+        }
+    }
+
+    /// Deploys the release without an automatic rollback, which would start the one that it replaces on this data.
+    pub(crate) async fn deploy_on_restored_data(
+        mut self,
+        session: &mut Session<'_>,
+        history: &mut History,
+    ) -> Result<(), CliError> {
+        for service in &mut self.project.services {
+            if let Some(Value::Object(annotations)) = service.workload.object.pointer_mut("/metadata/annotations") {
+                annotations.remove(AUTO_ROLLBACK);
+            }
+        }
+        Box::pin(self.deploy(session, history)).await
+    }
+
+    /// Deploys the release, with which the history must end.
+    async fn deploy(&self, session: &mut Session<'_>, history: &mut History) -> Result<(), CliError> {
+        history.mark_claims(session).await?;
+        let result = Box::pin(async {
+            let spared: Vec<&str> = self.project.services.iter().flat_map(prepare::container_names).collect();
+            write::prune(session, &self.project, WORKLOAD_KINDS, &spared).await?;
+            self.rollout().run(session).await
+        })
+        .await;
+        Box::pin(up::conclude(session, history, &self.settings, result)).await
+    }
+}
+
+/// Replaces each name under which other images have been loaded since with the one that has kept the release's.
+async fn name_exact_images(
+    session: &mut Session<'_>,
+    project: &mut Project,
+    contents: &Contents,
+) -> Result<(), CliError> {
+    let images = contents.services.iter().flat_map(|service| &service.loaded);
+    let names = images.flat_map(|image| [&image.name].into_iter().chain(&image.retained_as)).cloned().collect();
+    let Some(loaded) = build::loaded_images(session, names).await? else { return Ok(()) };
+    for (service, released) in project.services.iter_mut().zip(&contents.services) {
+        for image in released.loaded.iter().filter(|image| !image.name.is_empty()) {
+            if build::loaded_ids(&loaded, &image.name) == image.ids {
+                continue;
+            }
+            let Some(alias) = image.retained_as.as_ref().filter(|alias| !build::loaded_ids(&loaded, alias).is_empty())
+            else {
+                let because =
+                    format!("the image that service {} had as {} is no longer loaded", service.name, image.name);
+                return Err(ApiError::new(Reason::NotFound, FAILED, because)
+                    .hint("load it again under that name")
+                    .into());
+            };
+            let containers = service.workload.object["spec"]["template"]["spec"]["containers"].as_array_mut();
+            for container in containers.into_iter().flatten().filter(|container| container["image"] == image.name) {
+                container["image"] = json!(alias);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::compose::release::Outcome::{self, Failed, Ready};
+
+    use super::*;
+
+    /// `copy` is the ID of its only part, or empty for a release that went without one.
+    fn release(number: u32, outcome: Outcome, copy: Option<&str>) -> Release {
+        let part = |id: &str| CopyPart { kind: CopyKind::Backup, id: id.to_owned(), claims: Vec::new() };
+        let parts = |id: &str| Vec::from_iter((!id.is_empty()).then(|| part(id)));
+        let data_before = copy.map(|id| DataCopy { parts: parts(id), left_out: Vec::new() });
+        Release { number, outcome, data_before, ..Release::default() }
+    }
+
+    #[test]
+    fn default_target_is_the_last_good_release_also_when_the_command_is_repeated() {
+        let mut releases = vec![release(1, Ready, None), release(2, Failed, None), release(3, Ready, None)];
+        assert_eq!(choose(&releases, None).unwrap().number, 1);
+        releases.push(Release { source: Source::Rollback { to: 1 }, ..release(4, Ready, None) });
+        assert_eq!(choose(&releases, None).unwrap().number, 1);
+        assert_eq!(choose(&releases, Some(3)).unwrap().number, 3);
+        assert!(choose(&releases, Some(9)).is_err() && choose(&releases[..1], None).is_err());
+    }
+
+    #[test]
+    fn data_of_a_release_is_the_next_copy_and_never_a_later_one() {
+        let data = |later: &[Release]| match data_of(later, &release(1, Ready, None)) {
+            Ok((_, copy)) => copy.parts[0].id.clone(),
+            Err(error) => error.because,
+        };
+        assert_eq!(data(&[release(2, Ready, None), release(3, Ready, Some("a")), release(4, Ready, Some("b"))]), "a");
+        assert!(data(&[release(2, Ready, Some("")), release(3, Ready, Some("b"))]).contains("without a copy"));
+        assert!(data(&[release(3, Ready, Some("b"))]).contains("has left the history"));
+        assert!(data(&[release(2, Ready, None)]).contains("none has changed an image"));
+    }
+}
