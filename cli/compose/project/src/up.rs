@@ -2,7 +2,10 @@
 //!
 //! Every step is idempotent, so an interrupted command can be repeated.
 
+mod domain;
 mod overlay;
+mod record;
+mod rollout;
 mod start;
 mod workload;
 
@@ -15,17 +18,17 @@ use std::{
     time::Duration,
 };
 
-use quorate_args::compose::{ComposeCommand, ComposeCreate, ComposeScale, ComposeUp, PullFlag, Scale};
+use quorate_args::compose::{ComposeCommand, ComposeCreate, ComposeScale, ComposeUp, DataCopyFlag, PullFlag, Scale};
 use quorate_client::{
     error::CliError,
-    output::{Console, Escaping, object_name},
+    output::{Console, Escaping},
     session::Session,
 };
 use quorate_commands::{
-    compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of},
+    compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of},
     resource::compose::{self, LocalFiles},
 };
-use quorate_compose::{Condition, ONE_OFF_LABEL, Options, Project, Service};
+use quorate_compose::{ONE_OFF_LABEL, Options, Project, Service};
 use quorate_objects::{
     kinds::{DEPLOYMENTS, PODS},
     object::Object,
@@ -34,23 +37,25 @@ use quorate_proto::error::ApiError;
 use serde_json::json;
 use tokio::time::Instant;
 
-pub(crate) use self::workload::remove_additions;
-use self::{
-    start::{Action, Step},
-    workload::Update,
+use self::workload::Update;
+pub(crate) use self::{
+    record::Before,
+    rollout::{Rollout, conclude},
+    workload::remove_additions,
 };
 use crate::{
+    admission,
     definitions::{self, Definitions},
     images::{self, BuildMode, Resolver},
-    namesakes, prepare, ps,
+    namesakes, port_ranges, prepare, ps,
     readiness::{self, Phase},
-    renew, shared_data, site, storage, takeover,
+    shared_data, site, storage, takeover,
     volume_fill::{self, FillSettings},
     write,
 };
 
 /// The time that the commands without `--wait-timeout` wait.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// The settings of a deployment by `up` or `run`.
 #[derive(Debug, Default)]
@@ -64,6 +69,8 @@ pub(crate) struct UpSettings {
     pub(crate) shares_data: bool,
     pub(crate) waits_for_health: bool,
     pub(crate) wait_timeout: Duration,
+    pub(crate) checks_domains: bool,
+    pub(crate) data_copy: DataCopyFlag,
     /// For `run`: this service (a `Service::name`) gets its image, volumes and other objects, but its
     /// workload is not written, nothing is pruned, and dependencies that already run are left as they
     /// are. Progress goes to stderr.
@@ -103,6 +110,8 @@ impl UpSettings {
             shares_data: arguments.share_data,
             waits_for_health: arguments.wait || !arguments.detach,
             wait_timeout: arguments.wait_timeout,
+            checks_domains: !arguments.detach,
+            data_copy: arguments.data_copy,
             one_off: None,
             forces_build: arguments.build,
             recreates_dependencies: arguments.always_recreate_deps,
@@ -192,7 +201,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     // The objects depend on the images, and only a conversion tells which images there are.
     let draft = prepare::draft(&options)?;
     if !settings.shares_data {
-        Box::pin(shared_data::check_other_projects(session, &draft, &options.site, settings.one_off.as_ref())).await?;
+        Box::pin(shared_data::check_other_projects(session, &draft, &options, settings.one_off.as_ref())).await?;
         let scaled = settings.replicas.iter().filter(|(_, replicas)| **replicas > 1).map(|(name, _)| name.as_str());
         Box::pin(shared_data::confirm_scaling(session, &draft, &scaled.collect::<Vec<_>>())).await?;
     }
@@ -203,8 +212,10 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     write::create_namespace(session, &draft).await?;
     Box::pin(site::check_volumes_in_place(session, &mut options.site)).await?;
     Box::pin(storage::check(session, &draft)).await?;
-    Box::pin(takeover::prepare(session, &draft, options.site.local_node.as_deref())).await?;
-    let resolver = Box::pin(obtain_images(session, &draft, settings)).await?;
+    // The files of a release are not on this machine, whatever node they once were on.
+    let is_local = options.recorded_files.is_none();
+    Box::pin(takeover::prepare(session, &draft, options.site.local_node.as_deref().filter(|_| is_local))).await?;
+    let resolver = Box::pin(obtain_images(session, &draft, settings, is_local)).await?;
     options.site.images = resolver.resolved();
     let mut project = compose::load(&options, session.console.err)?;
     if let Some((service, document)) = one_off_overlay {
@@ -212,88 +223,94 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         let warnings = overlay::apply(&mut project, &options, service, document, &random[..8])?;
         compose::warn(&warnings, session.console.err)?;
     }
-    let project = adjust(project, &options, settings)?;
-    let name = &project.id.name;
+    let mut project = adjust(project, &options, settings)?;
+    let mut before = Box::pin(Before::read(session, &mut project, &options, &definitions)).await?;
 
     let mut kept = BTreeMap::new();
     if settings.one_off.is_some() || settings.keeps_running {
         kept = running_workloads(session, &project).await?;
         kept.retain(|service, _| Some(service) != settings.one_off.as_ref());
     }
+    let is_changed = |it: &&mut Service| it.is_selected && !kept.contains_key(&it.name) && !before.is_deployed(it);
+    Box::pin(admission::check(session, project.services.iter_mut().filter(is_changed).collect())).await?;
     let orphans = Box::pin(orphans(session, &options, &project, &definitions, settings)).await?;
-    let kept_names: Vec<&str> = kept.keys().chain(&orphans).map(String::as_str).collect();
+    let spared: Vec<&str> = kept.keys().chain(&orphans).map(String::as_str).collect();
     let selected = prepare::selected(&project);
     let updated: Vec<&Service> = selected.iter().copied().filter(|it| !kept.contains_key(&it.name)).collect();
     Box::pin(namesakes::warn(session, &project, &updated)).await?;
     write::preflight(session, &project, &updated).await?;
 
-    storage::create_directories(&project)?;
-    Box::pin(storage::commit(session, &project, &orphans)).await?;
-    Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
-    // Pods that are not replaced still need the objects that the files no longer define.
-    let prunes = settings.one_off.is_none() && !settings.no_start;
-    if prunes {
-        // Obsolete workloads go first, because they may hold ports and volumes that new ones need. The
-        // predecessors of a service stay until the fill has saved the data in their containers.
-        let mut spared = kept_names.clone();
-        spared.extend(updated.iter().copied().flat_map(prepare::container_names));
-        write::prune(session, &project, WORKLOAD_KINDS, &spared).await?;
-    }
-    Box::pin(fill_volumes(session, &project, &updated, &options.services, settings)).await?;
-    let deadline = Instant::now() + settings.wait_timeout;
-    if !settings.no_start {
-        let mut written = updated.clone();
-        written.retain(|service| settings.one_off.as_ref() != Some(&service.name));
-        write::remove_predecessors(session, &project, &written, deadline).await?;
-    }
-    if prunes {
-        write::prune(session, &project, ROUTING_KINDS, &kept_names).await?;
-    }
-    // Every name resolves and every policy applies before the first pod starts. This follows the fill,
-    // because a changed ConfigMap can replace the pods that `quorate apply` has deployed.
-    let mut versions = Box::pin(write_resources(session, &updated, deadline)).await?;
-    let mut inputs_of = |service: &Service| {
-        let mut inputs = versions.remove(&service.name).unwrap_or_default();
-        inputs.extend(service.images.iter().flat_map(|image| resolver.loaded_ids(image)));
-        inputs
+    let contents = before.next(&project, &updated, &spared, &resolver);
+    let rollout = Rollout {
+        project: &project,
+        contents: &contents,
+        settings,
+        named: &options.services,
+        kept: &kept,
+        spared: &spared,
     };
-    if settings.no_start {
-        // Earlier releases would start the containers.
-        let deployed = options.site.cluster.as_ref().filter(|_| !options.site.lacks_project_support);
-        for service in
-            updated.iter().filter(|it| deployed.is_some_and(|cluster| !cluster.services.contains_key(&it.name)))
-        {
-            let update = Update { inputs: inputs_of(service), recreates: false, stays_stopped: true };
-            Box::pin(workload::apply(session, service, &update, &[], deadline)).await?;
+    let is_deployment = settings.one_off.is_none() && !settings.no_start;
+    let mut is_release = false;
+    if let Some(service) = &settings.one_off {
+        before.warn_of_new_image(session, &contents, service)?;
+    }
+    if is_deployment {
+        Box::pin(rollout.fetch_images(session, before.current.as_ref())).await?;
+        is_release = Box::pin(before.record(session, contents.clone(), settings)).await?;
+    }
+    let result = Box::pin(async {
+        if is_local {
+            storage::create_directories(&project)?;
         }
-        return Ok(project);
+        Box::pin(storage::commit(session, &project, &orphans)).await?;
+        Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
+        if is_deployment {
+            // Obsolete workloads go first, because they may hold ports and volumes that new ones need. The
+            // predecessors of a service stay until the fill has saved the data in their containers.
+            let mut spared = spared.clone();
+            spared.extend(updated.iter().copied().flat_map(prepare::container_names));
+            write::prune(session, &project, WORKLOAD_KINDS, &spared).await?;
+        }
+        // The other objects follow the fill, because a changed ConfigMap can replace the pods of `quorate apply`.
+        Box::pin(fill_volumes(session, &project, &updated, &options, settings)).await?;
+        if settings.no_start {
+            return Box::pin(create_stopped(session, &rollout, &options)).await;
+        }
+        if is_release {
+            before.history.mark_claims(session).await?;
+        }
+        Box::pin(rollout.run(session)).await?;
+        if is_deployment {
+            Box::pin(storage::release_claims(session, &project)).await?;
+            Box::pin(storage::print_summary(session, &project, &selected, &options.site.images)).await?;
+        }
+        Ok(())
+    })
+    .await;
+    match is_release {
+        true => Box::pin(conclude(session, &mut before.history, settings, result)).await?,
+        false => result?,
     }
-
-    let mut steps = Vec::new();
-    for service in selected.iter().copied() {
-        let action = if settings.one_off.as_ref() == Some(&service.name) {
-            Action::AwaitDependencies
-        } else if let Some(workload) = kept.get(&service.name) {
-            Action::Keep(workload.clone())
-        } else {
-            let recreates = match prepare::is_named(service, &options.services) {
-                true => settings.force_recreate || settings.renew_anon_volumes,
-                false => settings.recreates_dependencies,
-            };
-            Action::Write(Update { inputs: inputs_of(service), recreates, stays_stopped: false })
-        };
-        steps.push(Step { service, action });
-    }
-    let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
-    Box::pin(start::run(session, name, steps, goal, settings.stop_seconds, deadline)).await?;
-
-    if prunes {
-        write::prune(session, &project, SUPPORT_KINDS, &kept_names).await?;
-        Box::pin(storage::release_claims(session, &project)).await?;
-        Box::pin(storage::print_summary(session, &project, &selected, &options.site.images)).await?;
-        print_addresses(session, name, &selected).await?;
+    if is_deployment {
+        Box::pin(print_addresses(session, &project.id.name, &selected, settings.checks_domains)).await?;
     }
     Ok(project)
+}
+
+/// Writes the objects of the services, and the workloads that are new, whose containers wait for `start`.
+async fn create_stopped(session: &mut Session<'_>, rollout: &Rollout<'_>, options: &Options) -> Result<(), CliError> {
+    let deadline = Instant::now() + rollout.settings.wait_timeout;
+    let mut updates = Box::pin(rollout.write_resources(session, deadline)).await?;
+    // Earlier releases would start the containers.
+    let Some(cluster) = options.site.cluster.as_ref().filter(|_| !options.site.lacks_project_support) else {
+        return Ok(());
+    };
+    for service in rollout.updated().into_iter().filter(|service| !cluster.services.contains_key(&service.name)) {
+        let Some(update) = updates.remove(&service.name) else { continue };
+        let update = Update { recreates: false, stays_stopped: true, ..update };
+        Box::pin(workload::apply(session, service, &update, &[], deadline)).await?;
+    }
+    Ok(())
 }
 
 /// Applies `--no-deps` and `--scale` to a converted project.
@@ -324,9 +341,13 @@ async fn obtain_images(
     session: &mut Session<'_>,
     project: &Project,
     settings: &UpSettings,
+    is_local: bool,
 ) -> Result<Resolver, CliError> {
     let mode = settings.build_mode();
-    let mut resolver = Resolver::open(session, &project.id.name, settings.quiet_pull).await?;
+    let mut resolver = Resolver::open(session, project, settings.quiet_pull).await?;
+    if is_local {
+        resolver.use_local_engine().await;
+    }
     for image in images::wanted(&prepare::selected(project), settings.pull) {
         Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?;
         // A later failure must not cost this pull.
@@ -375,30 +396,13 @@ pub(crate) async fn orphans(
     Ok(orphans)
 }
 
-/// Writes the objects that pods need. Returns the versions of each service's ConfigMaps and Secrets.
-async fn write_resources(
-    session: &mut Session<'_>,
-    services: &[&Service],
-    deadline: Instant,
-) -> Result<BTreeMap<String, Vec<String>>, CliError> {
-    let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for resource in services.iter().flat_map(|service| &service.resources) {
-        let stored = write::object(session, &compose::to_manifest(resource, "apply")?, deadline).await?;
-        if let Some(service) = service_of(&stored).filter(|_| write::holds_data(&stored)) {
-            let version = renew::input_version(&stored);
-            versions.entry(service.to_owned()).or_default().push(format!("{}@{version}", object_name(&stored)));
-        }
-    }
-    Ok(versions)
-}
-
-/// Creates and fills the volumes. Only the services in `names` lose their anonymous volumes to a renewal,
+/// Creates and fills the volumes. Only the named services lose their anonymous volumes to a renewal,
 /// so that `up -V web` keeps the database that `web` depends on.
 async fn fill_volumes(
     session: &mut Session<'_>,
     project: &Project,
     services: &[&Service],
-    names: &[String],
+    options: &Options,
     settings: &UpSettings,
 ) -> Result<(), CliError> {
     let deadline = Instant::now() + settings.wait_timeout;
@@ -406,7 +410,7 @@ async fn fill_volumes(
         write::object(session, &compose::to_manifest(volume, "apply")?, deadline).await?;
     }
     Box::pin(storage::place_claims(session, project, deadline)).await?;
-    let is_renewed = |service: &&Service| settings.renew_anon_volumes && prepare::is_named(service, names);
+    let is_renewed = |service: &&Service| settings.renew_anon_volumes && prepare::is_named(service, &options.services);
     let (renewed, others): (Vec<&Service>, Vec<&Service>) = services.iter().copied().partition(is_renewed);
     for (services, renew_anon_volumes) in [(others, false), (renewed, true)] {
         if services.is_empty() {
@@ -416,6 +420,7 @@ async fn fill_volumes(
             import_volumes: settings.import_volumes,
             renew_anon_volumes,
             one_off: settings.one_off.clone(),
+            ignores_this_machine: options.recorded_files.is_some(),
         };
         let deadline = Instant::now() + settings.wait_timeout;
         Box::pin(volume_fill::run(session, project, &services, &fill, deadline)).await?;
@@ -423,13 +428,26 @@ async fn fill_volumes(
     Ok(())
 }
 
-async fn print_addresses(session: &mut Session<'_>, project: &str, services: &[&Service]) -> Result<(), CliError> {
+async fn print_addresses(
+    session: &mut Session<'_>,
+    project: &str,
+    services: &[&Service],
+    checks_domains: bool,
+) -> Result<(), CliError> {
     let mut routes = inventory::list(session, project, &[ROUTING_KINDS, &[&PODS]].concat()).await?;
     routes.retain(|object| object.label(ONE_OFF_LABEL).is_none());
     for service in services {
-        for address in ps::addresses(&routes, &service.name) {
+        let is_checked =
+            |address: &String| checks_domains && service.domains.iter().any(|it| *address == format!("https://{it}/"));
+        for address in port_ranges::abridge(&ps::addresses(&routes, &service.name))
+            .into_iter()
+            .filter(|address| !is_checked(address))
+        {
             writeln!(session.console.out, "{}: {address}", service.name)?;
         }
+    }
+    if checks_domains {
+        Box::pin(domain::check_all(session, project, services)).await?;
     }
     Ok(())
 }

@@ -15,10 +15,11 @@ use quorate_objects::{
     kinds::{JOBS, PODS, SERVICES},
     object::Object,
 };
-use quorate_policy::workload::rollout::ROLLED_BACK;
+use quorate_policy::workload::rollout::{AUTO_ROLLBACK, ROLLED_BACK};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
+    rpc::{Logs, Request, Response},
 };
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -39,6 +40,9 @@ const START_ERROR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time after which a service whose pods are refused has failed. A refusal may be from before this
 /// command, and the controller retries at least every 30 s.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// The number of lines that are shown of a container that has failed.
+const LAST_LINES: u32 = 10;
 
 /// What happens to a service once its dependencies allow it.
 pub(super) enum Action {
@@ -74,6 +78,8 @@ struct Tracker<'a> {
     has_failed_pod: bool,
     /// Whether a container has started, even if it has exited since and no poll has seen it running.
     has_started: bool,
+    /// A new pod that was not ready. A rollback by the cluster deletes it.
+    unready_pod: Option<Object>,
 }
 
 impl<'a> Tracker<'a> {
@@ -89,6 +95,7 @@ impl<'a> Tracker<'a> {
             refused_since: None,
             has_failed_pod: false,
             has_started: false,
+            unready_pod: None,
         }
     }
 
@@ -104,6 +111,14 @@ impl<'a> Tracker<'a> {
         };
         let retried = without_earlier_timeout(stored, workload);
         let mut state = readiness::state(retried.as_ref().unwrap_or(stored), objects);
+        let mut new_pods =
+            readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
+        if stored.is_true(ROLLED_BACK) && state.phase == Phase::Failed {
+            let cause = self.unready_pod.as_ref().and_then(readiness::pod_problem);
+            state.problem = cause.map(|cause| format!("{cause}; the previous version runs again")).or(state.problem);
+        } else if let Some(pod) = new_pods.find(|pod| readiness::failing_container(pod).is_some()) {
+            self.unready_pod = Some(pod.clone());
+        }
         if stored.kind() == JOBS.kind && state.phase == Phase::Ready {
             let since = *self.ready_since.get_or_insert(now);
             if now - since < JOB_MIN_READY {
@@ -172,6 +187,15 @@ impl<'a> Tracker<'a> {
         Ok(())
     }
 
+    /// Returns whether the service was ready among the `objects` from before its write, and that has changed nothing.
+    fn is_settled(&self, objects: &[Object]) -> bool {
+        let Some(workload) = &self.workload else { return false };
+        let version = ["metadata", "resourceVersion"];
+        let is_same =
+            |stored: &&Object| stored.uid() == workload.uid() && stored.text(&version) == workload.text(&version);
+        objects.iter().find(is_same).is_some_and(|stored| readiness::state(stored, objects).phase == Phase::Ready)
+    }
+
     /// Limits the time that the service's terminating pods from before the write have left.
     async fn hurry_earlier_pods(
         &mut self,
@@ -184,6 +208,38 @@ impl<'a> Tracker<'a> {
                 // Zero would delete the pod at once, and its successor could start while it still runs.
                 lifecycle::shorten_grace_period(session, pod, seconds.max(1)).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Prints the last lines of the container that has failed or is late.
+    async fn print_last_lines(&self, session: &mut Session<'_>) -> Result<(), CliError> {
+        let Some(pod) = &self.unready_pod else { return Ok(()) };
+        let Some((container, recorded)) = readiness::failing_container(pod) else { return Ok(()) };
+        let mut output = recorded.unwrap_or_default().as_bytes().to_vec();
+        if recorded.is_none() {
+            let logs = Logs {
+                namespace: session.namespace().to_owned(),
+                pod: pod.name().to_owned(),
+                container: Some(container.to_owned()),
+                follow: false,
+                previous: false,
+                tail: Some(LAST_LINES),
+                since_seconds: None,
+                timestamps: false,
+                forwarded: false,
+            };
+            // One that has never run has no output, and the error says why.
+            for response in session.client.request_all(Request::Logs(logs)).await.into_iter().flatten() {
+                if let Response::Data(data) = response {
+                    output.extend(data);
+                }
+            }
+        }
+        let output = String::from_utf8_lossy(&output);
+        let lines: Vec<&str> = output.lines().collect();
+        for line in &lines[lines.len().saturating_sub(LAST_LINES as usize)..] {
+            writeln!(session.console.err, "{container} | {line}")?;
         }
         Ok(())
     }
@@ -203,7 +259,12 @@ impl<'a> Tracker<'a> {
         };
         let mut hint = inventory::explain(session, workload);
         if self.has_failed_pod {
-            hint.push_str("; the cluster keeps retrying");
+            let rolls_back = workload.annotation(AUTO_ROLLBACK) == Some("true") && workload.generation() > 1;
+            hint.push_str(if rolls_back {
+                "; the cluster returns to the last version that was ready"
+            } else {
+                "; the cluster keeps retrying"
+            });
         }
         Some(ApiError::new(reason, format!("failed to start service {}", self.name()), because).hint(hint))
     }
@@ -265,6 +326,9 @@ pub(super) async fn run(
         }
         let errors: Vec<ApiError> = causes.iter().filter_map(|tracker| tracker.error(session)).collect();
         if !errors.is_empty() {
+            for tracker in &causes {
+                Box::pin(tracker.print_last_lines(session)).await?;
+            }
             for (service, dependency) in blocked {
                 writeln!(session.console.err, "{service}: not started, because it depends on {dependency}")?;
             }
@@ -274,12 +338,17 @@ pub(super) async fn run(
         progress.set_message(&pending.iter().map(|tracker| tracker.name()).collect::<Vec<_>>().join(", "));
 
         let startable: Vec<bool> = trackers.iter().map(|tracker| may_begin(tracker, &trackers)).collect();
+        let mut has_only_settled = startable.contains(&true);
         for (tracker, is_startable) in trackers.iter_mut().zip(startable) {
             if is_startable {
                 tracker.begin(session, &objects, deadline).await?;
+                has_only_settled &= tracker.is_settled(&objects);
             }
         }
-        sleep(POLL_INTERVAL).await;
+        // A new container gets the whole interval, because one that exits at once is ready for a moment.
+        if !has_only_settled {
+            sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

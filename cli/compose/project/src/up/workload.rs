@@ -10,7 +10,7 @@ use quorate_objects::{
     object::Object,
     pod::{container_options::has_completed, run_state},
 };
-use quorate_policy::workload::rollout::RESTART_ON_CONFIG_CHANGE;
+use quorate_policy::workload::rollout::{RESTART_ON_CONFIG_CHANGE, ROLLED_BACK};
 use quorate_proto::rpc::Propagation;
 use tokio::time::Instant;
 
@@ -62,14 +62,18 @@ pub(super) async fn apply(
         let pods = readiness::pods(objects, Some(&dependency.service));
         inputs.extend(pods.filter_map(|pod| pod.as_pod().status().pod_ip()).map(str::to_owned));
     }
-    inputs.extend(stored.and_then(|stored| recreation_input(stored, update.recreates)));
+    // After a rollback by the cluster, only a new template is tried.
+    let recreation = |stored: &Object| recreation_input(stored, update.recreates || stored.is_true(ROLLED_BACK));
+    inputs.extend(stored.and_then(recreation));
     inputs.sort();
     if !inputs.is_empty() {
         manifest.object.set(INPUTS, inputs.join(" "));
     }
 
     let pods = readiness::pods(objects, Some(&service.name));
-    if let Some(name) = default_host_name(&manifest.object, stored, pods.clone()) {
+    if let Some(name) =
+        default_host_name(&manifest.object, stored, pods.clone()).filter(|_| service.update_order.is_single)
+    {
         manifest.object.set(HOST_NAME, name);
     }
     let had_host_name = stored.is_some_and(|stored| stored.text(HOST_NAME).is_some());
@@ -89,6 +93,10 @@ pub(super) async fn apply(
 
     let template = ["spec", "template"];
     let is_unchanged = stored.is_some_and(|stored| stored.at(&template) == workload.at(&template));
+    let is_serving = !is_unchanged && pods.clone().any(|pod| pod.as_pod().is_ready());
+    if let Some(reason) = service.update_order.stops_first_because.as_ref().filter(|_| is_serving) {
+        writeln!(session.console.err, "{}: stops before its new version starts, because {reason}", service.name)?;
+    }
     // Only now, because the pods of an earlier definition must not open the data again.
     if is_unchanged {
         lifecycle::start_pods(session, &workload).await?;
@@ -128,9 +136,7 @@ fn default_host_name<'a>(
     stored: Option<&Object>,
     mut pods: impl Iterator<Item = &'a Object>,
 ) -> Option<String> {
-    // The converter chooses this strategy if two pods never run at once.
-    let is_single =
-        desired.as_workload().strategy_type() == Some("Recreate") && desired.as_workload().replicas() == Some(1);
+    let is_single = desired.as_workload().replicas() == Some(1);
     let has_name_of_node = desired.at(&["spec", "template", "spec", "hostNetwork"]).is_some_and(|flag| *flag == true);
     if !is_single || has_name_of_node || desired.text(HOST_NAME).is_some() {
         return None;

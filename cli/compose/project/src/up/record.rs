@@ -1,0 +1,162 @@
+//! The release that an `up` makes.
+
+use std::{collections::BTreeSet, io};
+
+use quorate_args::compose::DataCopyFlag;
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS};
+use quorate_compose::{Options, Project, Service};
+use quorate_objects::compose::release::{Outcome, Release, Source};
+use quorate_proto::error::{ApiError, Reason};
+
+use super::UpSettings;
+use crate::{
+    definitions::Definitions,
+    images::{self, Resolver},
+    release::{Contents, History, ReleasedService, copy},
+};
+
+/// A project's releases before an `up`.
+pub(crate) struct Before {
+    pub(crate) history: History,
+    /// The current release, or else what runs without one.
+    pub(crate) current: Option<Contents>,
+    /// The services that have a workload, as the current release or else the cluster has them.
+    deployed: Vec<ReleasedService>,
+}
+
+impl Before {
+    /// Reads the current release, and names the Secrets of `project` after its.
+    pub(crate) async fn read(
+        session: &mut Session<'_>,
+        project: &mut Project,
+        options: &Options,
+        definitions: &Definitions,
+    ) -> Result<Self, CliError> {
+        let running: BTreeSet<&String> =
+            options.site.cluster.iter().flat_map(|cluster| cluster.services.keys()).collect();
+        let history = History::read(session, &project.id.name).await?;
+        let mut current = history.current_contents(session).await?;
+        let mut deployed = current.as_ref().map(|current| current.services.clone()).unwrap_or_default();
+        deployed.retain(|service| running.contains(&service.name));
+        // An earlier release of Quorate, `apply` or `create` has written the others.
+        if deployed.len() < running.len() {
+            let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS].concat();
+            let found = Contents::of_deployed(&inventory::list(session, &project.id.name, &kinds).await?, definitions);
+            let known: Vec<String> = deployed.iter().map(|service| service.name.clone()).collect();
+            deployed.extend(found.services.iter().filter(|service| !known.contains(&service.name)).cloned());
+            current = current.or(Some(found));
+        }
+        if let Some(current) = &current {
+            let is_unrecorded = history.current().is_none();
+            current.name_variables(project, history.next_number() + u32::from(is_unrecorded));
+        }
+        Ok(Self { history, current, deployed })
+    }
+
+    /// Returns whether a service runs with this very definition.
+    pub(super) fn is_deployed(&self, service: &Service) -> bool {
+        self.deployed.iter().any(|it| it.name == service.name && it.workload == service.workload.object)
+    }
+
+    /// Returns the release that has the `updated` services of a project, and the deployed ones that stay.
+    pub(super) fn next(
+        &self,
+        project: &Project,
+        updated: &[&Service],
+        spared: &[&str],
+        resolver: &Resolver,
+    ) -> Contents {
+        let stays = |service: &&ReleasedService| {
+            let is_spared = spared.contains(&service.name.as_str()) || project.is_skipped(&service.name);
+            is_spared && updated.iter().all(|other| other.name != service.name)
+        };
+        let mut services: Vec<ReleasedService> = self.deployed.iter().filter(stays).cloned().collect();
+        for service in updated {
+            let loaded = service.images.iter().filter_map(|image| resolver.loaded_name(image));
+            services.push(ReleasedService::new(service, loaded.collect()));
+        }
+        // Those of other files come first, and depend on none of these.
+        services.sort_by_key(|service| project.services.iter().position(|defined| defined.name == service.name));
+        Contents { services, uncopied: project.storage.uncopied.clone(), sources: Some(project.sources.clone()) }
+    }
+
+    /// Copies the data and records `next`, unless it is the current release. Returns whether the history ends with it.
+    pub(super) async fn record(
+        &mut self,
+        session: &mut Session<'_>,
+        mut next: Contents,
+        settings: &UpSettings,
+    ) -> Result<bool, CliError> {
+        let is_same = |current: &Contents| {
+            let mut sources = current.sources.iter().zip(&next.sources);
+            current.has_same_services(&next) && sources.any(|(current, next)| current.has_same_contents(next))
+        };
+        if settings.data_copy != DataCopyFlag::Always && self.current.as_ref().is_some_and(is_same) {
+            return Ok(true);
+        }
+        // The copy is the data of what runs now, so that must be a release first.
+        if let Some(found) = self.current.as_mut().filter(|_| self.history.current().is_none()) {
+            retain_images(session, &self.history, found).await?;
+            let draft = Release { source: Source::Found, outcome: Outcome::Started, ..Release::default() };
+            let added = self.history.add(session, found, draft).await;
+            if !is_recorded(session, &self.history, added).await? {
+                return Ok(false);
+            }
+            self.history.mark_claims(session).await?;
+        }
+        let data_before =
+            Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, settings.data_copy)).await?;
+        retain_images(session, &self.history, &mut next).await?;
+        let added = self.history.add(session, &next, Release { data_before, ..Release::default() }).await;
+        is_recorded(session, &self.history, added).await
+    }
+
+    /// Warns if `run` starts an image that may migrate the data, because only a release copies the data first.
+    pub(super) fn warn_of_new_image(
+        &self,
+        session: &mut Session<'_>,
+        next: &Contents,
+        service: &str,
+    ) -> io::Result<()> {
+        let (Some(current), Some(next)) = (&self.current, next.service(service)) else { return Ok(()) };
+        let is_new = current.service(service).is_some_and(|deployed| !deployed.runs_same_programs(next));
+        if !is_new || !current.writes_data() {
+            return Ok(());
+        }
+        let warning = format!("service {service} has changed since the last release, and `run` does not copy the data");
+        session.warn(&[format!("{warning}; run `quorate compose backup` before a migration")])
+    }
+}
+
+/// Gives the loaded images of a release names that no later load changes.
+async fn retain_images(session: &mut Session<'_>, history: &History, contents: &mut Contents) -> Result<(), CliError> {
+    let loaded = contents.services.iter_mut().flat_map(|service| &mut service.loaded);
+    for image in loaded.filter(|image| history.is_supported && image.retained_as.is_none() && !image.name.is_empty()) {
+        // The name may have another image by now.
+        let exact = match &image.ids[..] {
+            [id] if !image.name.contains('@') => format!("{}@{id}", image.name),
+            _ => image.name.clone(),
+        };
+        image.retained_as = images::retain(session, &exact).await?;
+    }
+    Ok(())
+}
+
+/// A quota or a role that has no room for releases must not block a deployment that worked without them.
+async fn is_recorded(
+    session: &mut Session<'_>,
+    history: &History,
+    added: Result<(), ApiError>,
+) -> Result<bool, CliError> {
+    match added {
+        Err(error) if error.reason == Reason::Forbidden => {
+            session
+                .warn(&[format!("this release is not recorded, so no rollback can return to it: {}", error.because)])?;
+            // Their backups would name a release that has not written the data.
+            history.mark_claims_with(session, None).await?;
+            Ok(false)
+        }
+        added => Ok(added.map(|()| true)?),
+    }
+}
