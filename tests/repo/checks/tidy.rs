@@ -326,6 +326,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "proto/problems",
             "proto/schema",
             "proto/storage",
+            "node/net/mesh",
             "node/sys/host",
             "cli/args",
             "cli/client",

@@ -20,7 +20,7 @@ use quorate_objects::{kinds::NODES, node_role::DOCKER_RUNTIME};
 use quorate_process::Program;
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::image::{ImageName, LoadedImage},
+    rpc::image::{ImageAction, ImageName, LoadedImage},
 };
 
 use crate::prepare;
@@ -54,12 +54,20 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Returns the images that are loaded in the cluster.
-pub(crate) async fn loaded_images(session: &Session<'_>) -> Result<Vec<LoadedImage>, ApiError> {
-    match image::loaded(&session.client).await {
-        // A user who cannot list images cannot load them either.
-        Err(error) if error.reason == Reason::Forbidden => Ok(Vec::new()),
-        images => images,
+/// Returns the loaded images that these names refer to in the session's namespace, or `None` if the user cannot know.
+pub(crate) async fn loaded_images(
+    session: &Session<'_>,
+    names: Vec<String>,
+) -> Result<Option<Vec<LoadedImage>>, ApiError> {
+    let find = image::in_namespace(session.namespace(), ImageAction::Find(names));
+    let mut found = image::request_images(&session.client, &find).await;
+    // A node before release 0.5 cannot decode that, and lists the images only to an administrator.
+    if found.as_ref().is_err_and(|error| matches!(error.reason, Reason::BadRequest | Reason::Forbidden)) {
+        found = image::loaded(&session.client).await;
+    }
+    match found {
+        Err(error) if error.reason == Reason::Forbidden => Ok(None),
+        found => found.map(Some),
     }
 }
 
@@ -136,8 +144,10 @@ pub(crate) async fn build_and_load(session: &mut Session<'_>, build: &Build, is_
 
 /// Loads an image of this machine's engine, unless the cluster has it under that name.
 pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Result<(), CliError> {
-    let is_loaded = |loaded: Vec<LoadedImage>| loaded_ids(&loaded, name).iter().any(|loaded| loaded == id);
-    if is_loaded(loaded_images(session).await?) {
+    let is_loaded = |loaded: Option<Vec<LoadedImage>>| {
+        loaded_ids(&loaded.unwrap_or_default(), name).iter().any(|loaded| loaded == id)
+    };
+    if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return Ok(());
     }
     let mut save = start(docker().args(["save", "--", name]).stdout(Stdio::piped()))?;
@@ -148,7 +158,7 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
     drop(archive);
     let saved = finish(save);
     // A node that is down must not stop the deployment. It fetches the image when a pod needs it.
-    if result.is_err() && !is_loaded(loaded_images(session).await?) {
+    if result.is_err() && !is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return result;
     }
     Ok(saved.map(drop)?)

@@ -95,6 +95,11 @@ impl Definitions {
         self.services.get(service).is_some_and(|definition| definition.files.iter().all(is_given))
     }
 
+    /// Returns the project's name as Docker Compose normalises it.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
     /// Returns the dependencies that a service had when it was written.
     pub(crate) fn dependencies(&self, service: &str) -> Vec<Dependency> {
         self.services.get(service).map(|definition| definition.dependencies.clone()).unwrap_or_default()

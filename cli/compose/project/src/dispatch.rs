@@ -11,16 +11,17 @@ use quorate_client::{
     error::CliError,
     input::read_limited,
     output::{self, Console, progress},
-    session::Session,
+    session::{Filter, Session},
 };
 use quorate_commands::resource::compose::{self, LocalFiles};
-use quorate_compose::{MAX_FILE_BYTES, Options};
+use quorate_compose::{MAX_FILE_BYTES, Options, ProjectId};
+use quorate_objects::kinds::PODS;
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::json;
 
 use crate::{
-    build, config, copy, data, definitions, down, dry_run, exec, lifecycle, list, logs, port, ps, pull, remove, up,
-    views,
+    build, config, copy, data, definitions, down, dry_run, exec, history, lifecycle, list, logs, port, ps, pull,
+    remove, rollback, up, views,
 };
 
 /// Runs a command that needs no cluster.
@@ -50,11 +51,22 @@ pub fn run_without_files<'a>(
     session: &'a mut Session<'_>,
     arguments: ComposeArgs,
 ) -> LocalBoxFuture<'a, Result<(), CliError>> {
-    use ComposeCommand::{Backup, Ls, Move, Pause, Ps, Restart, Restore, Start, Stop, Unpause};
+    use ComposeCommand::{Backup, Down, Ls, Move, Pause, Ps, Restart, Restore, Rollback, Start, Stop, Unpause};
     Box::pin(async move {
         let needs_no_files = matches!(
             arguments.command,
-            Backup(_) | Ls(_) | Move(_) | Pause(_) | Ps(_) | Restart(_) | Restore(_) | Start(_) | Stop(_) | Unpause(_)
+            Backup(_)
+                | Down(_)
+                | Rollback(_)
+                | Ls(_)
+                | Move(_)
+                | Pause(_)
+                | Ps(_)
+                | Restart(_)
+                | Restore(_)
+                | Start(_)
+                | Stop(_)
+                | Unpause(_)
         );
         if !needs_no_files {
             return Err(CliError::usage("failed to run the command", "it needs local files", "run it in a terminal"));
@@ -72,7 +84,7 @@ pub fn run_without_files<'a>(
 async fn route(
     session: &mut Session<'_>,
     arguments: &ComposeArgs,
-    mut options: Options,
+    options: Options,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     if arguments.hides_progress_bars() {
@@ -91,8 +103,28 @@ async fn route(
         Err(error) if matches!(command, ComposeCommand::Down(_)) => Err(down::suggest_name(error, "NAME")),
         identified => identified,
     }?;
+    let is_derived = options.namespace.is_none() && options.project_name.is_none();
     session.named_namespace = Some(id.namespace.clone());
-    Box::pin(definitions::check_names(session, &options, &id)).await?;
+    let mut result = Box::pin(run_identified(session, arguments, options, &id, stdin)).await;
+    if let Err(CliError::Api(errors)) = &mut result
+        && let Some(refusal) = errors.iter_mut().find(|error| is_derived && error.reason == Reason::Forbidden)
+        && session.list(&PODS, &Filter::default()).await.is_err_and(|error| error.reason == Reason::Forbidden)
+    {
+        let origin = format!("the namespace {} is named after the project's file or directory", id.namespace);
+        refusal.hint = Some(format!("{origin}; select your own with -p NAME or -n NAMESPACE"));
+    }
+    result
+}
+
+async fn run_identified(
+    session: &mut Session<'_>,
+    arguments: &ComposeArgs,
+    mut options: Options,
+    id: &ProjectId,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let command = &arguments.command;
+    Box::pin(definitions::check_names(session, &options, id)).await?;
     if let Some((services, settings)) = up::request_of(command) {
         options.services = services;
         return match arguments.dry_run {
@@ -118,6 +150,8 @@ async fn run_on_project(
         ComposeCommand::Pull(arguments) => Box::pin(pull::run(session, options, arguments)).await,
         ComposeCommand::Build(arguments) => Box::pin(build::run(session, options, arguments)).await,
         ComposeCommand::Down(arguments) => Box::pin(down::run(session, options, project, arguments)).await,
+        ComposeCommand::History(arguments) => Box::pin(history::run(session, project, arguments)).await,
+        ComposeCommand::Rollback(arguments) => Box::pin(rollback::run(session, project, arguments, stdin)).await,
         ComposeCommand::Stop(arguments) => Box::pin(lifecycle::stop(session, options, project, arguments)).await,
         ComposeCommand::Start(arguments) => Box::pin(lifecycle::start(session, options, project, arguments)).await,
         ComposeCommand::Restart(arguments) => Box::pin(lifecycle::restart(session, options, project, arguments)).await,

@@ -38,6 +38,7 @@ use crate::{
     definitions::DEFINITIONS_KEY,
     deployed::{self, DeployedService, Selection},
     lifecycle,
+    release::History,
 };
 
 /// Time after its grace period within which a reachable node confirms that a pod has stopped.
@@ -68,6 +69,10 @@ pub(crate) async fn run(
     inventory::delete_all(session, &plan.support).await?;
     if plan.releases_record {
         release_record(session, project, mounts, &plan).await?;
+        // Data that stays still needs the release that has written it.
+        if !plan.keeps_claims {
+            Box::pin(History::read(session, project).await?.clear(session)).await?;
+        }
     }
     for claim in &plan.claims {
         inventory::delete_all(session, slice::from_ref(claim)).await?;

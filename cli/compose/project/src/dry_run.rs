@@ -23,8 +23,8 @@ use crate::{
 
 /// Returns whether a command changes anything.
 pub(crate) const fn applies_to(command: &ComposeCommand) -> bool {
-    use ComposeCommand::{Images, Logs, Port, Ps, Stats, Top, Volumes};
-    !matches!(command, Images(_) | Logs(_) | Port(_) | Ps(_) | Stats(_) | Top(_) | Volumes(_))
+    use ComposeCommand::{History, Images, Logs, Port, Ps, Stats, Top, Volumes};
+    !matches!(command, History(_) | Images(_) | Logs(_) | Port(_) | Ps(_) | Stats(_) | Top(_) | Volumes(_))
 }
 
 /// Describes a command other than those that deploy.
@@ -90,10 +90,12 @@ pub(crate) async fn deploy(
     settings: &UpSettings,
 ) -> Result<(), CliError> {
     let mut options = prepare::open(session, options).await?;
-    let name = prepare::draft(&options)?.id.name;
-    options.site.images = Resolver::open(session, &name, true).await?.resolved();
-    let project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
-    let definitions = Definitions::read(session, &name).await?;
+    let draft = prepare::draft(&options)?;
+    options.site.images = Resolver::open(session, &draft, true).await?.resolved();
+    let mut project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
+    let definitions = Definitions::read(session, &draft.id.name).await?;
+    // A Secret's name depends on the current release.
+    Box::pin(up::Before::read(session, &mut project, &options, &definitions)).await?;
     let orphans = Box::pin(up::orphans(session, &options, &project, &definitions, settings)).await?;
 
     let selected = prepare::selected(&project);

@@ -13,13 +13,16 @@ use std::{collections::BTreeMap, io};
 
 use quorate_args::compose::PullFlag;
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::compose_state::{inventory, record};
+use quorate_commands::{
+    compose_state::{inventory, record},
+    image,
+};
 use quorate_compose::{Build, Project, PullPolicy, ResolvedImage, Service};
 use quorate_objects::{image::annotated_pin, kinds::REPLICASETS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
-        image::{ImageName, LoadedImage},
+        image::{ImageAction, ImageName, LoadedImage},
         image_config::{ImageConfig, ImageDescription},
     },
 };
@@ -29,7 +32,7 @@ use self::{
     entry::{Entry, Origin},
     policy::{Pull, Source},
 };
-use crate::build;
+use crate::{build, release::LoadedName};
 
 /// The key of the record that maps names to entries.
 const RECORD_KEY: &str = "images";
@@ -76,11 +79,11 @@ pub(crate) enum BuildMode {
 impl Wanted<'_> {
     /// Returns whether `up` builds the image without trying a pull first.
     fn is_built_first(&self, mode: BuildMode, is_loaded: bool) -> bool {
-        let has_dockerfile = self.builds.iter().all(|build| build::has_dockerfile(build));
+        let has_dockerfile = || self.builds.iter().all(|build| build::has_dockerfile(build));
         match mode {
             _ if self.builds.is_empty() => false,
             BuildMode::Always => true,
-            BuildMode::ByPolicy => policy::prefers_build(self.policy, has_dockerfile, is_loaded),
+            BuildMode::ByPolicy => policy::prefers_build(self.policy, has_dockerfile(), is_loaded),
             BuildMode::Never => false,
         }
     }
@@ -95,7 +98,8 @@ pub(crate) async fn ensure_buildable(
     if images.iter().all(|image| image.builds.is_empty()) {
         return Ok(());
     }
-    let loaded = build::loaded_images(session).await?;
+    let names = images.iter().map(|image| image.name.to_owned()).collect();
+    let loaded = build::loaded_images(session, names).await?.unwrap_or_default();
     let is_built = |image: &&Wanted<'_>| image.is_built_first(mode, !build::loaded_ids(&loaded, image.name).is_empty());
     let Some(first) = images.iter().find(is_built).and_then(|image| image.builds.first()) else { return Ok(()) };
     build::ensure_engine(session, first).await
@@ -131,6 +135,8 @@ pub(crate) struct Resolver {
     entries: BTreeMap<String, Entry>,
     /// The entries as the record has them.
     saved: BTreeMap<String, Entry>,
+    /// The names of the project's images.
+    names: Vec<String>,
     loaded: Vec<LoadedImage>,
     /// The project's ReplicaSets that have pods.
     deployed: Vec<Object>,
@@ -141,14 +147,32 @@ pub(crate) struct Resolver {
 }
 
 impl Resolver {
-    /// Reads what the cluster and this machine know about a project's images.
-    pub(crate) async fn open(session: &Session<'_>, project: &str, is_quiet: bool) -> Result<Self, ApiError> {
-        let saved: BTreeMap<String, Entry> = record::read(session, project, RECORD_KEY).await?;
-        let mut deployed = inventory::list(session, project, &[&REPLICASETS]).await?;
+    /// Reads what the cluster knows about a project's images.
+    pub(crate) async fn open(session: &Session<'_>, project: &Project, is_quiet: bool) -> Result<Self, ApiError> {
+        let saved: BTreeMap<String, Entry> = record::read(session, &project.id.name, RECORD_KEY).await?;
+        let mut deployed = inventory::list(session, &project.id.name, &[&REPLICASETS]).await?;
         deployed.retain(|set| set.as_workload().replicas().is_some_and(|replicas| replicas != 0));
-        let loaded = build::loaded_images(session).await?;
-        let engine_id = engine::id().await;
-        Ok(Self { entries: saved.clone(), saved, loaded, deployed, engine_id, is_unsupported: false, is_quiet })
+        let names = project.services.iter().flat_map(|service| service.images.clone()).collect();
+        let (entries, loaded) = (saved.clone(), Vec::new());
+        let mut resolver =
+            Self { entries, saved, names, loaded, deployed, engine_id: None, is_unsupported: false, is_quiet };
+        resolver.read_loaded(session).await?;
+        Ok(resolver)
+    }
+
+    /// Lets this machine's Docker Engine be a source of images.
+    pub(crate) async fn use_local_engine(&mut self) {
+        self.engine_id = engine::id().await;
+    }
+
+    async fn read_loaded(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        // A refusal does not mean that no image is loaded. That would replace the pods of an unchanged project.
+        let last_known = self.saved.iter().flat_map(|(name, entry)| {
+            let name = name.parse::<ImageName>().map(|name| name.to_string()).unwrap_or_default();
+            entry.loaded_ids.iter().map(move |id| LoadedImage { name: name.clone(), id: id.clone(), nodes: Vec::new() })
+        });
+        self.loaded = build::loaded_images(session, self.names.clone()).await?.unwrap_or_else(|| last_known.collect());
+        Ok(())
     }
 
     /// Writes the entries to the record, if they have changed.
@@ -182,8 +206,14 @@ impl Resolver {
     }
 
     /// Returns the IDs of the loaded images that a name's pods run. A template does not show them.
-    pub(crate) fn loaded_ids(&self, name: &str) -> Vec<String> {
+    fn loaded_ids(&self, name: &str) -> Vec<String> {
         build::loaded_ids(&self.loaded, &self.reference(name))
+    }
+
+    /// Describes a name for a release, if its pods run loaded images.
+    pub(crate) fn loaded_name(&self, name: &str) -> Option<LoadedName> {
+        let ids = self.loaded_ids(name);
+        (!ids.is_empty()).then(|| LoadedName { name: self.reference(name), ids, retained_as: None })
     }
 
     /// Provides an image for `up`. If the cluster cannot resolve names, its nodes do so for each template.
@@ -206,7 +236,7 @@ impl Resolver {
         for build in &image.builds {
             Box::pin(build::build_and_load(session, build, is_quiet_build)).await?;
         }
-        self.loaded = build::loaded_images(session).await?;
+        self.read_loaded(session).await?;
         // The result may equal an earlier build, which a pull has superseded since.
         let pulled = self.entries.remove(image.name);
         let result = Box::pin(self.obtain(session, image.name, PullPolicy::Build)).await;
@@ -339,7 +369,7 @@ impl Resolver {
                 };
             }
         }
-        self.loaded = build::loaded_images(session).await.map_err(|error| Failure::Other(error.into()))?;
+        self.read_loaded(session).await.map_err(|error| Failure::Other(error.into()))?;
         Ok(Entry::new(Origin::Engine, node::find(session, name).await?))
     }
 }
@@ -356,6 +386,38 @@ pub(crate) async fn deployed_config(
         return Ok(Some(entry.config));
     }
     Ok(if_obtainable(node::find(session, reference).await)?.map(|description| description.config))
+}
+
+/// Keeps the images that are loaded under a name for a later rollback, and returns their lasting name.
+pub(crate) async fn retain(session: &mut Session<'_>, name: &str) -> Result<Option<String>, CliError> {
+    let action = ImageAction::Retain { request: session.client.request_id(), name: name.to_owned() };
+    match image::request_images(&session.client, &image::in_namespace(session.namespace(), action)).await {
+        Ok(retained) => Ok(retained.into_iter().next().map(|image| image.name)),
+        Err(error) if matches!(error.reason, Reason::Forbidden | Reason::TooLarge | Reason::NotFound) => {
+            note(session, &error, "a rollback may lack it")?;
+            Ok(None)
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Brings the image that a template names to a node.
+pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &str) -> Result<(), CliError> {
+    let is_pinned = reference.contains('@');
+    let mut fetched = node::resolve_on(session, node, reference, false).await;
+    if is_pinned && matches!(fetched, Err(Failure::Unobtainable(_))) {
+        fetched = node::resolve_on(session, node, reference, true).await;
+    }
+    match fetched {
+        Err(Failure::Unobtainable(error)) if is_pinned => {
+            Err(error.hint(format!("node {node} needs it; no service was changed")).into())
+        }
+        // The node then obtains it when the pod starts, by means that only a pod has.
+        Ok(_) | Err(Failure::Unobtainable(_) | Failure::Unsupported(_)) => Ok(()),
+        Err(Failure::Other(error)) => {
+            Ok(session.warn(&[format!("node {node} may lack {reference}: {}", error.cause())])?)
+        }
+    }
 }
 
 /// Returns a recorded entry with the current configuration of its image, which only a digest fixes.

@@ -3,30 +3,37 @@
 //! `quorate_compose` converts the files to objects. The cluster has no notion of a project, so
 //! these commands find a project's objects by their labels.
 
+mod admission;
 mod build;
 mod config;
 mod container_data;
 mod copy;
 mod data;
+
 mod definitions;
 mod deployed;
 mod dispatch;
 mod down;
 mod dry_run;
+pub mod edit;
 mod exec;
+mod history;
 mod images;
 mod lifecycle;
 mod list;
 mod logs;
 mod namesakes;
 mod port;
+mod port_ranges;
 mod prepare;
 mod ps;
 mod pull;
 mod readiness;
+mod release;
 mod remove;
 mod renew;
 mod replicas;
+mod rollback;
 mod run;
 mod shared_data;
 mod site;

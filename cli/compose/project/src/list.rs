@@ -11,6 +11,7 @@ use quorate_client::{
 use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
 use quorate_compose::{PROJECT_LABEL, RECORD_LABEL};
 use quorate_objects::{
+    compose::release::RELEASE,
     kinds::{CONFIGMAPS, Kind, PODS},
     object::Object,
 };
@@ -115,7 +116,7 @@ fn summarize(objects: &[Object]) -> BTreeMap<ProjectKey<'_>, Summary> {
             projects.entry(key).or_default().count(ContainerState::Exited);
         }
     }
-    for record in objects {
+    for record in objects.iter().filter(|object| object.label(RELEASE).is_none()) {
         let Some(key) = project_of(record, RECORD_LABEL) else { continue };
         let Some(project) = projects.get_mut(&key) else { continue };
         // One project's damaged record must not hide the list, so it is shown as it is.

@@ -13,7 +13,10 @@ use crate::site;
 pub(crate) async fn open(session: &mut Session<'_>, options: &Options) -> Result<Options, ApiError> {
     let id = quorate_compose::identify(options, &LocalFiles).map_err(compose::load_error)?;
     session.named_namespace = Some(id.namespace.clone());
-    let site = Box::pin(site::observe(session, &id)).await?;
+    let mut site = Box::pin(site::observe(session, &id)).await?;
+    if options.recorded_files.is_some() {
+        site.local_node.clone_from(&options.site.local_node);
+    }
     Ok(Options { site, ..options.clone() })
 }
 

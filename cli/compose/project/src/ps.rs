@@ -31,7 +31,7 @@ use self::template::{Field, Template};
 use crate::{
     deployed, lifecycle,
     port::{self, Publisher},
-    replicas,
+    port_ranges, replicas,
 };
 
 /// The columns of the server's pod table that are shown.
@@ -225,7 +225,11 @@ async fn print_table(session: &mut Session<'_>, project: &str, entries: &[Entry]
             }
             row.extend([name, ready, status, restarts, age, node]);
         }
-        row.push(if entry.addresses.is_empty() { "<none>".to_owned() } else { entry.addresses.join(", ") });
+        row.push(if entry.addresses.is_empty() {
+            "<none>".to_owned()
+        } else {
+            port_ranges::abridge(&entry.addresses).join(", ")
+        });
         rows.push(row);
     }
     Ok(TableWriter::default().print(&rows, session.console.out)?)

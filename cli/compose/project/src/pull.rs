@@ -19,7 +19,8 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
     // The record of the images is in the namespace.
     write::create_namespace(session, &project).await?;
 
-    let mut resolver = Resolver::open(session, &project.id.name, arguments.quiet).await?;
+    let mut resolver = Resolver::open(session, &project, arguments.quiet).await?;
+    resolver.use_local_engine().await;
     let mut errors = Vec::new();
     for image in images::wanted(&prepare::selected(&project), arguments.policy) {
         let is_buildable = !image.builds.is_empty();

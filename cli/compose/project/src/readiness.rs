@@ -12,6 +12,7 @@ use quorate_objects::{
         run_state::is_container_stopped,
     },
 };
+use quorate_policy::workload::rollout::ROLLED_BACK;
 use quorate_problems::pod::describe_exit;
 use quorate_proto::clock::Timestamp;
 
@@ -84,7 +85,9 @@ pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
         (spec(job.parallelism()), status(job.active()), status(job.active()), status(job.ready()))
     } else if status(set.observed_generation()).cast_signed() < workload.generation() {
         return State { phase: Phase::Starting, problem: None };
-    } else if let Some(message) = condition_message(workload, "Progressing", "False") {
+    } else if let Some(message) =
+        condition_message(workload, ROLLED_BACK, "True").or_else(|| condition_message(workload, "Progressing", "False"))
+    {
         return State { phase: Phase::Failed, problem: problem.or(Some(message)) };
     } else if workload.kind() == DAEMONSETS.kind {
         let updated = status(set.updated_number_scheduled());
@@ -225,6 +228,13 @@ pub(crate) fn obstacle(pod: &Object) -> Option<Obstacle> {
 /// Returns whether one of a pod's containers has exited and been restarted.
 pub(crate) fn has_restarted(pod: &Object) -> bool {
     pod.as_pod().status().container_statuses().any(|status| status.restart_count().unwrap_or_default() > 0)
+}
+
+/// Returns the name of a container that is not ready, and what it printed before its last exit.
+pub(crate) fn failing_container(pod: &Object) -> Option<(&str, Option<&str>)> {
+    let status = unfinished_containers(pod).find(|status| !status.ready())?;
+    let exit = status.state().terminated().or_else(|| status.last_state().terminated());
+    Some((status.name()?, exit.and_then(|exit| exit.message())))
 }
 
 /// Returns the reason why a pod is not running normally, if there is one.

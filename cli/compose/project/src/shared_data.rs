@@ -7,15 +7,16 @@ use std::path::Path;
 use quorate_client::{
     error::CliError,
     session::{Filter, Session},
+    volumes,
 };
 use quorate_commands::{compose_state::inventory::WORKLOAD_KINDS, resource::compose, scale};
-use quorate_compose::{HOME_CLAIM, PROJECT_LABEL, Project, Service, Site};
-use quorate_objects::{
-    kinds::{DEPLOYMENTS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
-    object::Object,
+use quorate_compose::{Options, PROJECT_LABEL, Project, Service};
+use quorate_objects::{kinds::DEPLOYMENTS, object::Object};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::volume::VolumeRequest,
 };
-use quorate_proto::error::{ApiError, Reason};
-use quorate_storage::{persistent_volume, writers::Writer};
+use quorate_storage::writers::{ProjectWriter, Writer};
 
 use crate::{prepare, takeover::resolve};
 
@@ -23,9 +24,10 @@ use crate::{prepare, takeover::resolve};
 pub(crate) async fn check_other_projects(
     session: &Session<'_>,
     project: &Project,
-    site: &Site,
+    options: &Options,
     one_off: Option<&String>,
 ) -> Result<(), CliError> {
+    let site = &options.site;
     let is_deployed =
         |service: &Service| site.cluster.as_ref().is_some_and(|it| it.services.contains_key(&service.name));
     let mut new_writers = Vec::new();
@@ -38,24 +40,16 @@ pub(crate) async fn check_other_projects(
     if new_writers.is_empty() {
         return Ok(());
     }
-    let filter = Filter { labels: PROJECT_LABEL.to_owned(), ..Filter::everywhere() };
-    let mut workloads = Vec::new();
-    for kind in WORKLOAD_KINDS {
-        match session.list(kind, &filter).await {
-            // For a user who cannot see the other projects, the cluster reports a problem afterwards.
-            Err(error) if error.reason == Reason::Forbidden => {}
-            listed => workloads.extend(listed?),
-        }
-    }
-    let others: Vec<Writer> = workloads.iter().flat_map(|workload| Writer::all_in(workload, |_| None)).collect();
-
+    let others = Box::pin(project_writers(session)).await?;
     let mut errors = Vec::new();
     for (service, own) in new_writers {
         let node = service.storage.node.as_deref().or(site.local_node.as_deref());
-        let is_local = node.is_some() && node == site.local_node.as_deref();
-        for other in others.iter().filter(|other| other.is_duplicate_of(&own)) {
+        let is_local = node.is_some() && node == site.local_node.as_deref() && options.recorded_files.is_none();
+        for ProjectWriter { writer: other, node: other_node } in
+            others.iter().filter(|it| it.writer.is_duplicate_of(&own))
+        {
             let Some(relation) = relate(&own.path, &other.path, is_local) else { continue };
-            let other_node = home_node(session, &other.namespace).await?;
+
             if node.zip(other_node.as_deref()).is_none_or(|(own, other)| own == other) {
                 errors.push(refusal(&own, other, relation));
             }
@@ -95,19 +89,24 @@ fn refusal(own: &Writer, other: &Writer, relation: Relation) -> ApiError {
     ))
 }
 
-/// Returns the node that has the data of the project in a namespace, if the user may know it.
-async fn home_node(session: &Session<'_>, namespace: &str) -> Result<Option<String>, ApiError> {
-    let found = async {
-        let fields = format!("metadata.namespace={namespace},metadata.name={HOME_CLAIM}");
-        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter { fields, ..Filter::everywhere() }).await?;
-        let Some(name) = claims.first().and_then(|claim| claim.as_claim().bound_volume()) else { return Ok(None) };
-        let volume = session.find(&PERSISTENTVOLUMES, name).await?;
-        Ok::<_, ApiError>(volume.as_ref().and_then(persistent_volume::node_name).map(str::to_owned))
-    };
-    match found.await {
-        Err(error) if error.reason == Reason::Forbidden => Ok(None),
-        found => found,
+/// Returns the host paths that the projects of the cluster write to.
+async fn project_writers(session: &Session<'_>) -> Result<Vec<ProjectWriter>, ApiError> {
+    let request = VolumeRequest::Writers { namespace: session.namespace().to_owned() };
+    match volumes::request(&session.client, request, "failed to check the directories of other projects").await {
+        // A node before release 0.5 cannot decode the request. The cluster still reports a problem afterwards.
+        Err(error) if matches!(error.reason, Reason::BadRequest | Reason::Forbidden) => {}
+        writers => return writers,
     }
+    let filter = Filter { labels: PROJECT_LABEL.to_owned(), ..Filter::everywhere() };
+    let mut workloads = Vec::new();
+    for kind in WORKLOAD_KINDS {
+        match session.list(kind, &filter).await {
+            Err(error) if error.reason == Reason::Forbidden => {}
+            listed => workloads.extend(listed?),
+        }
+    }
+    let writers = workloads.iter().flat_map(|workload| Writer::all_in(workload, |_| None));
+    Ok(writers.map(|writer| ProjectWriter { writer, node: None }).collect())
 }
 
 /// Asks or warns before a flag gives replicas to a service that its file runs alone. `draft` has the file's numbers.

@@ -40,8 +40,8 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
         // Only a node of an earlier release lacks the request.
         has_legacy_nodes: true,
         node_count: if nodes.is_empty() { status.members.len() } else { nodes.len() },
-        supports_projects: false,
-        has_docker_node: None,
+
+        ..NodeSummary::default()
     });
 
     let mut cluster = storage(session, &id.name).await?;

@@ -18,20 +18,6 @@ use std::{
     time::Duration,
 };
 
-use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
-use quorate_objects::{
-    kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
-    object::Object,
-};
-use quorate_proto::{
-    error::{ApiError, Reason},
-    kv::query::ReadConsistency,
-    rpc::Propagation,
-};
-use serde_json::json;
-use tokio::time::{Instant, sleep};
-
-pub(crate) use self::engine::docker;
 use quorate_client::{
     error::CliError,
     output::object_name,
@@ -49,7 +35,20 @@ use quorate_commands::{
         transfer::{Contents, Upload},
     },
 };
+use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
+use quorate_objects::{
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
+    object::Object,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+    rpc::Propagation,
+};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
 
+pub(crate) use self::engine::docker;
 use self::{
     addition::{Addition, UNFINISHED_KEY},
     engine::EngineVolumes,
@@ -70,6 +69,8 @@ pub(crate) struct FillSettings {
     pub(crate) renew_anon_volumes: bool,
     /// The service whose workload the caller does not write, and which therefore must keep running.
     pub(crate) one_off: Option<String>,
+    /// Whether this machine's directories and engine are no sources, because the files are those of a release.
+    pub(crate) ignores_this_machine: bool,
 }
 
 /// Fills the claims of `services`. The time until `deadline` limits each wait, but not a copy that
@@ -91,7 +92,9 @@ pub(crate) async fn run(
     let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
     targets.retain(|target| !plan::is_in_place(target.claim(), &claims));
     let pods = session.list(&PODS, &Filter::default()).await?;
-    let engine = if settings.import_volumes || plan::has_interrupted_import(&targets, &claims) {
+    let engine = if settings.ignores_this_machine {
+        None
+    } else if settings.import_volumes || plan::has_interrupted_import(&targets, &claims) {
         Some(EngineVolumes::observe(&project.engine_name).await?)
     } else if plan::has_new_claim(&targets, &claims) {
         EngineVolumes::observe_if_present(&project.engine_name).await
@@ -107,7 +110,11 @@ pub(crate) async fn run(
         renew_anon_volumes: settings.renew_anon_volumes,
         one_off: settings.one_off.as_deref(),
         // If the directory is inaccessible, the copy reports why.
-        directory_exists: |path: &Path| path.try_exists().unwrap_or(true),
+        directory_exists: if settings.ignores_this_machine {
+            |_| false
+        } else {
+            |path: &Path| path.try_exists().unwrap_or(true)
+        },
     };
     let plan = plan::decide(&targets, &facts).map_err(CliError::Api)?;
     for warning in &plan.warnings {

@@ -17,13 +17,11 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, INGRESSES, JOBS, Kind, PERSISTENTVOLUMECLAIMS, Registry, SECRETS},
     object::Object,
 };
-use quorate_policy::pod_security::ENFORCE;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, Propagation},
 };
 use quorate_storage::{volume_backup::restores::RESTORES, volume_operation::HOLD};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::prepare;
@@ -62,9 +60,7 @@ pub(crate) async fn preflight(session: &Session<'_>, project: &Project, services
         let trial = apply::write(session, Registry::builtin(), mode, &manifest, true).await;
         errors.extend(trial.err().filter(|error| outlasts_pruning(manifest.object.kind(), error.reason)));
     }
-    for service in services {
-        errors.extend(check_host_paths(session, service).await.err());
-    }
+
     CliError::if_any(errors)
 }
 
@@ -89,50 +85,6 @@ fn conflict_hint(stored: &Object) -> &'static str {
     } else {
         "delete it, or select another namespace with -n"
     }
-}
-
-/// Checks that the namespace admits the host paths of a service. Admission judges only pods, and a
-/// user may not be allowed to read the cluster's default Pod Security level.
-async fn check_host_paths(session: &Session<'_>, service: &Service) -> Result<(), ApiError> {
-    let template = &service.workload.object["spec"]["template"];
-    let Some(harmless) = without_host_paths(template) else { return Ok(()) };
-    let refusal = match try_pod(session, service, template).await {
-        Err(error) if error.reason == Reason::Forbidden => error,
-        // The workload's own checks report any other failure.
-        _ => return Ok(()),
-    };
-    // A refusal that stays has another cause, such as a quota that the service's old pods still use.
-    if try_pod(session, service, &harmless).await.is_err_and(|error| error == refusal) {
-        return Ok(());
-    }
-    let what = format!("failed to mount a node's paths in service {}", service.name);
-    let because = format!("{}: {}", service.workload.location, refusal.because);
-    let hint = format!(
-        "use named volumes, or label the namespace with `{ENFORCE}`: `baseline` turns relative paths into volumes, \
-         and `privileged` allows all paths"
-    );
-    Err(ApiError::new(Reason::Forbidden, what, because).hint(hint))
-}
-
-/// Returns a pod template with empty directories in place of its host paths, or `None` if it has none.
-fn without_host_paths(template: &Value) -> Option<Value> {
-    let mut changed = template.clone();
-    for volume in changed.pointer_mut("/spec/volumes")?.as_array_mut()? {
-        if volume.get("hostPath").is_some() {
-            *volume = json!({"name": volume["name"], "emptyDir": {}});
-        }
-    }
-    (changed != *template).then_some(changed)
-}
-
-/// Creates a pod from a template as a dry run.
-async fn try_pod(session: &Session<'_>, service: &Service, template: &Value) -> Result<(), ApiError> {
-    let mut object =
-        json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
-    object["metadata"]["name"] = json!(service.name);
-    let pod = Resource { object, location: service.workload.location.clone() };
-    let manifest = compose::to_manifest(&pod, "create")?;
-    apply::write(session, Registry::builtin(), WriteMode::Create, &manifest, true).await.map(drop)
 }
 
 /// Returns whether a refusal stays when obsolete objects are pruned. An exceeded quota may not.
@@ -272,17 +224,9 @@ async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObj
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use serde_json::json;
 
-    #[test]
-    fn only_host_paths_become_empty_directories() {
-        let claim = json!({"name": "a", "persistentVolumeClaim": {"claimName": "data"}});
-        let template = json!({"spec": {"volumes": [claim, {"name": "b", "hostPath": {"path": "/srv"}}]}});
-        let harmless = json!({"spec": {"volumes": [claim, {"name": "b", "emptyDir": {}}]}});
-        assert_eq!(without_host_paths(&template).as_ref(), Some(&harmless));
-        assert_eq!(without_host_paths(&harmless), None);
-        assert_eq!(without_host_paths(&json!({"spec": {}})), None);
-    }
+    use super::*;
 
     #[test]
     fn only_a_restored_claim_without_a_project_is_adopted() {

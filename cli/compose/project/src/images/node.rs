@@ -7,12 +7,12 @@ use quorate_client::{
     output::progress::Progress,
     session::Session,
 };
-use quorate_commands::image::wait_for_result;
+use quorate_commands::image::{in_namespace, wait_for_result};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
         Request, Response,
-        image::{ImageQuery, ImageRequest, ImageResponse},
+        image::{ImageAction, ImageQuery, ImageRequest, ImageResponse},
         image_config::ImageDescription,
     },
 };
@@ -35,9 +35,23 @@ pub(super) async fn pull(session: &Session<'_>, name: &str) -> Result<ImageDescr
     Box::pin(resolve(session, name, true)).await
 }
 
+/// Finds or pulls an image on one node.
+pub(super) async fn resolve_on(
+    session: &Session<'_>,
+    node: &str,
+    name: &str,
+    pull: bool,
+) -> Result<ImageDescription, Failure> {
+    let action = ImageAction::ResolveOn { node: node.to_owned(), name: name.to_owned(), pull };
+    Box::pin(send(session, name, in_namespace(session.namespace(), action))).await
+}
+
 async fn resolve(session: &Session<'_>, name: &str, pull: bool) -> Result<ImageDescription, Failure> {
     let query = ImageQuery { namespace: session.namespace().to_owned(), name: name.to_owned(), pull };
-    let request = Request::Image(ImageRequest::Resolve(query));
+    send(session, name, Request::Image(ImageRequest::Resolve(query))).await
+}
+
+async fn send(session: &Session<'_>, name: &str, request: Request) -> Result<ImageDescription, Failure> {
     let progress = Progress::spinner(&format!("Resolving {name}"));
     let report = |bytes: u64| progress.set_message(&format!("{} MiB received", bytes >> 20));
     let mut attempt = 1;
