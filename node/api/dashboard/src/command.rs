@@ -7,6 +7,7 @@
 //! or its volumes half changed.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     sync::Arc,
 };
@@ -101,16 +102,19 @@ impl Command {
     /// would leave services stopped.
     const fn outlives_client(&self) -> bool {
         match self {
-            Self::Project { action, .. } => !matches!(action, ProjectAction::Status),
+            Self::Project { action, .. } => !matches!(
+                action,
+                ProjectAction::Status | ProjectAction::Files | ProjectAction::Deploy { dry_run: true, .. }
+            ),
             Self::Volume { action, .. } => !matches!(action, VolumeAction::Operations | VolumeAction::Snapshots),
             _ => false,
         }
     }
 }
 
-/// A subcommand of `quorate compose`. Those on data return once their operations are recorded.
+/// A subcommand of `quorate compose`.  Each returns when its operations have ended.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum ProjectAction {
     /// `ps --all --format json`.
     Status,
@@ -122,6 +126,31 @@ pub enum ProjectAction {
     Start,
     /// `backup`.
     Backup,
+    /// `rollback --yes`.
+    Rollback {
+        /// The number of the release.
+        release: u32,
+        /// Whether its data comes back too.
+        data: bool,
+    },
+    /// `down`.
+    Delete {
+        /// Whether the volumes are deleted too.
+        volumes: bool,
+    },
+    /// Prints the files and variables of the current release as JSON.
+    Files,
+    /// `up`, with edited files of the current release.
+    Deploy {
+        /// The number of the release that was edited.
+        release: u32,
+        /// The new texts, by path.
+        files: BTreeMap<String, String>,
+        /// The variables of the shell.
+        environment: BTreeMap<String, String>,
+        /// Whether to print only what would change.
+        dry_run: bool,
+    },
     /// `restore --yes`.
     Restore {
         /// The ID of the backup. `None` selects the latest.
@@ -136,7 +165,7 @@ pub enum ProjectAction {
     },
 }
 
-/// A subcommand of `quorate volume`. None waits for the operation that it starts.
+/// A subcommand of `quorate volume`. Each returns when its operation has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum VolumeAction {

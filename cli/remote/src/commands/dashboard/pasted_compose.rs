@@ -10,7 +10,13 @@ use std::{
 };
 
 use quorate_client::{error::CliError, output::object_name, session::Session};
-use quorate_commands::{compose_state::apply_guard, resource::compose};
+use quorate_commands::{
+    compose_state::{
+        apply_guard,
+        inventory::{self, WORKLOAD_KINDS},
+    },
+    resource::compose,
+};
 use quorate_compose::{FileSystem, Metadata, Options, PROJECT_LABEL, Project};
 use quorate_dashboard::Manifests;
 use quorate_manifest::manifest::ManifestObject;
@@ -41,6 +47,7 @@ pub(super) struct PastedProject {
 /// Fails if the file is invalid, or if its objects would take over another project's or hide data.
 pub(super) async fn read(session: &mut Session<'_>, given: &Manifests, name: &str) -> Result<PastedProject, CliError> {
     let project = convert(given, name, session.console.err)?;
+    Box::pin(check_name(session, given, &project)).await?;
     let namespace = compose::to_manifest(&project.namespace, "create")?;
     let creates_namespace = match find(session, &namespace.object).await {
         Ok(stored) => stored.is_none(),
@@ -97,6 +104,26 @@ fn convert(given: &Manifests, name: &str, err: &mut dyn Write) -> Result<Project
         writeln!(err, "warning: {warning}")?;
     }
     Ok(project)
+}
+
+/// Refuses a file without a `name` if a project has the name that it gets. Nothing tells whether they are the same
+/// application, and the second would replace the first and mount its data.
+async fn check_name(session: &mut Session<'_>, given: &Manifests, project: &Project) -> Result<(), ApiError> {
+    if project.is_named_by_file {
+        return Ok(());
+    }
+    let (name, namespace) = (&project.id.name, &project.id.namespace);
+    let selected = session.named_namespace.replace(namespace.clone());
+    let existing = inventory::list(session, name, &[WORKLOAD_KINDS, &[&PERSISTENTVOLUMECLAIMS]].concat()).await;
+    session.named_namespace = selected;
+    if existing?.is_empty() {
+        return Ok(());
+    }
+    let because = format!("the file has no `name`, and namespace {namespace} already has the project {name}");
+    let place = if given.namespace.is_some() { ", in a namespace of its own" } else { "" };
+    Err(ApiError::new(Reason::Conflict, "failed to apply the Compose file", because).hint(format!(
+        "to update that project, add `name: {name}` to the file; for another application, add another name{place}"
+    )))
 }
 
 /// Returns the stored version of an object, if there is one.

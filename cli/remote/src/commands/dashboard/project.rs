@@ -9,6 +9,7 @@ use std::io;
 use clap::Parser;
 use quorate_args::{Verb, compose::ComposeArgs, volume::VolumeCommand};
 use quorate_client::{error::CliError, session::Session};
+use quorate_compose_project::edit::{self, Edit};
 use quorate_dashboard::{ProjectAction, VolumeAction};
 
 #[derive(Debug, Parser)]
@@ -27,7 +28,13 @@ struct VolumeLine {
 
 /// Runs an action on a project of the session's namespace.
 pub(super) async fn run_compose(session: &mut Session<'_>, name: &str, action: ProjectAction) -> Result<(), CliError> {
-    quorate_compose_project::run_without_files(session, compose_arguments(name, action)?).await
+    match action {
+        ProjectAction::Files => edit::print_files(session, name).await,
+        ProjectAction::Deploy { release, files, environment, dry_run } => {
+            edit::deploy(session, name, Edit { release, files, environment, dry_run }).await
+        }
+        action => quorate_compose_project::run_without_files(session, compose_arguments(name, action)?).await,
+    }
 }
 
 /// Runs an action on volumes of the session's namespace.
@@ -42,13 +49,23 @@ fn compose_arguments(name: &str, action: ProjectAction) -> Result<ComposeArgs, C
         ProjectAction::Restart => words.push("restart".to_owned()),
         ProjectAction::Stop => words.push("stop".to_owned()),
         ProjectAction::Start => words.push("start".to_owned()),
-        ProjectAction::Backup => words.extend(owned(&["backup", "--no-wait"])),
+        ProjectAction::Backup => words.push("backup".to_owned()),
+        ProjectAction::Rollback { release, data } => {
+            words.extend(owned(&["rollback", "--yes", &release.to_string()]));
+            words.extend(data.then(|| "--data".to_owned()));
+        }
+        ProjectAction::Delete { volumes } => {
+            words.push("down".to_owned());
+            words.extend(volumes.then(|| "--volumes".to_owned()));
+        }
+        // They have no command line, so the parser refuses them.
+        ProjectAction::Files | ProjectAction::Deploy { .. } => {}
         ProjectAction::Restore { snapshot, node } => {
-            words.extend(owned(&["restore", "--no-wait", "--yes"]));
+            words.extend(owned(&["restore", "--yes"]));
             words.extend(snapshot.map(|id| format!("--snapshot={id}")));
             words.extend(node.map(|node| format!("--node={node}")));
         }
-        ProjectAction::Move { node } => words.extend(owned(&["move", "--no-wait", "--", &node])),
+        ProjectAction::Move { node } => words.extend(owned(&["move", "--", &node])),
     }
     parse::<ComposeLine>(words).map(|line| line.arguments)
 }
@@ -57,14 +74,14 @@ fn volume_command(action: VolumeAction) -> Result<VolumeCommand, CliError> {
     let words = match action {
         VolumeAction::Operations => owned(&["operations", "--output=json"]),
         VolumeAction::Snapshots => owned(&["snapshots", "--output=json"]),
-        VolumeAction::Backup { claims } => [owned(&["backup", "--no-wait", "--"]), claims].concat(),
+        VolumeAction::Backup { claims } => [owned(&["backup", "--"]), claims].concat(),
         VolumeAction::Restore { claim, snapshot } => {
-            let mut words = owned(&["restore", "--no-wait", "--yes"]);
+            let mut words = owned(&["restore", "--yes"]);
             words.extend(snapshot.map(|id| format!("--snapshot={id}")));
             words.extend(owned(&["--", &claim]));
             words
         }
-        VolumeAction::Move { claim, node } => owned(&["move", "--no-wait", "--", &claim, &node]),
+        VolumeAction::Move { claim, node } => owned(&["move", "--", &claim, &node]),
     };
     parse::<VolumeLine>(words).map(|line| line.command)
 }
@@ -114,7 +131,7 @@ mod tests {
         let restore = volume_command(VolumeAction::Restore { claim: text(), snapshot: Some(text()) });
         let Ok(VolumeCommand::Restore(restore)) = restore else { panic!("unexpected command") };
         assert_eq!((restore.claims, restore.snapshot), (vec![text()], Some(text())));
-        assert!(!restore.force && restore.wait.no_wait);
+        assert!(!restore.force && !restore.wait.no_wait);
 
         let moved = volume_command(VolumeAction::Move { claim: "data".to_owned(), node: text() });
         let Ok(VolumeCommand::Move(moved)) = moved else { panic!("unexpected command") };

@@ -116,13 +116,22 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
         Command::Apply(manifests) => write_manifests(session, &manifests, false).await,
         Command::Project { namespace, name, action } => {
             session.named_namespace = Some(namespace);
-            project::run_compose(session, &name, action).await
+            within_limit(project::run_compose(session, &name, action)).await
         }
         Command::Volume { namespace, action } => {
             session.named_namespace = Some(namespace);
-            project::run_volume(session, action).await
+            within_limit(project::run_volume(session, action)).await
         }
     }
+}
+
+/// Bounds the wait for an operation, because a command outlives its browser and takes one of a few slots.
+async fn within_limit(command: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    const LIMIT: Duration = Duration::from_secs(60 * 60);
+    tokio::time::timeout(LIMIT, Box::pin(command)).await.unwrap_or_else(|_| {
+        let error = ApiError::new(Reason::Timeout, "stopped waiting for the operation", "it has not ended within 1h");
+        Err(error.hint("it continues, as `quorate volume operations` shows; repeat the action after that").into())
+    })
 }
 
 /// Selects the target's namespace and returns its resource argument. The `KIND/NAME` form can name

@@ -25,6 +25,9 @@ export function bytes(value) {
 /** @param {number} millicores */
 export const cpu = (millicores) => (millicores < 1000 ? `${rounded(millicores)}m` : count(rounded(millicores / 1000), "core"));
 
+/** @param {number} millicores As in `docker stats`, one core is 100%. */
+export const cpuPercent = (millicores) => `${rounded(millicores / 10)}%`;
+
 /** @param {number} number @param {string} noun */
 export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 

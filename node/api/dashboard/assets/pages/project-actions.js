@@ -9,7 +9,7 @@ import { useBackups } from "../api/volumes.js";
 import { nodeStatus } from "../model/status.js";
 import { ask } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
-import { button, dropdown, failure } from "../ui/widgets.js";
+import { button, checkbox, dropdown, failure } from "../ui/widgets.js";
 
 /** @import { KubeObject } from "../api/kinds.js" */
 /** @import { Volume } from "../api/volumes.js" */
@@ -68,7 +68,8 @@ function restore({ title, namespace, volumes, restoresElsewhere }, request) {
     const options = own.toReversed().map(({ id, time, isForeign }) =>
       [id, `${new Date(1000 * time).toLocaleString()} (${id.slice(0, 8)})${isForeign ? ", of another cluster" : ""}`]);
     return [
-      h("p", null, "Its pods stop, and its data is replaced with the backup. Everything that was written since then is missing afterwards."),
+      h("p", null, "Its pods stop, and its data is replaced with the backup. Everything that was written since then is missing afterwards.",
+        restoresElsewhere && " The project's files on its node are replaced too, and its services return to the release that wrote the backup."),
       choice("Backup", [["", "The latest"], ...options], chosen, "snapshot"),
       restoresElsewhere && mayChooseNode() && choice("Node", [["", "Automatic"], ...nodeOptions()], chosen, "node"),
       error && failure(error),
@@ -116,6 +117,19 @@ export function volumeButtons(volume, style) {
   }, style);
 }
 
+/** @param {string} title @param {Volume[]} volumes @param {(action: object) => object} request */
+function deleteProject(title, volumes, request) {
+  const chosen = { volumes: false };
+  const body = () => [
+    h("p", null, "Its services stop and are deleted, with the files that they have outside their volumes."),
+    volumes.length > 0 && checkbox("Also delete its volumes", chosen, "volumes"),
+    volumes.length > 0 && h("p", null, chosen.volumes
+      ? "The data in its named and anonymous volumes is deleted for good. That of bind mounts stays, and so do its backups."
+      : "Its data and its releases stay, so a later deployment continues with them."),
+  ];
+  confirm({ title: `Delete ${title}?`, verb: "Delete", isDestructive: true, body }, () => request({ delete: chosen }));
+}
+
 /** @param {Project} project @param {KubeObject[]} workloads @param {Volume[]} volumes */
 export function projectButtons({ namespace, name }, workloads, volumes) {
   const title = `project ${name}`;
@@ -130,6 +144,7 @@ export function projectButtons({ namespace, name }, workloads, volumes) {
       restore: (snapshot, node) => request({ restore: { snapshot, node } }),
       move: (node) => request({ move: { node } }),
     }),
+    may({ verb: "delete", group: "apps", resource: "deployments", namespace }) && button("Delete", () => deleteProject(title, volumes, request), "danger"),
   ];
 }
 

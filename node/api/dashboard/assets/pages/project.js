@@ -1,5 +1,5 @@
 // @ts-check
-// The page of a Compose project, or of a namespace's other objects: services, addresses, data and logs.
+// The page of a Compose project, or of a namespace's other objects: services, addresses, data, releases and logs.
 
 import { may } from "../api/access.js";
 import { useObjects } from "../api/informer.js";
@@ -7,7 +7,7 @@ import { KINDS, kindOf } from "../api/kinds.js";
 import { useContainers, useProjectObjects } from "../api/projects.js";
 import { useUsage } from "../api/usage.js";
 import { useVolumes } from "../api/volumes.js";
-import { bytes, cpu } from "../model/format.js";
+import { bytes, cpuPercent } from "../model/format.js";
 import { dockerStatus, projectOf } from "../model/project.js";
 import { workloadOf } from "../model/status.js";
 import { h } from "../ui/dom.js";
@@ -18,7 +18,8 @@ import { addressesOf } from "./addresses.js";
 import { logsTab } from "./logs.js";
 import { isStale, observedPod, observedWorkload } from "./observed.js";
 import { namespaceButtons, projectButtons, volumeButtons } from "./project-actions.js";
-import { MAX_PODS, usageCard } from "./summary/usage.js";
+import { editTab, mayDeploy, releasesCard, useReleases } from "./releases.js";
+import { MAX_PODS, PROJECT_CHARTS, usageCard } from "./summary/usage.js";
 import { operationsCard, unprotectedCard, volumeColumns } from "./volumes.js";
 
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
@@ -64,7 +65,7 @@ function servicesCard(project, workloads, pods, mayReadLogs) {
     { title: "Health", cell: (workload) => health(workload, podsOf(workload), containers) },
     { title: "Addresses", style: "minor fluid", isFolded: true, cell: (workload) => addressesOf(workload, placed(workload)) },
     { title: "Node", style: "minor fluid", cell: (workload) => [...new Set(placed(workload).map(({ spec }) => spec.nodeName))].sort().join(", ") },
-    { title: "CPU", style: "minor number", cell: usage("cpu", cpu) },
+    { title: "CPU", style: "minor number", cell: usage("cpu", cpuPercent) },
     { title: "Memory", style: "minor number", cell: usage("memory", bytes) },
   ];
   if (mayReadLogs) columns.push({ title: "Output", style: "number", cell: logs });
@@ -109,19 +110,26 @@ export function projectPage(route) {
   const volumes = claims.flatMap(({ metadata }) => findVolume(metadata) ?? []);
   const mayReadLogs = may({ verb: "get", group: "", resource: "pods", subresource: "log", namespace });
   const subject = { metadata: { uid: projectLink(project), name: route.name } };
-  const showsLogs = route.tab === "logs";
+  const releases = name ? useReleases(project) : [];
+  const mayEdit = releases.length > 0 && mayDeploy(project);
+  const [showsLogs, showsEditor] = [route.tab === "logs", route.tab === "edit" && mayEdit];
+  /** @type {[string, string, boolean][]} */
+  const links = [["Summary", projectLink(project), !showsLogs && !showsEditor]];
+  if (mayReadLogs || showsLogs) links.push(["Logs", `${projectLink(project)}/logs`, showsLogs]);
+  if (mayEdit) links.push(["Edit", `${projectLink(project)}/edit`, showsEditor]);
   // The list names a workload or a claim as `KIND/NAME`.
   const foreign = new Set([...objects.workloads, ...objects.claims].filter((object) => !isOwn(object)).map(({ metadata }) => metadata.name));
   for (const { metadata } of [...workloads, ...claims]) foreign.delete(metadata.name);
   return [
     pageHeader(route.name, name ? projectButtons(project, workloads, volumes) : namespaceButtons(namespace, workloads, volumes), crumbs),
-    (mayReadLogs || showsLogs) && tabs([["Summary", projectLink(project), !showsLogs], ["Logs", `${projectLink(project)}/logs`, showsLogs]]),
-    showsLogs ? pending(podInformer) || logsTab(subject, pods) : [
+    links.length > 1 && tabs(links),
+    showsEditor ? editTab(project) : showsLogs ? pending(podInformer) || logsTab(subject, pods) : [
       servicesCard(project, workloads, pods, mayReadLogs),
       dataCard(project, claims),
+      releasesCard(project, releases),
       operationsCard(volumes),
       unprotectedCard(namespace, ({ object }) => !foreign.has(object.split("/")[1])),
-      usageCard(subject, pods.filter(isPlaced)),
+      usageCard(subject, pods.filter(isPlaced), PROJECT_CHARTS),
     ],
   ];
 }

@@ -77,7 +77,7 @@ export function volumeColumns(namespace) {
     { title: "Node", style: "minor fluid", value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
     { title: "Used", style: "minor number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
     { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(copiesOf) },
-    { title: "Last backup", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
+    { title: "Last backup", style: "number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
     { title: "Verified", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastVerified ?? 0), cell: cell(verificationOf) },
   ];
 }

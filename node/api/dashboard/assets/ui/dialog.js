@@ -4,7 +4,7 @@
 import { h } from "./dom.js";
 import { icon } from "./icons.js";
 import { changed } from "./runtime.js";
-import { failure } from "./widgets.js";
+import { badge, failure } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
 /**
@@ -85,6 +85,7 @@ function modal(current) {
       action.body(),
       output && h("pre.output", { ref: (/** @type {Element} */ box) => (box.scrollTop = box.scrollHeight) }, output),
       error && failure(error),
+      phase === "done" && h("p", { role: "status" }, badge({ tone: "ok", label: "Finished" })),
       h("footer", null,
         h("button.button", { key: "close", type: "button", autofocus: action.isDestructive, onclick: () => element.close() }, canCancel ? "Cancel" : "Close"),
         phase !== "done" && h("button.button", { type: "submit", class: style, disabled }, phase === "running" ? "Working…" : action.verb))));

@@ -2,7 +2,7 @@
 // The usage charts of a node, a pod or a workload's pods.
 
 import { useUsage } from "../../api/usage.js";
-import { bytes, cpu } from "../../model/format.js";
+import { bytes, cpu, cpuPercent } from "../../model/format.js";
 import { sum } from "../../model/series.js";
 import { chart } from "../../ui/chart.js";
 import { h } from "../../ui/dom.js";
@@ -28,8 +28,11 @@ const CHARTS = [
   { title: "Restarts", fields: [["restarts", ""]], format: String, minimum: 2, isCount: true },
 ];
 
+/** The charts of a project, with the CPU in percent of a core as in `docker stats`. */
+export const PROJECT_CHARTS = [{ ...CHARTS[0], format: cpuPercent, minimum: 10 }, ...CHARTS.slice(1)];
+
 /** @param {KubeObject} subject @param {KubeObject[]} measured The node or the pods whose usage is summed. */
-export function usageCard(subject, measured) {
+export function usageCard(subject, measured, charts = CHARTS) {
   if (!measured.length) return null;
   const state = use(`charts ${subject.metadata.uid}`, () => ({
     range: RANGES[0], pointer: {}, histories: /** @type {import("../../model/series.js").Point[][] | undefined} */ (undefined),
@@ -42,7 +45,7 @@ export function usageCard(subject, measured) {
     if (error) return empty("Usage is not available", error.message);
     if (!state.histories) return loading();
     if (!points.length) return empty("No usage recorded yet", "Nodes take a sample every 15 seconds.");
-    return h("div.charts", null, CHARTS.map((definition) => chart(definition, points, state.range, state.pointer)));
+    return h("div.charts", null, charts.map((definition) => chart(definition, points, state.range, state.pointer)));
   };
   const ranges = RANGES.map((range) => h("button", { type: "button", "aria-pressed": String(range === state.range), onclick: () => (state.range = range) }, range.label));
   const scope = measured.length > MAX_PODS ? `Sum of the first ${MAX_PODS} of ${measured.length} pods` : measured.length > 1 && `Sum of ${measured.length} current pods`;
