@@ -85,7 +85,7 @@ fn wait_until_healthy(cluster: &DevCluster) {
     });
 }
 
-fn number_from_env(name: &str, default: u64) -> u64 {
+pub(super) fn number_from_env(name: &str, default: u64) -> u64 {
     let Ok(text) = env::var(name) else { return default };
     text.parse().unwrap_or_else(|error| panic!("{name}={text} must be a whole number: {error}"))
 }

@@ -3,12 +3,14 @@
 
 use std::{fs, path::Path, process::Command};
 
+use quorate_manifest::manifest;
+use quorate_objects::{object::Object, secret::secret_value};
 use quorate_tests::e2e::{
     cluster::{DevCluster, N1_ENGINE, WAIT_TIMEOUT},
     output::CommandOutput,
     wait::{ensure, format_elapsed, now, wait_for},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/compose");
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/compose/compose.yaml");
@@ -100,7 +102,9 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     compose(&cluster, "down");
     let foreign = "configmap/foreign\nconfigmap/kube-root-ca.crt\n";
     let claims = "persistentvolumeclaim/data\n";
-    assert_eq!(remaining(), format!("configmap/compose-record-guestbook\n{foreign}{claims}"));
+    let releases = cluster.run_ok("get configmaps -n guestbook -l quorate.dev/compose-release -o name");
+    assert_eq!(releases.lines().count(), 2, "{releases}");
+    assert_eq!(remaining(), format!("configmap/compose-record-guestbook\n{releases}{foreign}{claims}"));
     compose(&cluster, "down -v");
     assert_eq!(remaining(), foreign);
 }
@@ -120,6 +124,24 @@ fn conversion_agrees_with_docker_compose_config() {
     let mut command = cluster.command(&format!("compose {arguments} convert"));
     let actual = CommandOutput::capture(command.current_dir(&directory), b"").expect_success();
     assert!(actual.contains("image: worker:1.2"), "{actual}");
-    assert!(actual == expected, "{}", similar::TextDiff::from_lines(&expected, &actual).unified_diff());
     let _ = cluster.run_with_stdin("check -f -", &actual).expect_success();
+    let [expected, actual] = [expected, actual].map(|manifests| with_literal_variables(&manifests));
+    assert!(actual == expected, "{}", similar::TextDiff::from_lines(&expected, &actual).unified_diff());
+}
+
+/// Returns manifests as JSON, with interpolated values in place of their Secrets. A resolved file has only literal ones.
+fn with_literal_variables(manifests: &str) -> String {
+    let objects = manifest::read(manifests, "manifests").unwrap().into_iter().map(|manifest| manifest.object);
+    let (secrets, others): (Vec<Object>, Vec<Object>) =
+        objects.partition(|object| object.name().ends_with("-variables"));
+    let mut values: Vec<Value> = others.into_iter().map(Object::into_value).collect();
+    let containers =
+        values.iter_mut().filter_map(|value| value.pointer_mut("/spec/template/spec/containers")?.as_array_mut());
+    for variable in containers.flatten().filter_map(|container| container.get_mut("env")?.as_array_mut()).flatten() {
+        let reference = &variable["valueFrom"]["secretKeyRef"];
+        let Some(secret) = secrets.iter().find(|secret| reference["name"] == secret.name()) else { continue };
+        let value = String::from_utf8(secret_value(secret, reference["key"].as_str().unwrap()).unwrap()).unwrap();
+        *variable = json!({"name": variable["name"], "value": value});
+    }
+    format!("{:#}", json!(values))
 }
