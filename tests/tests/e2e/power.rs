@@ -157,23 +157,33 @@ fn power_cut_discards_only_unsynced_writes_and_leaks_no_device() {
     cluster.run("dev kill --power n1 n3").assert_error(1, &["n3 has no disk of its own", "omit --power"]);
     assert_eq!(cluster.status_column("n1", "POWER"), "on");
 
-    for host in ["n1", "n2"] {
-        let mut file = File::create(host_dir(host).join("synced")).unwrap();
-        file.write_all(b"kept").unwrap();
-        file.sync_all().unwrap();
-        fs::write(host_dir(host).join("unsynced"), "lost").unwrap();
-    }
-    assert_eq!(cluster.run_ok("dev kill --power n1 n2"), "n1 is powered off\nn2 is powered off\n");
-    for host in ["n1", "n2"] {
-        assert_eq!(fs::read_to_string(host_dir(host).join("synced")).unwrap(), "kept");
-        assert_ne!(fs::read_to_string(host_dir(host).join("unsynced")).unwrap_or_default(), "lost");
-        assert!(fs::read_to_string(host_dir(host).join("daemon.log")).unwrap().contains("the node is up"));
+    // The kernel may write any file early, as when a node or another test syncs, so not every cut finds one to lose.
+    let mut untested = vec!["n1", "n2"];
+    for cut in 1.. {
+        let (synced, unsynced) = (format!("synced-{cut}"), format!("unsynced-{cut}"));
+        for host in ["n1", "n2"] {
+            let mut file = File::create(host_dir(host).join(&synced)).unwrap();
+            file.write_all(b"kept").unwrap();
+            file.sync_all().unwrap();
+            fs::write(host_dir(host).join(&unsynced), "lost").unwrap();
+        }
+        assert_eq!(cluster.run_ok("dev kill --power n1 n2"), "n1 is powered off\nn2 is powered off\n");
+        for host in ["n1", "n2"] {
+            assert_eq!(fs::read_to_string(host_dir(host).join(&synced)).unwrap(), "kept");
+            assert!(fs::read_to_string(host_dir(host).join("daemon.log")).unwrap().contains("the node is up"));
+        }
+        untested.retain(|host| fs::read(host_dir(host).join(&unsynced)).is_ok_and(|contents| contents == b"lost"));
+        if untested.is_empty() {
+            break;
+        }
+        assert!(cut < 6, "{cut} power cuts have kept every unsynced write of {untested:?}");
+        let _ = cluster.run_ok("dev start --no-daemon n1 n2");
     }
 
     // After a reboot of the machine, no disk is mounted.
     let _ = CommandOutput::capture(Command::new("umount").arg(host_dir("n2")), b"").expect_success();
     cluster.create_hosts();
-    assert!(host_dir("n2").join("synced").exists());
+    assert!(host_dir("n2").join("synced-1").exists());
 
     // A second name keeps the image recognisable once `dev down` has deleted it.
     let kept = Path::new(DEV_STATE_DIR).with_file_name("power-test.img");
