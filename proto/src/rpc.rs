@@ -276,6 +276,23 @@ pub enum Request {
     /// Runs the self-test of the node, which accepts this only on its Unix socket. Releases before 0.4
     /// cannot decode it. Response: `Overview`, with a list of [`self_test::CheckReport`].
     SelfTest,
+    /// Lets a source of `quorate follow` act with the caller's rights. Releases before 0.5 cannot decode it.
+    /// Response: `Done`.
+    Delegate(Delegation),
+}
+
+/// A source, with the exact settings that a user vouches for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Delegation {
+    /// The source's namespace.
+    pub namespace: String,
+    /// The source's name.
+    pub source: String,
+    /// The UID of the Secret with its settings.
+    pub uid: String,
+    /// The generation of that Secret.
+    pub generation: i64,
 }
 
 /// The part of a list that [`Request::ListPage`] returns.
@@ -307,6 +324,7 @@ impl Request {
             | Self::RevokeToken { .. }
             | Self::Report { .. }
             | Self::Cluster(_)
+            | Self::Delegate(_)
             | Self::Leave { .. } => true,
             Self::Write(write) => !write.dry_run,
             Self::Volume(request) => request.request_id().is_some(),

@@ -88,6 +88,8 @@ pub enum Capability {
     SelfTest,
     /// Refuses to start an upgrade whose packages no trusted key has signed.
     SignedUpgrades,
+    /// Follows repositories and images as the leader.
+    Sources,
     /// Takes part in `quorate upgrade`.
     Upgrades,
     /// Verifies and deletes backups, orders them without a clock, keeps them by the calendar, and undoes restores.
@@ -136,7 +138,11 @@ impl Capability {
             | Self::PlaceholderNodes
             | Self::SelfTest
             | Self::VerifiedBackups => V0_4,
-            Self::ComposeReleases | Self::OutcomeChecks | Self::ProjectRestore | Self::SignedUpgrades => V0_5,
+            Self::ComposeReleases
+            | Self::OutcomeChecks
+            | Self::ProjectRestore
+            | Self::SignedUpgrades
+            | Self::Sources => V0_5,
         }
     }
 

@@ -40,6 +40,7 @@ pub mod resource_claim;
 pub mod secret;
 pub mod settings;
 pub mod snapshot;
+pub mod source;
 pub mod upgrade;
 
 pub use k8s_openapi as k8s;

@@ -30,6 +30,8 @@ pub struct Release {
     pub author: String,
     /// The command that has made it.
     pub source: Source,
+    /// The commit of its files, if `quorate follow` has deployed them.
+    pub commit: Option<String>,
     /// The image of each container, as its template names it.
     pub images: BTreeMap<String, String>,
     /// The names under which its loaded images are kept.
@@ -53,6 +55,8 @@ pub enum Source {
     Up,
     /// None. It describes what was running before the project's first release.
     Found,
+    /// A scheduled update of images.
+    ImageUpdate,
     /// `rollback`.
     Rollback {
         /// The number of the release that it repeats.

@@ -46,6 +46,15 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
         ("node-summary", Request::NodeSummary),
         ("node-loss", Request::NodeLoss { node: Some("n2".into()) }),
         ("self-test", Request::SelfTest),
+        (
+            "delegate",
+            Request::Delegate(quorate_proto::rpc::Delegation {
+                namespace: "shop".into(),
+                source: "web".into(),
+                uid: "a".into(),
+                generation: 2,
+            }),
+        ),
         ("overview", Request::Overview { forwarded: true }),
         ("leave", Request::Leave { request, node: "n2".into() }),
         ("backup", Request::Backup { read: ReadConsistency::Linearizable }),
