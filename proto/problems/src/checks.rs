@@ -9,7 +9,7 @@ use quorate_proto::{
 use crate::{
     backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, release, replicas, replication,
     report::{CLUSTER_KIND, Report},
-    service, settings, volume,
+    service, settings, source, volume,
     warnings::Warnings,
     workload,
 };
@@ -31,6 +31,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     workload::report(inspector, &warnings, &mut report);
     replicas::report(inspector, &mut report);
     release::report(inspector, &mut report);
+    source::report(inspector, &mut report);
     claim::report(inspector, &mut report);
     record::report(inspector, &mut report);
     backup::report(inspector, &mut report);

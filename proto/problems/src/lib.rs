@@ -27,6 +27,7 @@ pub mod resource_claim;
 pub mod service;
 mod settings;
 pub mod silence;
+pub mod source;
 #[cfg(test)]
 mod tests;
 pub mod volume;

@@ -23,6 +23,7 @@ mod local_volumes;
 mod releases;
 mod replication;
 mod resource_claims;
+mod sources;
 mod volumes;
 
 const NOW: i64 = 1_800_000_000;

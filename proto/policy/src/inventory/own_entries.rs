@@ -424,6 +424,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The service that the object belongs to.",
     },
     Entry {
+        key: "quorate.dev/source",
+        kinds: &[&CONFIGMAPS, &SECRETS],
+        location: Location::Label,
+        writer: Writer::Editors,
+        effect: "Marks the state and the settings of a source of `quorate follow`. It gives the source no rights.",
+    },
+    Entry {
+        key: "quorate.dev/applied-by",
+        kinds: &[],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The source that has applied the object, and deletes it when it leaves the repository.",
+    },
+    Entry {
         key: "quorate.dev/compose-one-off",
         kinds: &[&PODS],
         location: Location::Label,
