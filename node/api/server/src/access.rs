@@ -24,6 +24,7 @@ use quorate_objects::{
     identity::token::{Claims, TokenKey},
     object::Object,
     snapshot::Snapshot,
+    source::{Author, Grant},
 };
 use quorate_proto::{
     clock::Clock,
@@ -105,6 +106,21 @@ impl AccessControl {
                 Err(error)
             }
         }
+    }
+
+    /// Resolves the author of a source to the caller of one request.
+    ///
+    /// # Errors
+    /// Fails if the author has been revoked, or may no longer change the source.
+    pub async fn authenticate_author(&self, grant: &Grant) -> Result<Caller, ApiError> {
+        let credential = match grant.author.clone() {
+            Author::Local { name } => Credential::Local(name),
+            Author::Administrator { name } => Credential::Administrator(name),
+            Author::Registered { name, id } => Credential::Registered { name, id },
+        };
+        let caller = self.authenticate(credential, None).await?;
+        self.authorize(&caller.user(), &request_attributes::of_delegation(&grant.delegation)).await?;
+        Ok(caller)
     }
 
     /// Returns the identity that a credential proves.

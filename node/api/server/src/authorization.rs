@@ -68,6 +68,7 @@ pub(crate) fn authorize(
         | Request::NodeLoss { .. }
         | Request::SelfTest
         | Request::Volume(_)
+        | Request::Delegate(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
             only_users(caller)?;

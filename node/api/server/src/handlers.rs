@@ -8,6 +8,7 @@
 mod admission;
 mod authorize;
 mod custom_resources;
+mod delegation;
 mod idempotency;
 mod identity_provider;
 mod kv;
@@ -395,6 +396,7 @@ impl Shared {
                 Request::Cluster(request) => Ok(single_response(self.cluster.administer(request).await?)),
                 Request::Volume(request) => Ok(single_response(Box::pin(self.serve_volumes(&caller, request)).await?)),
                 Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
+                Request::Delegate(request) => Ok(single_response(Box::pin(self.delegate(&caller, request)).await?)),
             }
         })
     }

@@ -29,13 +29,13 @@ use crate::{
 /// Timeout for one request, including the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The contents of a POST.
+/// The contents of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Payload {
     /// The headers that depend on the format, such as the content type.
     pub headers: Vec<(&'static str, String)>,
-    /// The body.
-    pub body: String,
+    /// The body of a POST. Without one, the request is a GET.
+    pub body: Option<String>,
 }
 
 /// The reason why a receiver has not confirmed a request.
@@ -66,14 +66,14 @@ pub enum DeliveryError {
     },
 }
 
-/// Posts `payload` to a receiver, or sends a GET if there is none.
+/// Sends `payload` to a receiver.
 ///
 /// # Errors
 /// Fails unless the receiver responds with a success in time.
 pub fn deliver<'a>(
     backend: &'a dyn ClusterBackend,
     receiver: &'a Receiver,
-    payload: Option<Payload>,
+    payload: Payload,
 ) -> BoxFuture<'a, Result<(), DeliveryError>> {
     Box::pin(async move {
         let exchange = exchange(backend, receiver, payload);
@@ -81,11 +81,7 @@ pub fn deliver<'a>(
     })
 }
 
-async fn exchange(
-    backend: &dyn ClusterBackend,
-    receiver: &Receiver,
-    payload: Option<Payload>,
-) -> Result<(), DeliveryError> {
+async fn exchange(backend: &dyn ClusterBackend, receiver: &Receiver, payload: Payload) -> Result<(), DeliveryError> {
     let url = receiver.parsed_url()?;
     let request = request(receiver, &url, payload)?;
     let destination = destination(receiver, &url);
@@ -119,11 +115,13 @@ fn destination(receiver: &Receiver, url: &Url) -> Destination {
     Destination::from_url(url, security)
 }
 
-fn request(receiver: &Receiver, url: &Url, payload: Option<Payload>) -> Result<Request<Full<Bytes>>, DeliveryError> {
+fn request(receiver: &Receiver, url: &Url, payload: Payload) -> Result<Request<Full<Bytes>>, DeliveryError> {
     let mut request = Request::builder()
         .uri(&url[Position::BeforePath..Position::AfterQuery])
-        .header(HOST, &url[Position::BeforeHost..Position::AfterPort])
-        .header(USER_AGENT, "quorate");
+        .header(HOST, &url[Position::BeforeHost..Position::AfterPort]);
+    if payload.headers.iter().all(|(name, _)| USER_AGENT != *name) {
+        request = request.header(USER_AGENT, "quorate");
+    }
     if let Some(token) = &receiver.token {
         request = request.header(AUTHORIZATION, format!("Bearer {token}"));
     } else if has_user_info(url) {
@@ -132,11 +130,11 @@ fn request(receiver: &Receiver, url: &Url, payload: Option<Payload>) -> Result<R
         let credentials = BASE64.encode(format!("{user}:{password}").as_bytes());
         request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
     }
-    let Some(payload) = payload else { return Ok(request.method(Method::GET).body(Full::new(Bytes::new()))?) };
     for (name, value) in payload.headers {
         request = request.header(name, value);
     }
-    Ok(request.method(Method::POST).body(Full::new(Bytes::from(payload.body)))?)
+    let method = if payload.body.is_some() { Method::POST } else { Method::GET };
+    Ok(request.method(method).body(Full::new(payload.body.map_or_else(Bytes::new, Bytes::from)))?)
 }
 
 #[cfg(test)]
@@ -148,7 +146,7 @@ mod tests {
     fn credentials_of_a_url_become_basic_authentication() {
         let receiver = Receiver::new(Format::Heartbeat, "http://ada:a+b%40&=c@[::1]:8080/ping?a=1#part".to_owned());
         let url = receiver.parsed_url().unwrap();
-        let request = request(&receiver, &url, None).unwrap();
+        let request = request(&receiver, &url, Payload { headers: Vec::new(), body: None }).unwrap();
         assert_eq!(request.method(), Method::GET);
         assert_eq!(request.uri(), "/ping?a=1");
         assert_eq!(request.headers()[HOST], "[::1]:8080");

@@ -6,14 +6,15 @@
 //! has attributes.
 
 use quorate_objects::{
-    kinds::{Kind, NAMESPACES, NODES, PODS, Registry},
+    kinds::{Kind, NAMESPACES, NODES, PODS, Registry, SECRETS},
     meta::selector::FieldSelector,
+    source,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::{Command, Document},
     rpc::{
-        Logs, Reference, Request, Selection,
+        Delegation, Logs, Reference, Request, Selection,
         cluster::ClusterRequest,
         image::{ImageAction, ImageRequest},
         kv::KvRequest,
@@ -150,12 +151,18 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             ImageRequest::InNamespace { namespace, .. } => on_object("create", &PODS, "", namespace, ""),
         },
         Request::Volume(request) => volume_attributes::attributes(request),
+        Request::Delegate(delegation) => of_delegation(delegation),
         Request::User(request) => match request {
             UserRequest::Add(user) => own("create", "users").on("", &user.name),
             UserRequest::List => own("list", "users"),
             UserRequest::Revoke { name, .. } => own("delete", "users").on("", name),
         },
     }))
+}
+
+/// Returns what the author of a source must be allowed, also later: to change its settings.
+pub(super) fn of_delegation(delegation: &Delegation) -> Attributes {
+    on_object("update", &SECRETS, "", &delegation.namespace, &source::object_name(&delegation.source))
 }
 
 /// Returns the attributes under which a request of `quorate upgrade` is audited.

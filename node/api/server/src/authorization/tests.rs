@@ -63,6 +63,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::Image(_)
         | Request::User(_)
         | Request::Cluster(_)
+        | Request::Delegate(_)
         | Request::Certify { .. } => (),
     };
     let request = RequestId(1);
@@ -130,6 +131,12 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::Problems { namespace: None },
         Request::Volume(quorate_proto::rpc::volume::VolumeRequest::List { namespace: None }),
         Request::NodeLoss { node: None },
+        Request::Delegate(quorate_proto::rpc::Delegation {
+            namespace: "default".into(),
+            source: "shop".into(),
+            uid: "a".into(),
+            generation: 1,
+        }),
     ];
     all.iter().for_each(named);
     all
@@ -162,7 +169,7 @@ fn every_request_is_authorized_for_users_and_nodes() {
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints NodeSummary SelfTest Apply Create Replace Patch Delete Evict Scale Logs \
          LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image \
-         Certify Write User Cluster Problems Volume NodeLoss"
+         Certify Write User Cluster Problems Volume NodeLoss Delegate"
     );
     assert_eq!(
         allowed(&caller(1)),

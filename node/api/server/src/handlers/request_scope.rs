@@ -114,6 +114,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),
         // The server proposes these under IDs of its own.
         Request::Report { .. }
+        | Request::Delegate(_)
         | Request::Volume(VolumeRequest::RestoreObjects { .. } | VolumeRequest::RestoreProject { .. })
         | Request::Cluster(
             ClusterRequest::Promote(_)

@@ -220,7 +220,7 @@ impl Shared {
 
     /// Plans and proposes a transaction, replanning while it conflicts. Returns once this node's
     /// snapshot contains it.
-    async fn commit(
+    pub(super) async fn commit(
         &self,
         what: &str,
         request: RequestId,
