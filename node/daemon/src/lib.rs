@@ -10,6 +10,7 @@
 //! | `server`, `backend`, `peer` | The listeners, the API server's traits, and the adapters to the mesh |
 //! | `cache` | The informer, which maintains the latest snapshot and wakes the object watches |
 //! | `leader`, `local` | The loops that only the leader runs, and those that every node runs |
+//! | `sources` | Starts the processes that follow repositories and images |
 //! | `trigger` | Wakes the leader's tasks |
 //! | `membership`, `recovery`, `keys` | Joins and roles; restores and quorum loss; sealing and rotation |
 //! | `worker`, `worker_sync` | A worker's local copy, and the views that a member derives for it |
@@ -38,6 +39,7 @@ pub mod peer;
 mod problems;
 pub mod recovery;
 pub mod server;
+mod sources;
 #[cfg(test)]
 mod testing;
 mod trigger;

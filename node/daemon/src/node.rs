@@ -56,6 +56,7 @@ use crate::{
     metrics::reports::NodeReports,
     problems::HEARTBEAT_TASK,
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
+    sources,
     trigger::Trigger,
     volume_usage,
     worker_sync::hub::WorkerHub,
@@ -171,6 +172,7 @@ impl Node {
         let runner = &Runner::new(tasks, &deps.task_registry, shutdown);
         let (snapshots, objects) = start_cache(&store, &sealer, runner)?;
         let upstream = watch_leader(&store, runner);
+        let runs_sources = !is_witness && !deps.simulated;
         let NodeDeps { local, settings, links, clock, random, .. } = &deps;
         let (member_state, rejected) = member_state::spawn(local.node, snapshots.clone(), runner);
         let planner = VoterPlanner::new(
@@ -321,6 +323,7 @@ impl Node {
             links: Arc::clone(links),
             snapshots: snapshots.clone(),
         };
+        let random = Arc::clone(random);
         let (own, links, clock, workers) = (local.node, Arc::clone(links), Arc::clone(clock), WorkerHub::default());
         let (overlay, route_progress) = if is_witness {
             let status =
@@ -361,6 +364,9 @@ impl Node {
             frames: FrameCache::default(),
         };
         services.spawn_worker_hub(own, upstream.clone(), runner);
+        if runs_sources {
+            sources::spawn(services.clone(), random, runner);
+        }
         Ok(Self { services, snapshots, overlay, objects, upstream, member_state, rejected, agent })
     }
 }

@@ -9,6 +9,7 @@
 pub(crate) mod api_service;
 pub(crate) mod audit_log;
 mod bearer;
+pub(crate) mod delegated;
 pub(crate) mod gateway;
 pub(crate) mod https;
 pub(crate) mod limited_api;

@@ -125,6 +125,7 @@ async fn notify(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result
         return Ok(failures);
     }
     let notifier = notifier.get_or_insert_with(|| Notifier::new(cluster, stored.state().clone()));
+    notifier.observe_commits(&snapshot);
     let due = offload(|| notifier.plan(&settings.receivers, &problems, Now::read(&*leader.clock)));
 
     let mut saved = stored.save(leader, notifier.state()).await;

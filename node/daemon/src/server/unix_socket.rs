@@ -42,7 +42,7 @@ pub(super) const ROOT_USER: &str = "root";
 
 /// The service behind the socket.
 pub(crate) trait LocalService: Clone + Send + Sync + 'static {
-    /// Serves one request of root.
+    /// Serves one request.
     fn serve_local(&self, writer: Writer, reader: Reader) -> impl Future<Output = Result<(), LinkError>> + Send;
 }
 
@@ -127,7 +127,7 @@ impl<Service: LocalService> SocketServer<Service> {
     }
 }
 
-async fn serve_connection(stream: UnixStream, services: impl LocalService) -> Result<(), LinkError> {
+pub(super) async fn serve_connection(stream: UnixStream, services: impl LocalService) -> Result<(), LinkError> {
     let duplicate = duplicate_socket(&stream).map_err(LinkError::Broken)?;
     let (reader, writer) = stream.into_split();
     let served = services.serve_local(Box::new(writer), Box::new(reader));

@@ -262,7 +262,8 @@ impl ViewBuilder {
             let is_about_backups = backup_target::is_target_key(key)
                 || backup_target::is_credentials_key(key)
                 || backup_target::repository::is_repository_key(key);
-            return (!is_about_backups).then(|| Entry::part(stored, &projection::cluster(object), false));
+            let is_shared = !is_about_backups && !quorate_objects::source::is_grant_key(key);
+            return is_shared.then(|| Entry::part(stored, &projection::cluster(object), false));
         }
         if !self.is_shared_whole(key, object) {
             return None;

@@ -8,6 +8,7 @@ use quorate_apiserver::{
     notification_client::Payload,
     notification_settings::{Format, Receiver},
 };
+use quorate_objects::source::RunningCommit;
 use quorate_problems::notification_state::Record;
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
@@ -37,12 +38,29 @@ pub(super) enum Content<'a> {
     Test,
 }
 
-/// Returns the contents of the POST for a receiver, or `None` for a heartbeat, which is a GET.
-pub(super) fn render(receiver: &Receiver, cluster: ClusterId, content: Content<'_>) -> Option<Payload> {
+/// The cluster that sends a message.
+pub(super) struct Sender {
+    pub(super) cluster: ClusterId,
+    /// What its sources run.
+    pub(super) commits: Vec<RunningCommit>,
+}
+
+/// Returns the contents of the request for a receiver. A heartbeat has only headers, whatever `content` is.
+pub(super) fn render(receiver: &Receiver, Sender { cluster, commits }: &Sender, content: Content<'_>) -> Payload {
     let site = receiver.site.clone().unwrap_or_else(|| format!("Cluster {:.SHORT_ID_LEN$}", cluster.to_string()));
     let title = format!("{site}: {}", summary(content));
+    let summary = RunningCommit::summarize(commits);
+    let footer = if commits.is_empty() { String::new() } else { format!("\nCommits: {summary}") };
     match receiver.format {
-        Format::Heartbeat => None,
+        Format::Heartbeat => {
+            let mut headers = vec![("quorate-site", encode_header(&site))];
+            if !commits.is_empty() {
+                // Of all headers, most services for heartbeats show only this one.
+                headers.push(("user-agent", format!("quorate ({}; {summary})", encode_header(&site))));
+                headers.push(("quorate-commits", summary));
+            }
+            Payload { headers, body: None }
+        }
         Format::Json => {
             let empty = Report::default();
             let report = match content {
@@ -54,14 +72,15 @@ pub(super) fn render(receiver: &Receiver, cluster: ClusterId, content: Content<'
             let is_test = matches!(content, Content::Test);
             let body = json!({
                 "cluster": cluster, "site": site, "title": title, "test": is_test,
-                "new": new, "resolved": resolved, "dropped": report.dropped,
+                "new": new, "resolved": resolved, "dropped": report.dropped, "commits": commits,
             });
-            Some(Payload { headers: vec![("content-type", JSON.to_owned())], body: body.to_string() })
+            Payload { headers: vec![("content-type", JSON.to_owned())], body: Some(body.to_string()) }
         }
         Format::Slack => {
-            let text = format!("{}\n{}", escape_slack(&title), lines(content, MAX_SLACK_SIZE, escape_slack));
+            let lines = lines(content, MAX_SLACK_SIZE.saturating_sub(footer.len()), escape_slack);
+            let text = format!("{}\n{lines}{footer}", escape_slack(&title));
             let body = json!({"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false});
-            Some(Payload { headers: vec![("content-type", JSON.to_owned())], body: body.to_string() })
+            Payload { headers: vec![("content-type", JSON.to_owned())], body: Some(body.to_string()) }
         }
         Format::Ntfy => {
             let priority = if has_new_error(content) { "high" } else { "default" };
@@ -70,7 +89,8 @@ pub(super) fn render(receiver: &Receiver, cluster: ClusterId, content: Content<'
                 ("title", encode_header(&title)),
                 ("priority", priority.to_owned()),
             ];
-            Some(Payload { headers, body: lines(content, MAX_NTFY_SIZE, single_line) })
+            let lines = lines(content, MAX_NTFY_SIZE.saturating_sub(footer.len()), single_line);
+            Payload { headers, body: Some(format!("{lines}{footer}")) }
         }
     }
 }
@@ -196,18 +216,30 @@ mod tests {
 
     fn rendered(format: Format, site: Option<&str>, records: Vec<Record>) -> Payload {
         let receiver = Receiver { site: site.map(str::to_owned), ..Receiver::new(format, String::new()) };
-        render(&receiver, ClusterId(0xabcd << 112), Content::Report(&Report { records, dropped: 0 })).unwrap()
+        let sender = Sender { cluster: ClusterId(0xabcd << 112), commits: Vec::new() };
+        render(&receiver, &sender, Content::Report(&Report { records, dropped: 0 }))
+    }
+
+    #[test]
+    fn every_format_names_the_site_and_its_commit() {
+        let commit = RunningCommit { namespace: "shop".to_owned(), name: "web".to_owned(), commit: "1a".repeat(20) };
+        let sender = Sender { cluster: ClusterId(7), commits: vec![commit] };
+        for format in [Format::Json, Format::Slack, Format::Ntfy, Format::Heartbeat] {
+            let receiver = Receiver { site: Some("Berlin".to_owned()), ..Receiver::new(format, String::new()) };
+            let request = format!("{:?}", render(&receiver, &sender, Content::Test));
+            assert!(request.contains("Berlin") && request.contains("1a1a1a1"), "{request}");
+        }
     }
 
     fn slack_text(site: &str, records: Vec<Record>) -> String {
-        let body: Value = serde_json::from_str(&rendered(Format::Slack, Some(site), records).body).unwrap();
+        let body: Value = serde_json::from_str(&rendered(Format::Slack, Some(site), records).body.unwrap()).unwrap();
         body["text"].as_str().unwrap().to_owned()
     }
 
     #[test]
     fn json_lists_new_and_resolved_problems() {
         let payload = rendered(Format::Json, None, vec![record("a", None), record("b", Some(1_800_000_060))]);
-        let body: Value = serde_json::from_str(&payload.body).unwrap();
+        let body: Value = serde_json::from_str(&payload.body.unwrap()).unwrap();
         assert_eq!(body["title"], "Cluster abcd0000: 1 new problem, 1 resolved");
         assert_eq!(body["new"][0]["id"], "Pod/shop/web/CrashLoop/1800000000");
         assert_eq!(body["new"][0]["cause"], "a");
@@ -227,7 +259,7 @@ mod tests {
         let payload = rendered(Format::Ntfy, Some("Zürich"), vec![record("a\r\nClick: b", Some(1))]);
         let title = format!("=?UTF-8?B?{}?=", BASE64.encode("Zürich: 1 problem resolved".as_bytes()));
         assert_eq!(payload.headers[1..], [("title", title), ("priority", "default".to_owned())]);
-        assert_eq!(payload.body, "RESOLVED Pod shop/web (CrashLoop), was: a  Click: b");
+        assert_eq!(payload.body.unwrap(), "RESOLVED Pod shop/web (CrashLoop), was: a  Click: b");
     }
 
     #[test]
@@ -236,7 +268,7 @@ mod tests {
             let records = vec![record(&cause, None); 200];
             let slack = slack_text(&"&".repeat(63), records.clone());
             assert!(slack.chars().count() <= 2000, "{slack}");
-            let ntfy = rendered(Format::Ntfy, None, records).body;
+            let ntfy = rendered(Format::Ntfy, None, records).body.unwrap();
             assert!(ntfy.len() <= 4096, "{ntfy}");
             for text in [slack, ntfy] {
                 let shown = text.matches("ERROR").count();

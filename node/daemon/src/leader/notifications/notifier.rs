@@ -9,12 +9,13 @@ use quorate_apiserver::{
     notification_client::{self, DeliveryError, Payload},
     notification_settings::Receiver,
 };
+use quorate_objects::{snapshot::Snapshot, source::running_commits};
 use quorate_problems::notification_state::{State, TestResult};
 use quorate_proto::{clock::Instant, error::chain, ids::ClusterId, limits::backoff::Backoff, rpc::problem::Problem};
 
 use super::{
-    message::{self, Content},
-    tracker::{Now, Tracker},
+    message::{self, Content, Sender},
+    tracker::{Now, Report, Tracker},
 };
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
@@ -34,7 +35,7 @@ pub(super) struct Delivery {
     name: String,
     receiver: Receiver,
     purpose: Purpose,
-    payload: Option<Payload>,
+    payload: Payload,
 }
 
 /// The result of a [`Delivery`].
@@ -61,14 +62,20 @@ struct Attempts {
 
 /// Turns problems into deliveries.
 pub(super) struct Notifier {
-    cluster: ClusterId,
+    sender: Sender,
     tracker: Tracker,
     attempts: BTreeMap<String, Attempts>,
 }
 
 impl Notifier {
     pub(super) const fn new(cluster: ClusterId, state: State) -> Self {
-        Self { cluster, tracker: Tracker::new(cluster, state), attempts: BTreeMap::new() }
+        let sender = Sender { cluster, commits: Vec::new() };
+        Self { sender, tracker: Tracker::new(cluster, state), attempts: BTreeMap::new() }
+    }
+
+    /// Makes the next messages name the commits that a snapshot's sources run.
+    pub(super) fn observe_commits(&mut self, snapshot: &Snapshot) {
+        self.sender.commits = running_commits(snapshot);
     }
 
     pub(super) const fn state(&self) -> &State {
@@ -101,24 +108,23 @@ impl Notifier {
     }
 
     fn next_delivery(&self, name: &str, receiver: &Receiver, now: Now) -> Option<Delivery> {
-        let delivery = |purpose: Purpose, payload: Option<Payload>| Delivery {
+        let delivery = |purpose: Purpose, content: Content<'_>| Delivery {
             name: name.to_owned(),
             receiver: receiver.clone(),
             purpose,
-            payload,
+            payload: message::render(receiver, &self.sender, content),
         };
         let last_test = self.state().receivers.get(name).and_then(|state| state.test.as_ref());
         if let Some(id) = &receiver.test
             && last_test.is_none_or(|result| result.id != *id)
         {
-            let payload = message::render(receiver, self.cluster, Content::Test);
-            return Some(delivery(Purpose::Test { id: id.clone() }, payload));
+            return Some(delivery(Purpose::Test { id: id.clone() }, Content::Test));
         }
         if !receiver.wants_problems() {
-            return Some(delivery(Purpose::Heartbeat, None));
+            return Some(delivery(Purpose::Heartbeat, Content::Report(&Report::default())));
         }
         let report = self.tracker.due_report(name, receiver.interval(), now.wall)?;
-        Some(delivery(Purpose::Report, message::render(receiver, self.cluster, Content::Report(&report))))
+        Some(delivery(Purpose::Report, Content::Report(&report)))
     }
 
     /// Records the outcome of a delivery, and schedules the next attempt.

@@ -92,6 +92,7 @@ impl QuorumWatch {
             receiver.test = None;
         }
         let notifier = self.notifier.get_or_insert_with(|| Notifier::new(status.cluster, State::default()));
+        notifier.observe_commits(&member.objects.latest());
         let mut deliveries = Vec::new();
         for delivery in notifier.plan(&receivers, &problems, Now::read(&*member.clock)) {
             deliveries.push(delivery.send(&*member.cluster));

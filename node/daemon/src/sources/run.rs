@@ -1,0 +1,107 @@
+//! One run of a source: its socket, its process, and the report of a failure that the process cannot make itself.
+
+use std::{
+    env,
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::PermissionsExt as _,
+    time::Duration,
+};
+
+use futures_util::StreamExt as _;
+use quorate_apiserver::{Caller, ObjectStore as _};
+use quorate_launcher::process::OWN_EXECUTABLE;
+use quorate_objects::{
+    kinds::CONFIGMAPS,
+    source::{self, Grant, Job, ObstacleKind, STATUS_KEY, Settings, State},
+};
+use quorate_process::{Program, ProgramError, one_line};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    kv::{query::ReadConsistency, txn::Document},
+    random::Random,
+    rpc::{Delegation, Reference, Request, Response},
+};
+use serde_json::json;
+use tokio::net::UnixListener;
+
+use crate::server::{Services, delegated};
+
+/// The hidden command that performs a [`Job`].
+const COMMAND: &str = "run-source";
+
+/// The only variables that a run inherits.
+const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"];
+
+/// A run has its own limits on silence. This total frees its place from a server that never finishes.
+const RUN_LIMIT: Duration = Duration::from_hours(12);
+
+/// The user name under which the daemon reports a failure.
+const REPORTER: &str = "system:sources";
+
+pub(super) async fn run(services: &Services, random: &dyn Random, grant: &Grant, settings: Settings) {
+    let Delegation { namespace, source, .. } = &grant.delegation;
+    let cause = match services.api.access().authenticate_author(grant).await {
+        Err(refusal) => refusal.because,
+        Ok(_) => match run_process(services, grant, settings).await {
+            Ok(()) => return,
+            Err(error) => error.to_string(),
+        },
+    };
+    if let Err(error) = report_stop(services, random, &grant.delegation, cause).await {
+        tracing::warn!(namespace, source, because = error.because, "failed to record why a source has stopped");
+    }
+}
+
+async fn run_process(services: &Services, grant: &Grant, settings: Settings) -> io::Result<()> {
+    // The directory admits only root. The process mounts the socket in its own root before it drops its privileges.
+    let private = Permissions::from_mode(0o700);
+    let directory = tempfile::Builder::new().prefix("quorate-source-").permissions(private).tempdir_in("/run")?;
+    let socket = directory.path().join("api.sock");
+    let listener = UnixListener::bind(&socket)?;
+    fs::set_permissions(&socket, Permissions::from_mode(0o666))?;
+
+    let Delegation { namespace, source, .. } = grant.delegation.clone();
+    let job = serde_json::to_string(&Job { namespace, name: source, settings, socket })?;
+    let proxies = PROXY_VARIABLES.into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+    let program = Program::new(OWN_EXECUTABLE).arg0("quorate").arg(COMMAND).isolate_env().envs(proxies);
+    tokio::select! {
+        error = delegated::serve(listener, services, grant) => Err(error),
+        exit = program.input(&job).max_output(0).timeout(RUN_LIMIT).run() => match exit {
+            Ok(_) => Ok(()),
+            Err(ProgramError::Failed { stderr, .. }) if !stderr.is_empty() => {
+                Err(io::Error::other(one_line(stderr.trim_start_matches("error: "))))
+            }
+            Err(error) => Err(io::Error::other(error)),
+        },
+    }
+}
+
+async fn report_stop(
+    services: &Services,
+    random: &dyn Random,
+    Delegation { namespace, source, .. }: &Delegation,
+    cause: String,
+) -> Result<(), ApiError> {
+    let snapshot = services.objects.snapshot(ReadConsistency::Linearizable).await?;
+    let name = source::object_name(source);
+    let Some(stored) = snapshot.find(&CONFIGMAPS, Some(namespace), &name) else { return Ok(()) };
+    let known = State::read(&stored.object)
+        .map_err(|error| ApiError::new(Reason::Invalid, "failed to read the status", error.to_string()))?;
+    let mut state = known.clone();
+    state.record_obstacle(ObstacleKind::Stopped, cause, services.clock.wall().as_second());
+    if state == known {
+        return Ok(());
+    }
+    let patch = json!({"data": {STATUS_KEY: json!(state.status).to_string()}});
+    let request = Request::Patch {
+        request: random.request_id(),
+        object: Reference { kind: CONFIGMAPS.request_name(), namespace: Some(namespace.clone()), name },
+        patch: Document(patch.to_string().into()),
+        dry_run: false,
+    };
+    match services.api.handle(Caller::local(REPORTER), request).next().await {
+        Some(Response::Error(error)) => Err(error),
+        _ => Ok(()),
+    }
+}
