@@ -36,6 +36,7 @@ mod pod;
 mod ports;
 mod proxy;
 pub(crate) mod render;
+mod secret_variables;
 mod security;
 mod storage;
 mod traefik;
@@ -82,6 +83,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
         // A project without one can get it in an edit.
         definitions.insert(context.directory.join(".env"));
     }
+    secret_variables::check(&context)?;
     let Graph { groups, disabled } = graph::resolve(&mut context, options)?;
     let plans = groups.iter().map(|group| Plan::new(&mut context, group, &groups)).collect::<Result<Vec<_>>>()?;
     let consumers = plans.iter().map(|plan| Consumer {
@@ -109,6 +111,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
     let (volumes, mut storage) = storage.finish();
     storage.uncopied = update::uncopied_claims(&mut context, &services, &volumes)?;
+    storage.returns_on_failure = update::returns_data_on_failure(context.root)?;
     let Context { id, root, warnings, manifest_warnings, host_gateway, recorder, .. } = context;
     // A service of a disabled profile may still use the recorded node.
     if host_gateway.is_some() {
@@ -210,6 +213,7 @@ impl<'a> Plan<'a> {
             workload,
             images,
             pull_policies: images::pull_policies(context, group)?,
+            update_policies: images::update_policies(context, group)?,
             builds,
             dependencies: group.dependencies.clone(),
             claims,

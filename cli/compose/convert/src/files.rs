@@ -102,8 +102,11 @@ impl Files<'_> {
 }
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark, and normalises line endings. Invalid bytes become
-/// [`INVALID`], so that they are harmless in comments.
-pub(crate) fn decode(bytes: &[u8], name: &str) -> Result<String> {
+/// a private-use character, so that they are harmless in comments.
+///
+/// # Errors
+/// Fails if the file is too large, or is no text.
+pub fn decode(bytes: &[u8], name: &str) -> Result<String> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(Diagnostic::new(format!("{name} exceeds the limit of {} MiB", MAX_FILE_BYTES >> 20)));
     }

@@ -41,9 +41,9 @@ pub use convert::{
     update::written_claims,
 };
 pub use diagnostic::{Diagnostic, Location};
-pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata};
+pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata, decode as decode_text};
 pub use hidden_data::hidden_data;
-pub use load::{FileVariables, Options, file_paths, identify, read_variables};
+pub use load::{FileVariables, Options, default_file, file_paths, identify, parse_env_file, read_variables};
 pub use names::dns_label;
 pub use project::{
     Build, ClaimMount, ClaimOrigin, Condition, Dependency, ONE_OFF_LABEL, PROJECT_LABEL, Project, ProjectId,

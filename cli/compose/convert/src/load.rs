@@ -2,7 +2,7 @@
 //! into one tree.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -54,6 +54,8 @@ pub struct Options {
     pub overlay: Option<String>,
     /// The environment of the process.
     pub environment: BTreeMap<String, String>,
+    /// The variables that have come encrypted, whose values may reach only Secrets.
+    pub secret_variables: BTreeSet<String>,
     /// The files that replace `.env`.
     pub env_files: Vec<PathBuf>,
     /// The name that overrides the one from the environment, the file or the directory.
@@ -125,6 +127,34 @@ pub fn read_variables(
     let paths: Vec<_> = paths.iter().map(|path| resolve(&options.working_directory, path)).collect();
     let variables = loader.read_env_files(&outer, &paths)?;
     Ok(FileVariables { variables, warnings: loader.warnings })
+}
+
+/// Reads the variables of an env file that belongs to no project.
+///
+/// # Errors
+/// Fails if the file is invalid, or refers to a variable that it does not set.
+pub fn parse_env_file(bytes: &[u8], name: &str) -> std::result::Result<BTreeMap<String, String>, Diagnostic> {
+    let file = EnvFile { name, text: &files::decode(bytes, name)?, is_raw: false };
+    let (mut variables, mut warnings) = (Variables::new(), Vec::new());
+    file.read(&mut variables, &Variables::new(), &mut Budget::new(), &mut warnings)?;
+    warnings.into_iter().next().map_or(Ok(variables), Err)
+}
+
+/// Returns the Compose file that a directory has by default.
+///
+/// # Errors
+/// Fails if the directory cannot be read.
+pub fn default_file(directory: &Path, system: &dyn FileSystem) -> std::result::Result<Option<PathBuf>, Diagnostic> {
+    first_existing(Files { system, working_directory: directory }, directory, DEFAULT_FILES)
+}
+
+fn first_existing(files: Files<'_>, directory: &Path, names: [&str; 4]) -> Result<Option<PathBuf>> {
+    for path in names.map(|name| directory.join(name)) {
+        if files.find(&path)?.is_some() {
+            return Ok(Some(path));
+        }
+    }
+    Ok(None)
 }
 
 fn project_id(options: &Options, name: &str) -> ProjectId {
@@ -242,17 +272,9 @@ impl<'a> Loader<'a> {
     }
 
     fn default_files(&self, start: &Path) -> Result<Vec<PathBuf>> {
-        let first_of = |directory: &Path, names: [&str; 4]| -> Result<Option<PathBuf>> {
-            for path in names.map(|name| directory.join(name)) {
-                if self.files.find(&path)?.is_some() {
-                    return Ok(Some(path));
-                }
-            }
-            Ok(None)
-        };
         for directory in start.ancestors() {
-            if let Some(path) = first_of(directory, DEFAULT_FILES)? {
-                return Ok([path].into_iter().chain(first_of(directory, OVERRIDE_FILES)?).collect());
+            if let Some(path) = first_existing(self.files, directory, DEFAULT_FILES)? {
+                return Ok([path].into_iter().chain(first_existing(self.files, directory, OVERRIDE_FILES)?).collect());
             }
         }
         Err(Diagnostic::new("neither this directory nor its parents contain compose.yaml or docker-compose.yml")

@@ -6,6 +6,7 @@ use std::{
 };
 
 pub use quorate_objects::compose::{ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_LABEL};
+use quorate_objects::source::UpdatePolicy;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -91,6 +92,8 @@ pub struct Service {
     pub images: Vec<String>,
     /// The policies that the file sets, by image.
     pub pull_policies: BTreeMap<String, PullPolicy>,
+    /// The values of `x-quorate.update`, by container.
+    pub update_policies: BTreeMap<String, UpdatePolicy>,
     /// The images to build.
     pub builds: Vec<Build>,
     /// The services to wait for.
@@ -256,4 +259,6 @@ pub struct ProjectStorage {
     pub released: BTreeSet<String>,
     /// The claims that opt out of the copy before a release.
     pub uncopied: BTreeSet<String>,
+    /// Whether a release that fails without a user is rolled back together with the data.
+    pub returns_on_failure: bool,
 }

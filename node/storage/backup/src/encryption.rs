@@ -12,7 +12,9 @@ use std::{
 };
 
 use age::{
-    Decryptor, Encryptor, scrypt,
+    Decryptor, Encryptor,
+    armor::ArmoredReader,
+    scrypt,
     secrecy::{ExposeSecret as _, SecretString},
     stream::StreamWriter,
     x25519,
@@ -142,6 +144,25 @@ impl DecryptionKey {
             }
         }
         if identities.is_empty() { Err(KeyError::NoIdentity) } else { Ok(Self(Secret::Identities(identities))) }
+    }
+
+    /// Returns the recipient of each identity.
+    #[must_use]
+    pub fn recipients(&self) -> Vec<Recipient> {
+        match &self.0 {
+            Secret::Identities(identities) => identities.iter().map(Recipient::from_identity).collect(),
+            Secret::Passphrase(_) => Vec::new(),
+        }
+    }
+
+    /// Decrypts a whole age file, which may be ASCII-armored.
+    ///
+    /// # Errors
+    /// See [`DecryptError`].
+    pub fn decrypt_file(&self, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        let mut plain = Vec::new();
+        decrypt(ArmoredReader::new(file), Some(self))?.read_to_end(&mut plain)?;
+        Ok(plain)
     }
 }
 

@@ -1,6 +1,9 @@
 //! The state of one conversion, and the construction of objects.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use serde_json::{Value, json};
 
@@ -28,6 +31,8 @@ pub(super) struct Context<'a> {
     pub(super) files: Files<'a>,
     pub(super) recorder: &'a Recorder<'a>,
     pub(super) variables: &'a Variables,
+    /// See [`Options::secret_variables`].
+    pub(super) secret_variables: &'a BTreeSet<String>,
     pub(super) budget: Budget,
     pub(super) warnings: Vec<Diagnostic>,
     pub(super) manifest_warnings: Vec<Diagnostic>,
@@ -56,6 +61,7 @@ pub(super) fn with_context<T>(
         files: Files { system, working_directory: &options.working_directory },
         recorder: &recorder,
         variables: &variables,
+        secret_variables: &options.secret_variables,
         budget,
         warnings,
         manifest_warnings: Vec::new(),

@@ -43,7 +43,10 @@ impl<'a> Environment<'a> {
     pub(super) fn conceal(&mut self, context: &Context<'_>, word: &str) -> String {
         let commands = ["entrypoint", "command"].into_iter().filter_map(|key| self.member.node.get(key));
         let names = commands.flat_map(|node| node.items().unwrap_or_default()).flat_map(|item| &item.variables);
-        let is_secret = |name: &&String| SECRET_WORDS.iter().any(|part| name.to_ascii_uppercase().contains(part));
+        let is_secret = |name: &&String| {
+            context.secret_variables.contains(*name)
+                || SECRET_WORDS.iter().any(|part| name.to_ascii_uppercase().contains(part))
+        };
         for name in names.filter(is_secret) {
             let Some(value) = context.variables.get(name).filter(|value| !value.is_empty()) else { continue };
             if let Some((before, after)) = word.split_once(value.as_str()) {

@@ -124,7 +124,7 @@ fn collect(files: Files<'_>, content: &mut Content, root: &Path, metadata: Metad
                 if bytes > MAX_BYTES {
                     return Err(too_large());
                 }
-                content.is_secret |= is_sensitive(&path, metadata, &data);
+                content.is_secret |= is_sensitive(&path, metadata, &data) || has_encrypted_copy(files, &path);
                 // A copy without an owner belongs to root. Any user must be able to read what the owner could.
                 let owner = metadata.mode >> 6 & 0o5;
                 let mode = if metadata.uid == 0 { metadata.mode } else { metadata.mode | owner << 3 | owner };
@@ -145,6 +145,11 @@ fn collect(files: Files<'_>, content: &mut Content, root: &Path, metadata: Metad
 fn is_sensitive(path: &Path, metadata: Metadata, data: &[u8]) -> bool {
     let is_env_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains(".env"));
     metadata.mode & 0o004 == 0 || is_env_file || String::from_utf8_lossy(data).contains("PRIVATE KEY-")
+}
+
+/// Returns whether a file is the plain text of an age file beside it.
+fn has_encrypted_copy(files: Files<'_>, path: &Path) -> bool {
+    files.system.metadata(&path.with_added_extension("age")).is_ok()
 }
 
 /// Resolves a service's reference to a top-level config or secret.

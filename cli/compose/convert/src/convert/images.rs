@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_objects::source::UpdatePolicy;
+use quorate_policy::source_schedule::parse_update_schedule;
+
 use super::{
     build::{image_config, image_name},
     context::Context,
@@ -36,6 +39,33 @@ pub(super) fn pull_policies(context: &mut Context<'_>, group: &Group<'_>) -> Res
         let Some(policy) = pull_policy(context, member.node)? else { continue };
         let strongest = policies.entry(image_name(context, member)?).or_insert(policy);
         *strongest = policy.max(*strongest);
+    }
+    Ok(policies)
+}
+
+/// Returns `x-quorate.update` of each container that has it.
+pub(super) fn update_policies(context: &mut Context<'_>, group: &Group<'_>) -> Result<BTreeMap<String, UpdatePolicy>> {
+    let mut policies = BTreeMap::new();
+    for member in &group.members {
+        let Some(node) = member.node.at(&["x-quorate", "update"]) else { continue };
+        let policy = match node.text()?.trim() {
+            // An unset variable leaves the service without updates.
+            "" | "never" => continue,
+            "notify" => UpdatePolicy::Notify,
+            schedule => {
+                parse_update_schedule(schedule).map_err(|error| {
+                    node.problem(format!("is neither `notify` nor a schedule: it {error}"))
+                        .hint("write `daily`, `weekly` or a cron schedule, such as `0 4 * * * Europe/Berlin`")
+                })?;
+                UpdatePolicy::Schedule(schedule.to_owned())
+            }
+        };
+        if member.node.get("build").is_some() || image_name(context, member)?.contains('@') {
+            context.ignore(node, "an image that is built, or named by its digest, does not change");
+            continue;
+        }
+        context.manifest_warnings.push(node.problem("is applied only by `quorate compose up`"));
+        policies.insert(member.label.clone(), policy);
     }
     Ok(policies)
 }

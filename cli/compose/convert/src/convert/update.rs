@@ -12,6 +12,7 @@ use super::{
 use crate::{
     cluster::ClaimRole,
     diagnostic::Result,
+    node::Node,
     project::{ClaimOrigin, Resource, Service, ServiceStorage},
 };
 
@@ -77,6 +78,16 @@ pub(super) fn roll_back_without_data(context: &Context<'_>, groups: &[Group<'_>]
             service.workload.object["metadata"]["annotations"][AUTO_ROLLBACK] = json!("true");
         }
     }
+}
+
+/// Reads `x-quorate.on-failure`.
+pub(super) fn returns_data_on_failure(root: &Node) -> Result<bool> {
+    let Some(node) = root.at(&["x-quorate", "on-failure"]) else { return Ok(false) };
+    node.parse("`rollback-with-data` or `keep-data`", |text| match text {
+        "rollback-with-data" => Some(true),
+        "keep-data" | "" => Some(false),
+        _ => None,
+    })
 }
 
 /// Returns the claims of the volumes and directories in `x-quorate.no-data-copy`.

@@ -72,3 +72,40 @@ fn interpolated_password_is_only_in_a_secret() {
     assert!(find(&project, "Secret", "web-variables").is_some());
     assert!(project.resources().all(|it| !it.object.to_string().contains("hunter2")));
 }
+
+#[test]
+fn encrypted_variable_reaches_only_secrets() {
+    let mut options = options();
+    options.environment.extend([("PIN".to_owned(), "horse".to_owned()), ("PHRASE".to_owned(), "a horse".to_owned())]);
+    options.secret_variables = ["PIN".to_owned(), "PHRASE".to_owned()].into();
+    let convert = |text: &str| {
+        let files = [("compose.yaml", text), ("key", "horse"), ("key.age", "encrypted")];
+        convert_files(&options, &files)
+    };
+    let keys = "command: serve --pin=$PIN\nenvironment: [A=$PHRASE, PIN]\nvolumes: ['./key:/key:ro']";
+    let project = convert(&format!("x-unused: $PIN\n{}", web(keys))).unwrap();
+    for resource in project.resources().filter(|resource| resource.object["kind"] != "Secret") {
+        assert!(!resource.object.to_string().contains("horse"), "{}", resource.object);
+    }
+    for text in [
+        web("healthcheck: {test: 'check $PIN'}"),
+        web("labels: [pin=$PIN]"),
+        web("command: serve $PHRASE"),
+        format!("{}configs: {{c: {{environment: PIN}}}}", web("configs: [c]")),
+        format!("{}configs: {{c: {{content: 'pin $PIN'}}}}", web("configs: [c]")),
+    ] {
+        let error = convert(&text).unwrap_err();
+        assert!(error.contains("to every viewer") && !error.contains("horse"), "{text}: {error}");
+    }
+}
+
+#[test]
+fn update_is_announced_or_scheduled() {
+    let policies =
+        |value: &str| project(&web(&format!("x-quorate: {{update: '{value}'}}"))).services.remove(0).update_policies;
+    assert_eq!(policies("notify")["web"], quorate_objects::source::UpdatePolicy::Notify);
+    assert!(["daily", "weekly Asia/Tokyo", "30 4 * * sun Europe/Berlin"].iter().all(|it| policies(it).len() == 1));
+    assert!(policies("${EMPTY}").is_empty());
+    assert!(error(&web("x-quorate: {update: true}")).contains("neither `notify` nor a schedule"));
+    assert!(error(&format!("{}x-quorate: {{on-failure: rollback}}", web(""))).contains("rollback-with-data"));
+}
