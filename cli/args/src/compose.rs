@@ -110,7 +110,7 @@ impl ComposeArgs {
 }
 
 // Not global options, because `logs` and `rm` have another -f, and `run` has another -p.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct ComposeFiles {
     /// Read this Compose file, or - for standard input; repeat to merge files [default: compose.yaml
     /// and compose.override.yaml]

@@ -55,39 +55,49 @@ pub(crate) async fn run(
     if let Some(project) = &input.project {
         apply_guard::ensure_data_stays(session, project).await?;
     }
-    let manifests = input.objects;
-    let (mut errors, mut kinds) = (Vec::new(), Registry::builtin());
+    write_all(session, mode, input.objects, arguments.trial.dry_run).await.map(drop)
+}
+
+/// Writes manifests in order and prints each change. Returns the stored objects if all were accepted.
+pub async fn write_all(
+    session: &mut Session<'_>,
+    mode: WriteMode,
+    manifests: Vec<ManifestObject>,
+    dry_run: bool,
+) -> Result<Vec<Object>, CliError> {
+    let (mut written, mut errors, mut kinds) = (Vec::new(), Vec::new(), Registry::builtin());
     // Custom resources come last, after the definitions of their kinds.
     let first_custom = manifests.iter().position(|manifest| manifest.object.is_custom());
     for (index, manifest) in manifests.into_iter().enumerate() {
         if Some(index) == first_custom {
             match custom_kinds::fetch(session).await {
                 Ok(fetched) => kinds = fetched,
-                Err(error) => return CliError::if_any(errors.into_iter().chain([error]).collect()),
+                Err(error) => return Err(CliError::Api(errors.into_iter().chain([error]).collect())),
             }
         }
         for warning in &manifest.warnings {
             let location = manifest.locate(&warning.path);
             writeln!(session.console.err, "warning: {location}: {}", warning.message)?;
         }
-        match write(session, kinds, mode, &manifest, arguments.trial.dry_run).await {
+        match write(session, kinds, mode, &manifest, dry_run).await {
             Ok(WriteResult { change, object, warnings }) => {
                 // Field warnings were already printed with their line numbers.
                 let known = |warning: &String| manifest.warnings.iter().any(|known| known.message == *warning);
                 for warning in warnings.iter().filter(|warning| !known(warning)) {
                     writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
                 }
-                let note = if arguments.trial.dry_run { " (dry run)" } else { "" };
+                let note = if dry_run { " (dry run)" } else { "" };
                 let done = match change {
                     ChangeKind::Configured if mode == WriteMode::Replace => "replaced",
                     change => change_label(change),
                 };
                 writeln!(session.console.out, "{} {done}{note}", object_name(&object))?;
+                written.push(object);
             }
             Err(error) => errors.push(error),
         }
     }
-    CliError::if_any(errors)
+    CliError::if_any(errors).map(|()| written)
 }
 
 /// Returns the word that `kubectl` prints for a change.

@@ -53,7 +53,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         Verb::Taint(arguments) => taint::run(session, arguments).await,
         Verb::Events(arguments) => events::run(session, arguments).await,
         Verb::Nodes(arguments) => get::run(session, nodes(arguments.output, arguments.watch)).await,
-        Verb::Status { output } | Verb::Cluster(Cluster::Status { output }) => status::run(session, output).await,
+        Verb::Status { output, .. } | Verb::Cluster(Cluster::Status { output }) => status::run(session, output).await,
         Verb::Problems(arguments) => problems::run(session, arguments).await,
         Verb::Leave(arguments) => Box::pin(leave::run(session, arguments)).await,
         Verb::Node(command) => node::run(session, command).await,
@@ -89,6 +89,8 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Backup(_)
         | Verb::Restore(RestoreCommand::Site(_))
         | Verb::Notify(_)
+        | Verb::Follow(_)
+        | Verb::RunSource
         | Verb::Completion { .. }
         | Verb::Man { .. }
         | Verb::Join(_)

@@ -38,6 +38,7 @@ pub mod resource;
 mod rollout;
 pub mod scale;
 mod set;
+pub mod sources;
 mod status;
 mod taint;
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) struct Input<T> {
 ///
 /// # Errors
 /// Returns the errors of all files.
-pub(crate) fn collect(given: &Files, stdin: &mut dyn Read, verb: &str) -> Result<Vec<ManifestObject>, CliError> {
+pub fn collect(given: &Files, stdin: &mut dyn Read, verb: &str) -> Result<Vec<ManifestObject>, CliError> {
     Ok(collect_from(given, stdin, verb, None)?.objects)
 }
 

@@ -37,7 +37,7 @@ pub(crate) use self::plan::{Plan, suggest_name};
 use crate::{
     definitions::DEFINITIONS_KEY,
     deployed::{self, DeployedService, Selection},
-    lifecycle,
+    image_watch, lifecycle,
     release::History,
 };
 
@@ -74,6 +74,7 @@ pub(crate) async fn run(
             Box::pin(History::read(session, project).await?.clear(session)).await?;
         }
     }
+    Box::pin(image_watch::after_down(session, project)).await?;
     for claim in &plan.claims {
         inventory::delete_all(session, slice::from_ref(claim)).await?;
     }

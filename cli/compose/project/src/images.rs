@@ -8,6 +8,7 @@ mod engine;
 mod entry;
 mod node;
 mod policy;
+pub(crate) mod updates;
 
 use std::{collections::BTreeMap, io};
 

@@ -84,7 +84,13 @@ impl History {
     ) -> Result<(), ApiError> {
         let number = self.next_number();
         let random = session.client.request_id().to_string();
+        let repeated = match draft.source {
+            Source::Rollback { to } | Source::Restore { to } => self.releases.iter().rfind(|it| it.number == to),
+            Source::ImageUpdate => self.current(),
+            Source::Up | Source::Found => None,
+        };
         let release = Release {
+            commit: repeated.map_or_else(|| draft.commit.clone(), |repeated| repeated.commit.clone()),
             id: format!("{number}-{}", &random[..8]),
             number,
             time: session.clock.wall().as_second(),

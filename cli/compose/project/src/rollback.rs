@@ -101,7 +101,7 @@ fn choose(releases: &[Release], number: Option<u32>) -> Result<&Release, ApiErro
     // Repeating the command must not return to the release that it has just left.
     let repeated = match current.source {
         Source::Rollback { to } | Source::Restore { to } => Some(to),
-        Source::Up | Source::Found => None,
+        Source::Up | Source::Found | Source::ImageUpdate => None,
     };
     match number.or(repeated) {
         Some(number) => releases
@@ -231,6 +231,17 @@ impl EarlierRelease {
         wait_timeout: Duration,
     ) -> Result<Self, CliError> {
         let contents = history.contents(session, release).await?;
+        Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await
+    }
+
+    /// Like [`Self::prepare`], for contents that the caller has read, and may have changed.
+    pub(crate) async fn with_contents(
+        session: &mut Session<'_>,
+        history: &History,
+        release: &Release,
+        contents: Contents,
+        wait_timeout: Duration,
+    ) -> Result<Self, CliError> {
         contents.check_kinds(release.number)?;
         let current = history.current_contents(session).await?;
         let name = history.project.clone();
@@ -262,7 +273,7 @@ impl EarlierRelease {
             .hint("bring it back with `quorate compose restore`, or run `quorate compose up` with the earlier files"))
     }
 
-    async fn copy_data(
+    pub(crate) async fn copy_data(
         &self,
         session: &mut Session<'_>,
         history: &History,
@@ -298,7 +309,7 @@ impl EarlierRelease {
     }
 
     /// Deploys the release, with which the history must end.
-    async fn deploy(&self, session: &mut Session<'_>, history: &mut History) -> Result<(), CliError> {
+    pub(crate) async fn deploy(&self, session: &mut Session<'_>, history: &mut History) -> Result<(), CliError> {
         history.mark_claims(session).await?;
         let result = Box::pin(async {
             let spared: Vec<&str> = self.project.services.iter().flat_map(prepare::container_names).collect();
@@ -306,7 +317,7 @@ impl EarlierRelease {
             self.rollout().run(session).await
         })
         .await;
-        Box::pin(up::conclude(session, history, &self.settings, result)).await
+        Box::pin(up::conclude(session, history, &self.rollout(), result)).await
     }
 }
 

@@ -86,6 +86,8 @@ pub(crate) struct UpSettings {
     pub(crate) stop_seconds: Option<u32>,
     /// Numbers of pods that override the file's, by the service's name in the file.
     pub(crate) replicas: BTreeMap<String, u16>,
+    /// The commit that has the files, if `quorate follow` deploys them.
+    pub(crate) commit: Option<String>,
 }
 
 impl UpSettings {
@@ -122,6 +124,7 @@ impl UpSettings {
             quiet_build: arguments.quiet_build,
             stop_seconds: arguments.timeout,
             replicas: replicas(&arguments.scale),
+            commit: None,
         }
     }
 
@@ -280,15 +283,18 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
             before.history.mark_claims(session).await?;
         }
         Box::pin(rollout.run(session)).await?;
-        if is_deployment {
+        // No commit deletes a claim.
+        if is_deployment && settings.commit.is_none() {
             Box::pin(storage::release_claims(session, &project)).await?;
+        }
+        if is_deployment {
             Box::pin(storage::print_summary(session, &project, &selected, &options.site.images)).await?;
         }
         Ok(())
     })
     .await;
     match is_release {
-        true => Box::pin(conclude(session, &mut before.history, settings, result)).await?,
+        true => Box::pin(conclude(session, &mut before.history, &rollout, result)).await?,
         false => result?,
     }
     if is_deployment {

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use data_encoding::HEXLOWER;
 use quorate_commands::compose_state::inventory::{ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
 use quorate_compose::{
     Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service, ServiceStorage,
     Sources, UpdateOrder, VARIABLES_SUFFIX, dns_label, written_claims,
 };
-use quorate_objects::{accessors::PodSpec, host_paths::written_paths, kinds::Kind, object::Object, pod::run_state};
+use quorate_objects::{
+    accessors::PodSpec, host_paths::written_paths, kinds::Kind, object::Object, pod::run_state, source::UpdatePolicy,
+};
 use quorate_proto::error::{ApiError, Reason};
 use quorate_schema::patch::LAST_APPLIED;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -23,6 +27,8 @@ pub(crate) struct Contents {
     pub(crate) services: Vec<ReleasedService>,
     /// The claims that opt out of the copy before a release.
     pub(crate) uncopied: BTreeSet<String>,
+    /// Whether a failure without a user leads back to the previous release and its data.
+    pub(crate) returns_on_failure: bool,
     /// `None` for a release that no `up` has made.
     pub(crate) sources: Option<Sources>,
 }
@@ -38,6 +44,8 @@ pub(crate) struct ReleasedService {
     update_order: UpdateOrder,
     /// Its images that are loaded, whose names can come to mean others.
     pub(crate) loaded: Vec<LoadedName>,
+    /// The values of `x-quorate.update`, by container.
+    pub(crate) update_policies: BTreeMap<String, UpdatePolicy>,
 }
 
 /// The images that were loaded under a name.
@@ -80,6 +88,7 @@ impl Contents {
                     stops_first_because: None,
                 },
                 loaded: if loaded.ids.is_empty() { Vec::new() } else { vec![loaded] },
+                update_policies: BTreeMap::new(),
             })
         };
         Self { services: workloads.into_iter().filter_map(describe).collect(), ..Self::default() }
@@ -120,9 +129,33 @@ impl Contents {
     }
 
     /// Returns the image of each container.
-    pub(super) fn images(&self) -> BTreeMap<String, String> {
+    pub(crate) fn images(&self) -> BTreeMap<String, String> {
         let containers = self.services.iter().flat_map(|service| service.pod_spec().containers());
         containers.filter_map(|it| Some((it.name()?.to_owned(), it.image()?.to_owned()))).collect()
+    }
+
+    /// Gives containers other images. `images` is by container.
+    pub(crate) fn set_images(&mut self, images: &BTreeMap<String, String>) {
+        for service in &mut self.services {
+            let containers =
+                service.workload.pointer_mut("/spec/template/spec/containers").and_then(Value::as_array_mut);
+            for container in containers.into_iter().flatten() {
+                if let Some(image) = container["name"].as_str().and_then(|name| images.get(name)) {
+                    container["image"] = json!(image);
+                }
+            }
+        }
+    }
+
+    /// Returns a digest of the objects that an update of their images does not change.
+    pub(crate) fn digest_without_images(&self) -> String {
+        let mut names = self.images();
+        names.values_mut().for_each(|image| image.truncate(image.find('@').unwrap_or(image.len())));
+        let mut plain = Self { services: self.services.clone(), ..Self::default() };
+        plain.set_images(&names);
+        // Unlike these types, the objects get no new fields in a later release of Quorate.
+        let objects: Vec<_> = plain.services.iter().map(|service| (&service.workload, &service.resources)).collect();
+        HEXLOWER.encode(digest(&SHA256, json!([objects, self.returns_on_failure]).to_string().as_bytes()).as_ref())
     }
 
     pub(super) fn retained_images(&self) -> Vec<String> {
@@ -165,6 +198,7 @@ impl Contents {
             workload: resource(&released.workload),
             images: Vec::new(),
             pull_policies: BTreeMap::new(),
+            update_policies: released.update_policies.clone(),
             builds: Vec::new(),
             dependencies: released.dependencies.clone(),
             claims: Vec::new(),
@@ -200,6 +234,7 @@ impl ReleasedService {
             dependencies: service.dependencies.clone(),
             update_order: service.update_order.clone(),
             loaded,
+            update_policies: service.update_policies.clone(),
         }
     }
 

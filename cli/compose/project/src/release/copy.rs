@@ -27,6 +27,11 @@ use quorate_storage::{
 
 use super::{Contents, History};
 
+/// Returns the flag for a release that no user attends. One that may return to its copy needs all of the data.
+pub(crate) fn unattended_flag(current: Option<&Contents>, next: &Contents) -> DataCopyFlag {
+    if next.returns_on_failure && changes_programs(current, next) { DataCopyFlag::Always } else { DataCopyFlag::Auto }
+}
+
 /// Copies the project's data if the change from the current release to `next` calls for it.
 pub(crate) async fn before(
     session: &mut Session<'_>,

@@ -78,7 +78,12 @@ impl Before {
         }
         // Those of other files come first, and depend on none of these.
         services.sort_by_key(|service| project.services.iter().position(|defined| defined.name == service.name));
-        Contents { services, uncopied: project.storage.uncopied.clone(), sources: Some(project.sources.clone()) }
+        Contents {
+            services,
+            uncopied: project.storage.uncopied.clone(),
+            returns_on_failure: project.storage.returns_on_failure,
+            sources: Some(project.sources.clone()),
+        }
     }
 
     /// Copies the data and records `next`, unless it is the current release. Returns whether the history ends with it.
@@ -105,10 +110,14 @@ impl Before {
             }
             self.history.mark_claims(session).await?;
         }
-        let data_before =
-            Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, settings.data_copy)).await?;
+        let flag = match settings.commit {
+            Some(_) => copy::unattended_flag(self.current.as_ref(), &next),
+            None => settings.data_copy,
+        };
+        let data_before = Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, flag)).await?;
         retain_images(session, &self.history, &mut next).await?;
-        let added = self.history.add(session, &next, Release { data_before, ..Release::default() }).await;
+        let draft = Release { data_before, commit: settings.commit.clone(), ..Release::default() };
+        let added = self.history.add(session, &next, draft).await;
         is_recorded(session, &self.history, added).await
     }
 

@@ -17,7 +17,7 @@ use super::{
     workload::Update,
 };
 use crate::{
-    images, prepare, readiness,
+    image_watch, images, prepare, readiness,
     release::{Contents, History},
     renew, write,
 };
@@ -127,7 +127,7 @@ impl Rollout<'_> {
 pub(crate) async fn conclude(
     session: &mut Session<'_>,
     history: &mut History,
-    settings: &UpSettings,
+    Rollout { contents, settings, .. }: &Rollout<'_>,
     result: Result<(), CliError>,
 ) -> Result<(), CliError> {
     let (outcome, cause) = match &result {
@@ -144,6 +144,9 @@ pub(crate) async fn conclude(
         session.warn(&[format!("failed to update the project's history: {}", error.because)])?;
     }
     let Some((current, earlier)) = history.releases.split_last() else { return result };
+    if let Err(error) = Box::pin(image_watch::update(session, &history.project, contents, current)).await {
+        session.warn(&[format!("`x-quorate.update` has no effect: {}", error.cause())])?;
+    }
     if result.is_ok() {
         let state = if settings.waits_for_health { "is ready" } else { "has started" };
         writeln!(session.console.out, "Release {} {state}", current.number)?;

@@ -22,6 +22,7 @@ import { ago, badge, button, card, checkbox, failure, loading } from "../ui/widg
  * @property {number} time
  * @property {string} author
  * @property {{type: string, to?: number}} source
+ * @property {string | null} commit
  * @property {Record<string, string>} images
  * @property {string[]} retainedImages
  * @property {keyof typeof OUTCOMES} outcome
@@ -98,7 +99,9 @@ function exactName(image, retained) {
 /** @param {Project} project @param {Release[]} releases */
 export function releasesCard(project, releases) {
   /** @param {Release} release */
-  const describe = ({ images, retainedImages, source, cause }) => [
+  const describe = ({ images, retainedImages, source, commit, cause }) => [
+    commit && h("div", { title: commit }, `Commit ${commit.slice(0, 7)}`),
+    source.type === "imageUpdate" && h("div", null, "Scheduled update of images"),
     source.to && h("div", null, `${source.type === "rollback" ? "Rollback to" : "Restore of"} release ${source.to}`),
     Object.entries(images).map(([service, image]) => h("div.path", { title: image }, `${service}: ${exactName(image, retainedImages)}`)),
     cause && h("div.muted", null, cause),
