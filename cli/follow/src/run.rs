@@ -1,0 +1,103 @@
+//! One run of a source, in a process of its own: poll, and deploy what is new.
+//!
+//! Invariants:
+//! - Nothing of a repository is read before [`Sandbox::enter`].
+//! - A deployment is recorded before it begins, so the next run continues one that was interrupted.
+//! - A run that finds nothing new writes nothing.
+
+mod commit;
+mod deployment;
+mod git;
+mod images;
+mod manifests;
+mod secrets;
+mod stored_data;
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures_util::future::LocalBoxFuture;
+use quorate_client::{
+    client::Client,
+    error::CliError,
+    output::{Console, Escaping},
+    session::Session,
+};
+use quorate_commands::sources::{self, Tracker};
+use quorate_objects::{
+    kinds::CONFIGMAPS,
+    source::{self, Job, LOG_KEY, Settings},
+};
+use quorate_process::Program;
+use quorate_proto::{
+    clock::Clock,
+    error::{ApiError, Reason},
+    kv::query::ReadConsistency,
+};
+use serde_json::json;
+
+use self::deployment::{Log, Run};
+
+/// The place where a run keeps a repository away from the node.
+pub trait Sandbox {
+    /// Returns a private directory for Git's own files and its credentials.
+    fn scratch(&self) -> &Path;
+
+    /// Returns the empty directory for the commit's files. It shares a limited file system with [`Self::scratch`].
+    fn checkout(&self) -> &Path;
+
+    /// Creates a file in [`Self::scratch`] that only the programs of [`Self::program`] can read.
+    fn write_private(&self, name: &str, text: &str) -> io::Result<PathBuf>;
+
+    /// Prepares the call of a program without privileges.
+    fn program(&self, name: &str) -> Program;
+
+    /// Gives up all privileges, and all files but the checkout. Returns the new path of that.
+    fn enter(&self) -> io::Result<PathBuf>;
+}
+
+/// Performs a job. A failure of a commit or of its server is part of the source's status, and no error.
+pub fn perform<'a>(
+    job: &'a Job,
+    client: Client,
+    clock: Arc<dyn Clock>,
+    sandbox: &'a dyn Sandbox,
+) -> LocalBoxFuture<'a, Result<(), CliError>> {
+    Box::pin(async move {
+        let log = Log::default();
+        let (mut out, mut err) = (Escaping::new(log.clone()), Escaping::new(log.clone()));
+        let session = Session {
+            client,
+            named_namespace: Some(job.namespace.clone()),
+            default_namespace: job.namespace.clone(),
+            clock,
+            console: Console { out: &mut out, err: &mut err },
+        };
+        let stored = session.get(&CONFIGMAPS, &source::object_name(&job.name), ReadConsistency::Linearizable).await?;
+        let mut run = Run::new(session, Tracker::new(&job.name, &stored)?);
+        let result = match &job.settings {
+            Settings::Repository(repository) => Box::pin(commit::poll(&mut run, repository, sandbox)).await,
+            Settings::Images(watch) => match sandbox.enter() {
+                Ok(_) => Box::pin(images::check(&mut run, watch)).await,
+                Err(error) => Err(sandbox_failure(&error).into()),
+            },
+        };
+        if let Err(error) = result {
+            // The daemon stores the message where every viewer reads it.
+            return Err(ApiError::new(Reason::Internal, "failed to run the source", run.describe(&error)).into());
+        }
+        if let Some(text) = log.end(&run.secrets) {
+            sources::set(&run.session, &job.name, json!({LOG_KEY: text})).await?;
+        }
+        let state = &mut run.tracker.state;
+        state.status.answered.clone_from(&state.request);
+        Ok(run.save().await?)
+    })
+}
+
+fn sandbox_failure(error: &io::Error) -> ApiError {
+    ApiError::new(Reason::Internal, "failed to isolate the repository", error.to_string())
+}

@@ -1,0 +1,77 @@
+//! The objects that no commit may delete, because data would go with them.
+
+use std::collections::BTreeSet;
+
+use quorate_client::session::{Filter, Session};
+use quorate_objects::{
+    kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, Registry},
+    object::Object,
+};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::{OutputFormat, Reference},
+};
+
+/// The kinds that are data, or contain it.
+const DATA_KINDS: [&Kind; 4] = [&PERSISTENTVOLUMECLAIMS, &PERSISTENTVOLUMES, &NAMESPACES, &CUSTOMRESOURCEDEFINITIONS];
+
+/// Returns how applying a manifest could make the cluster delete data.
+pub(super) fn endangers_data(manifest: &Object) -> Option<&'static str> {
+    if manifest.is_owned() {
+        return Some("`ownerReferences` would have the object deleted if its owner is missing");
+    }
+    deletes_claims(manifest, "whenScaled").then_some("`whenScaled: Delete` would let a commit delete claims")
+}
+
+fn deletes_claims(object: &Object, event: &str) -> bool {
+    object.text(&["spec", "persistentVolumeClaimRetentionPolicy", event]) == Some("Delete")
+}
+
+/// Returns why an object must stay although it has left the repository.
+pub(super) async fn reason_to_keep(
+    session: &Session<'_>,
+    kinds: &Registry,
+    object: &Object,
+) -> Result<Option<&'static str>, ApiError> {
+    if !object.is_custom() && DATA_KINDS.iter().any(|kind| kind.kind == object.kind()) {
+        return Ok(Some("it may hold data"));
+    }
+    if object.is_custom() && !object.finalizers().is_empty() {
+        return Ok(Some("its operator may delete data with it"));
+    }
+    if deletes_claims(object, "whenDeleted") {
+        return Ok(Some("its claims would be deleted with it"));
+    }
+    match owns_data(session, kinds, object).await {
+        Ok(owns_data) => Ok(owns_data.then_some("it owns data, which would be deleted with it")),
+        Err(error) if error.reason == Reason::Forbidden => Ok(Some("the source may not check whether it owns data")),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether the garbage collector would delete data after this object, through any chain of owners.
+async fn owns_data(session: &Session<'_>, kinds: &Registry, object: &Object) -> Result<bool, ApiError> {
+    let mut pending = Vec::new();
+    // A namespaced object owns only objects of its namespace.
+    for kind in DATA_KINDS.into_iter().filter(|kind| kind.namespaced || object.namespace().is_none()) {
+        let mut selection = session.selection(kind, &Filter::everywhere(), OutputFormat::Objects);
+        selection.namespace = object.namespace().map(str::to_owned);
+        pending.extend(session.client.list(selection).await?.1);
+    }
+    // The claim of an ephemeral volume ends with its pod in any rollout.
+    pending.retain(|data| data.controller().is_none_or(|owner| owner.kind != PODS.kind));
+
+    let mut visited = BTreeSet::new();
+    while let Some(dependent) = pending.pop() {
+        if dependent.is_owned_by(object) {
+            return Ok(true);
+        }
+        for owner in dependent.owners().into_iter().filter(|owner| visited.insert(owner.uid.clone())) {
+            let Some(kind) = kinds.by_group_kind(&owner.api_version, &owner.kind) else { continue };
+            let namespace = dependent.namespace().filter(|_| kind.namespaced).map(str::to_owned);
+            let reference = Reference { kind: kind.request_name(), namespace, name: owner.name };
+            pending.extend(session.find_by_reference(reference).await?);
+        }
+    }
+    Ok(false)
+}
