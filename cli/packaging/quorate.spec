@@ -13,7 +13,7 @@ Release: 1
 Summary: Masterless container orchestrator for Kubernetes manifests
 License: Apache-2.0
 Recommends: (crun >= 1.8 or runc or docker-ce or moby-engine)
-Recommends: ca-certificates, iptables, kmod, nftables, restic, rsync
+Recommends: ca-certificates, git, iptables, kmod, nftables, restic, rsync
 
 %description
 Quorate runs standard Kubernetes manifests with crun, runc or a Docker Engine. Every node runs the

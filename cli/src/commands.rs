@@ -9,5 +9,6 @@ pub(crate) mod pull_image;
 pub(crate) mod recover;
 pub(crate) mod reset;
 pub(crate) mod restore_backup;
+pub(crate) mod run_source;
 pub(crate) mod site;
 pub(crate) mod up;

@@ -10,7 +10,9 @@ use quorate_proto::error::ApiError;
 use quorate_remote::block_on;
 
 use crate::{
-    commands::{autolock, daemon, doctor, ingress_proxy, init, pull_image, recover, reset, restore_backup, site, up},
+    commands::{
+        autolock, daemon, doctor, ingress_proxy, init, pull_image, recover, reset, restore_backup, run_source, site, up,
+    },
     service::launch,
 };
 
@@ -28,6 +30,7 @@ fn execute(arguments: Arguments, console: Console<'_>) -> Result<(), CliError> {
         Verb::DevInit(init) => Ok(quorate_dev::init::run(&init)?),
         Verb::IngressProxy(proxy) => ingress_proxy::run(proxy),
         Verb::PullImage => pull_image::run(),
+        Verb::RunSource => run_source::run(),
         Verb::CopyFiles => quorate_node::serve_copy(),
         Verb::FsGroup { always, group, directory } => {
             let Err(error) = quorate_node::apply_fs_group(&directory, group, always) else { return Ok(()) };

@@ -22,7 +22,7 @@ pub(crate) const GROUPS: &[Group] = &[
     },
     Group {
         heading: "Deploy applications",
-        commands: &["apply", "compose", "create", "replace", "delete", "diff", "check", "image"],
+        commands: &["apply", "compose", "follow", "create", "replace", "delete", "diff", "check", "image"],
     },
     Group {
         heading: "Change applications",

@@ -16,6 +16,7 @@ mod drain;
 mod edit;
 mod explain;
 mod explicit;
+pub mod follow;
 mod groups;
 mod image;
 mod keys;

@@ -10,6 +10,9 @@ use crate::{Up, explicit::WithExplicit, node::LogFormat, values::duration};
 pub struct Init {
     #[command(flatten)]
     pub flags: WithExplicit<Up>,
+    /// Also set up the repositories, the backups and the alerts in this file, as `quorate site setup` does
+    #[arg(long, value_name = "FILE")]
+    pub site: Option<PathBuf>,
     /// Wait at most this long for the node to become Ready; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub timeout: Duration,

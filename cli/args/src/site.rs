@@ -1,6 +1,6 @@
 //! Arguments of `quorate site`.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, value_parser};
 
@@ -18,6 +18,12 @@ pub(crate) const RESTORE_HELP: &str = "Shut down the old site first: all workloa
 
 #[derive(Debug, Subcommand)]
 pub enum SiteCommand {
+    /// Set up the repositories to follow, the backups and the alerts from one file
+    Setup {
+        /// The site file, in TOML
+        #[arg(value_name = "FILE")]
+        file: PathBuf,
+    },
     /// Back up all volumes, objects and loaded images to the backup target
     Backup(SiteBackupArgs),
     /// List the backups of the site in a backup target, without a cluster

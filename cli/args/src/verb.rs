@@ -14,6 +14,7 @@ use crate::{
     drain::{Drain, Label, Leave, Rebalance, Taint},
     edit::{Edit, Patch, Set},
     explain::Explain,
+    follow::Follow,
     image::Image,
     keys::{Autolock, Ca, Unlock},
     kv::Kv,
@@ -118,6 +119,8 @@ pub enum Verb {
     Apply(Apply),
     /// Run the services of a Compose file on the cluster
     Compose(compose::ComposeArgs),
+    /// Deploy each new commit of a Git branch, which has a Compose project or manifests
+    Follow(Box<Follow>),
     /// Create objects that do not exist yet; with `generateName`, create a new one each time
     Create(Create),
     /// Replace objects with the contents of their manifests
@@ -190,6 +193,9 @@ pub enum Verb {
         /// Set the output format
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
+        /// Print one line for the cluster of each context: nodes, problems, commits and last backup
+        #[arg(long, conflicts_with = "endpoint")]
+        all_contexts: bool,
     },
     /// List everything that is wrong now, with causes and remedies
     Problems(Problems),
@@ -209,7 +215,7 @@ pub enum Verb {
     /// List, move, back up, verify, restore, import and export persistent volumes
     #[command(subcommand, alias = "volumes", after_help = BACKUP_HELP)]
     Volume(volume::VolumeCommand),
-    /// Back up the whole site to the backup target, or rebuild it from there
+    /// Set up a site from a file, back it up, or rebuild it from its backup
     #[command(subcommand, after_help = BACKUP_HELP)]
     Site(site::SiteCommand),
     /// Send problems to webhooks, and heartbeats to an outside service
@@ -260,6 +266,9 @@ pub enum Verb {
     /// Pull an image for the daemon that is connected to the standard input
     #[command(hide = true)]
     PullImage,
+    /// Run a source of `quorate follow` for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    RunSource,
     /// Copy files as a container's user for the daemon that is connected to the standard input
     #[command(hide = true)]
     CopyFiles,

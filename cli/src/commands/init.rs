@@ -6,7 +6,7 @@
 //!
 //! Invariant: a machine that is a node stays in its cluster unless `--fresh` is given.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use nix::unistd::geteuid;
 use quorate_args::{FlagValues, Global, Init, Join, socket_url};
@@ -18,7 +18,9 @@ use quorate_client::{
     follower,
     local_node::{self, Health},
     output::{self, Console, progress::Progress},
-    passphrase, transport,
+    passphrase,
+    session::Session,
+    transport,
 };
 use quorate_host::clock::SystemClock;
 use quorate_node::daemon::{
@@ -32,7 +34,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,
 };
-use quorate_remote::commands::context;
+use quorate_remote::commands::{context, site_file::SiteFile};
 use tokio::time::{Instant, sleep};
 
 use super::{autolock, up};
@@ -73,6 +75,7 @@ pub(crate) async fn init(
     arguments: Init,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
+    let site = arguments.site.as_deref().map(SiteFile::read).transpose()?;
     let plan = Plan::new(INIT_FAILED, arguments.flags.explicit, false).await?;
     if let Some(StoredNode { name, cluster, left: true, .. }) = &plan.existing {
         let error = ApiError::new(Reason::Conflict, INIT_FAILED, format!("node {name} has left cluster {cluster}"));
@@ -93,7 +96,17 @@ pub(crate) async fn init(
         false => print_already_member(&node, console)?,
     }
     plan.start(arguments.timeout, console).await?;
-    if created {
+    if let Some(site) = site {
+        // Nobody reads the output of a first boot but its log, where a join token does not belong.
+        let mut session = Session {
+            client: plan.client(global)?,
+            named_namespace: None,
+            default_namespace: "default".to_owned(),
+            clock: Arc::new(SystemClock::start()),
+            console: Console { out: console.out, err: console.err },
+        };
+        Box::pin(site.apply(&mut session)).await?;
+    } else if created {
         print_join_command(&plan.client(global)?, console).await?;
     }
     if node.role == NodeRole::Member {

@@ -1,14 +1,16 @@
-//! Checks for the programs that back up and move volumes. A node runs pods without them.
+//! Checks for the programs that back up and move volumes, and that follow repositories. A node runs pods without them.
 
 use std::io;
 
 use super::finding::Finding;
 
-/// A program that some volume operations need.
+/// A program that some operations need.
 pub(super) struct DataProgram {
     pub(super) name: &'static str,
     /// The argument with which it prints its version and exits.
     pub(super) version_argument: &'static str,
+    /// The name of the check.
+    check: &'static str,
     /// The Debian package.
     package: &'static str,
     /// The major and the minor number of the oldest release that works.
@@ -17,10 +19,11 @@ pub(super) struct DataProgram {
     ability: &'static str,
 }
 
-pub(super) const PROGRAMS: [DataProgram; 3] = [
+pub(super) const PROGRAMS: [DataProgram; 4] = [
     DataProgram {
         name: "restic",
         version_argument: "version",
+        check: "volumes",
         package: "restic",
         oldest: Some([0, 14]),
         ability: "back up and restore volumes",
@@ -28,6 +31,7 @@ pub(super) const PROGRAMS: [DataProgram; 3] = [
     DataProgram {
         name: "rsync",
         version_argument: "--version",
+        check: "volumes",
         package: "rsync",
         oldest: Some([3, 1]),
         ability: "move, clone and back up volumes",
@@ -35,34 +39,39 @@ pub(super) const PROGRAMS: [DataProgram; 3] = [
     DataProgram {
         name: "ssh",
         version_argument: "-V",
+        check: "volumes",
         package: "openssh-client",
         oldest: None,
         ability: "use an SFTP backup target",
+    },
+    DataProgram {
+        name: "git",
+        version_argument: "--version",
+        check: "follow",
+        package: "git",
+        oldest: Some([2, 34]),
+        ability: "follow a repository",
     },
 ];
 
 impl DataProgram {
     /// Evaluates what the program has printed as its version.
     pub(super) fn check(&self, outcome: io::Result<String>) -> Finding {
-        let Self { name, package, ability, .. } = self;
+        let Self { name, check, package, ability, .. } = self;
         let cause = match outcome {
             Ok(printed) => {
                 let Some(oldest) = self.oldest.filter(|oldest| release(&printed).is_some_and(|found| found < *oldest))
                 else {
-                    return Finding::ok("volumes", format!("{name} is installed"));
+                    return Finding::ok(check, format!("{name} is installed"));
                 };
                 let message = format!("{name} is too old, and this node needs it to {ability}");
-                return Finding::note(
-                    "volumes",
-                    message,
-                    format!("install {name} {}.{} or later", oldest[0], oldest[1]),
-                );
+                return Finding::note(check, message, format!("install {name} {}.{} or later", oldest[0], oldest[1]));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => format!("{name} is missing"),
             Err(error) => format!("{name} does not run ({error})"),
         };
         let message = format!("{cause}, and this node needs it to {ability}");
-        Finding::note("volumes", message, format!("install {package}"))
+        Finding::note(check, message, format!("install {package}"))
     }
 }
 
