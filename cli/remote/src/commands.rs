@@ -13,6 +13,8 @@ pub(crate) mod login;
 pub(crate) mod manual;
 pub(crate) mod notify;
 pub(crate) mod rebalance;
+pub mod site_file;
+pub(crate) mod sites;
 pub(crate) mod upgrade;
 pub(crate) mod user;
 pub(crate) mod version;

@@ -7,10 +7,11 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::{Backup, Explain, Global, Verb, socket_url};
+use quorate_args::{Backup, Explain, Global, Verb, site::SiteCommand, socket_url};
 use quorate_client::{
     cert_renewal,
-    config::{self, Config},
+    client::Client,
+    config::{self, Config, Context},
     discovery,
     endpoints::{self, SelectedEndpoints},
     error::CliError,
@@ -26,8 +27,8 @@ use quorate_proto::error::ApiError;
 
 use crate::{
     commands::{
-        backup, check, context, dashboard, explain, kubeconfig, login, manual, notify, rebalance, upgrade, user,
-        version,
+        backup, check, context, dashboard, explain, kubeconfig, login, manual, notify, rebalance, site_file::SiteFile,
+        sites, upgrade, user, version,
     },
     login::Login,
 };
@@ -72,6 +73,12 @@ async fn run_with_contexts(
         Verb::Context(arguments) => context::run(global, &path, socket, arguments, &mut console).await,
         Verb::Kubeconfig { merge: true } => Box::pin(kubeconfig::merge::run(global, &path, socket, &mut console)).await,
         Verb::Kubeconfig { merge: false } => kubeconfig::run(global, &path, socket, &io::stdout(), &mut console).await,
+        Verb::Status { output, all_contexts: true } => {
+            let config = Config::read(&path).map_err(|error| error.to_api_error("failed to read contexts"))?;
+            let connect =
+                |name: &str, context: &Context| context_client(global, &path, name, context, &context.endpoints);
+            Box::pin(sites::run(&config, connect, output, &mut console)).await
+        }
         verb => Box::pin(run_in_session(global, verb, &path, socket, console)).await,
     }
 }
@@ -138,6 +145,8 @@ pub async fn client_command(session: &mut Session<'_>, verb: Verb, stdin: &mut d
         Verb::User(verb) => user::run(session, verb).await,
         Verb::Backup(Backup::Save(arguments)) => backup::save(session, &arguments).await,
         Verb::Backup(Backup::Schedule(arguments)) => backup::schedule::run(session, arguments).await,
+        Verb::Follow(arguments) => quorate_follow::run_command(session, *arguments, stdin).await,
+        Verb::Site(SiteCommand::Setup { file }) => Box::pin(SiteFile::read(&file)?.apply(session)).await,
         Verb::Notify(verb) => Box::pin(notify::run(session, verb, stdin)).await,
         Verb::Version { client: false } => version::run(session).await,
         verb => quorate_commands::run(session, verb, stdin).await,
@@ -152,14 +161,8 @@ fn session<'a>(
     console: Console<'a>,
 ) -> Result<Session<'a>, ApiError> {
     let namespace = selected.context.and_then(|context| context.namespace.clone());
-    let login = match selected.name.zip(selected.context) {
-        Some((name, context)) => Login::of(contexts, name, context, &selected.endpoints)?,
-        None => None,
-    };
-    let client = match login {
-        Some(login) => {
-            transport::client_with(Some(Credential::Login(login)), &selected.endpoints, global.request_timeout)
-        }
+    let client = match selected.name.zip(selected.context) {
+        Some((name, context)) => context_client(global, contexts, name, context, &selected.endpoints),
         None => transport::client(selected.context, &selected.endpoints, global.request_timeout),
     };
     Ok(Session {
@@ -169,4 +172,18 @@ fn session<'a>(
         clock: Arc::new(SystemClock::start()),
         console,
     })
+}
+
+/// Creates a client with the login or the certificate of a context.
+fn context_client(
+    global: &Global,
+    contexts: &Path,
+    name: &str,
+    context: &Context,
+    endpoints: &[String],
+) -> Result<Client, ApiError> {
+    match Login::of(contexts, name, context, endpoints)? {
+        Some(login) => transport::client_with(Some(Credential::Login(login)), endpoints, global.request_timeout),
+        None => transport::client(Some(context), endpoints, global.request_timeout),
+    }
 }

@@ -28,6 +28,7 @@ pub(crate) fn refuse(verb: &Verb) -> Result<(), CliError> {
         Verb::Dev(_) | Verb::DevInit(_) => ("dev", "a Linux machine"),
         Verb::IngressProxy(_) => ("ingress-proxy", NODE),
         Verb::PullImage => ("pull-image", NODE),
+        Verb::RunSource => ("run-source", NODE),
         Verb::CopyFiles => ("copy-files", NODE),
         Verb::FsGroup { .. } => ("fs-group", NODE),
         Verb::ReleaseVolumes => ("release-volumes", NODE),
