@@ -35,6 +35,7 @@ mod dual_stack;
 mod errors;
 mod extensions;
 mod floating;
+mod follow;
 mod host_changes;
 mod host_loss;
 mod idle;
