@@ -81,7 +81,7 @@ fn parse_url(text: &str) -> Result<Address, AddressError> {
 fn parse_scp_form(text: &str) -> Result<Address, AddressError> {
     let (login, path) = text.split_once(':').ok_or(AddressError::Syntax)?;
     let (user, host) = login.split_once('@').ok_or(AddressError::Syntax)?;
-    // Git takes `NAME::` for a remote helper, and brackets for another host.
+    // Git takes `NAME::` for the program of a transport, and brackets for another host.
     if path.is_empty() || path.starts_with(['-', ':']) || path.contains(['[', ']']) {
         return Err(AddressError::Syntax);
     }

@@ -84,7 +84,6 @@ async fn follow(session: &mut Session<'_>, arguments: &Follow, stdin: &mut dyn R
     if arguments.no_wait && !source.has_changed {
         return Ok(());
     }
-    sources::set(session, &source.name, json!({PAUSED_KEY: null})).await?;
     let request = request_run(session, &source.name).await?;
     if arguments.no_wait || source.awaits_deploy_key {
         return Ok(());
@@ -123,7 +122,10 @@ async fn namespaces_of(session: &mut Session<'_>, name: &str) -> Result<Vec<Stri
 async fn print_key(session: &mut Session<'_>, name: &str) -> Result<(), CliError> {
     if namespaces_of(session, name).await?.is_empty() {
         let namespace = session.named_namespace.get_or_insert_with(|| dns_label(name)).clone();
-        writeln!(session.console.err, "note: there is no source {name} yet; this is the key of namespace {namespace}")?;
+        writeln!(
+            session.console.err,
+            "note: there is no source {name} yet; namespace {namespace} is created if necessary, with this key"
+        )?;
         setup::create_namespace(session).await?;
     } else {
         select(session, &SourceName { name: name.to_owned() }).await?;
@@ -172,7 +174,10 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
     let log = config_map.text(&["data", LOG_KEY]).unwrap_or_default().trim_end();
     output::lines(log, if has_failed { session.console.err } else { session.console.out })?;
     if let Some(obstacle) = state.status.obstacle {
-        let hint = format!("it keeps trying; `quorate follow remove {name} -n {}` ends that", session.namespace());
+        let hint = format!(
+            "it keeps trying; correct the command's flags, or `quorate follow remove {name} -n {}` ends that",
+            session.namespace()
+        );
         return Err(ApiError::new(Reason::Conflict, format!("failed to run source {name}"), obstacle.cause)
             .hint(hint)
             .into());

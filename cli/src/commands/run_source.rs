@@ -2,7 +2,7 @@
 //!
 //! The process has its own mount namespace with a `/tmp` in memory, so its files have a limit, and no credential or
 //! plain text outlives it. It starts as root, runs Git as `nobody`, and then becomes `nobody` in a root directory that
-//! has only the checkout and the API's socket.
+//! has only the checkout, the API's socket and its own descriptors.
 
 use std::{
     env,
@@ -47,6 +47,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const SCRATCH: &str = "/tmp/git";
 const ROOT: &str = "/tmp/root";
 const CHECKOUT: &str = "/tmp/root/repository";
+const DESCRIPTORS: &str = "/proc/self/fd";
 /// The API's socket, in both roots.
 const SOCKET: &str = "/tmp/api.sock";
 
@@ -78,7 +79,7 @@ impl MountSandbox {
         mount(Some("tmpfs"), "/tmp", Some("tmpfs"), flags, Some(FILE_SYSTEM_OPTIONS))?;
 
         // The root belongs to root, so Git cannot replace it with a link.
-        fs::create_dir(ROOT)?;
+        fs::create_dir_all(format!("{ROOT}{DESCRIPTORS}"))?;
         for (directory, mode) in [(SCRATCH, 0o700), (CHECKOUT, 0o755), (&format!("{ROOT}/tmp"), 0o700)] {
             DirBuilder::new().mode(mode).create(directory)?;
         }
@@ -117,6 +118,14 @@ impl Sandbox for MountSandbox {
 
     fn enter(&self) -> io::Result<PathBuf> {
         mount(Some(&self.socket), format!("{ROOT}{SOCKET}").as_str(), None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        // Directories are packed through handles. By now, none leads out of the checkout.
+        mount(
+            Some(DESCRIPTORS),
+            format!("{ROOT}{DESCRIPTORS}").as_str(),
+            None::<&str>,
+            MsFlags::MS_BIND,
+            None::<&str>,
+        )?;
         chroot(ROOT)?;
         env::set_current_dir("/")?;
         chown("/tmp", Some(NOBODY), Some(NOBODY))?;

@@ -86,7 +86,11 @@ fn check_images(project: &str, namespace: &str, state: &State, snapshot: &Snapsh
         let mut containers = snapshot.list_in(&PODS, namespace).flat_map(|pod| pod.object.as_pod().spec().containers());
         containers.any(|container| container.image() == Some(&image.running))
     };
-    let outdated = state.status.images.values().filter(|image| image.available.is_some());
+    let outdated = state
+        .status
+        .images
+        .values()
+        .filter(|image| image.available.as_ref().is_some_and(|available| *available != image.running));
     let outdated: Vec<&ImageStatus> = outdated.filter(still_runs).collect();
     let name = |image: &ImageStatus| image.running.split('@').next().unwrap_or_default().to_owned();
 

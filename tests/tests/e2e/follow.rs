@@ -54,6 +54,8 @@ fn push_image(registry: &Registry, version: &str) {
 }
 
 fn write_version(server: &GitServer<'_>, version: &str) {
+    // This makes the directory fill its volume.
+    server.write("deploy/data/.gitkeep", "");
     server.write("deploy/compose.yaml", &PROJECT.replace("VERSION", version));
 }
 
@@ -185,7 +187,9 @@ fn long_source_outlives_its_leader_and_an_idle_one_writes_nothing() {
     let cluster = DevCluster::up();
     let (server, _registry) = (GitServer::start(&cluster), start_registry(&["n1", "n2", "n3"]));
     let stateless = |version: &str| {
-        let project = PROJECT.replace("VERSION", version).replace(r#"volumes: ["./data:/data"]"#, "tmpfs: [/data]");
+        // An update that stops first would wait for the old pod on the lost node.
+        let keys = "tmpfs: [/data]\n    deploy: {update_config: {order: start-first}}";
+        let project = PROJECT.replace("VERSION", version).replace(r#"volumes: ["./data:/data"]"#, keys);
         server.write("compose.yaml", &project.replace("/busybox mkdir", "/busybox sleep 5; /busybox mkdir"));
         server.push("")
     };

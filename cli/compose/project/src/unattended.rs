@@ -99,7 +99,9 @@ pub fn go_back<'a>(
     Box::pin(async move {
         let releases = History::read(session, project).await?.releases;
         // An interrupted run has succeeded, or a user has deployed since.
-        if releases.last().is_none_or(Release::is_good) {
+        let mut later = releases.iter().filter(|release| release.number > number + 1);
+        let is_superseded = later.any(|release| release.source != Source::Rollback { to: number });
+        if is_superseded || releases.last().is_none_or(Release::is_good) {
             return Ok(());
         }
         let data = releases.iter().any(|release| release.number == number + 1 && release.data_before.is_some());

@@ -114,9 +114,14 @@ impl<'a> Run<'a> {
     /// Performs the return that is on record, if there is one.
     pub(super) async fn finish_return(&mut self, project: &str, wait_timeout: Duration) -> Result<(), CliError> {
         let Some(number) = self.status().returning_to else { return Ok(()) };
+        // Each attempt may stop the services and restore their data, so it counts as a start.
+        let attempt = self.status().attempt.get_or_insert_default();
+        attempt.starts = attempt.starts.saturating_add(1);
+        let is_last = attempt.starts > MAX_STARTS;
+        self.save().await?;
         let outcome = match unattended::go_back(&mut self.session, project, number, wait_timeout).await {
             Ok(()) => format!("the project is back at release {number} and its data"),
-            Err(error) if is_transient(&error) => return Err(error),
+            Err(error) if is_transient(&error) && !is_last => return Err(error),
             Err(error) => format!("the return to release {number} has failed too: {}", self.describe(&error)),
         };
         let status = self.status();

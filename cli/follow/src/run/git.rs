@@ -1,7 +1,7 @@
 //! The calls of `git`: the head of a branch, its files, and its signature.
 //!
-//! Invariant: Git reads no configuration but the one from here, so it runs no hook, filter or helper, and connects
-//! only to addresses that have passed the policy for registries.
+//! Invariant: Git reads no configuration but the one from here, so it runs no hook, filter or other program, and
+//! connects only to addresses that have passed the policy for registries.
 
 use std::{
     env, io,
@@ -105,7 +105,10 @@ impl<'a> Remote<'a> {
         });
         listed.await.map_err(|error| self.unreachable(error))?;
         head.ok_or_else(|| {
-            let known = if others.is_empty() { "none".to_owned() } else { enumerate(others) };
+            if others.is_empty() {
+                return GitError::Unreachable("the repository is empty".to_owned());
+            }
+            let known = enumerate(others);
             GitError::Unreachable(format!("the repository has no branch `{}`, but {known}", self.repository.branch))
         })
     }
@@ -199,6 +202,9 @@ impl<'a> Remote<'a> {
         };
         if stderr.contains("could not read Username") {
             return "the server wants a token that may read the repository, or has no such repository".to_owned();
+        }
+        if stderr.contains("certificate verif") || stderr.contains("certificate problem") {
+            return "the server's certificate is not trusted; name its CA with --ca-file".to_owned();
         }
         if stderr.contains("Host key verification failed") {
             return "the server's host key is not the recorded one; if it was replaced, follow the repository again \

@@ -109,7 +109,15 @@ fn next_status(
     policy: &UpdatePolicy,
 ) -> ImageStatus {
     let current = ImageStatus { checked: known.checked, running, ..ImageStatus::default() };
-    let Some(NewImage { reference, new_volume }) = answer else { return current };
+    let Some(NewImage { reference, new_volume }) = answer else {
+        // A user may still roll it back.
+        let runs_update = known.is_tried && known.available.as_ref() == Some(&current.running);
+        return ImageStatus {
+            available: runs_update.then(|| current.running.clone()),
+            is_tried: runs_update,
+            ..current
+        };
+    };
     if known.is_tried && known.available.as_ref() == Some(&reference) && !is_requested {
         return ImageStatus { running: current.running, ..known.clone() };
     }
@@ -155,5 +163,7 @@ mod tests {
         assert!(
             next(&tried, "2", None, true, &daily).is_selected && next(&tried, "3", None, false, &daily).is_selected
         );
+        let running = next_status(&tried, "web@2".to_owned(), None, false, &daily);
+        assert!(!next(&running, "2", None, false, &daily).is_selected, "a later rollback holds");
     }
 }

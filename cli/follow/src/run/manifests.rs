@@ -35,6 +35,9 @@ use super::{deployment::Run, secrets::list_files, stored_data};
 /// Maximum number of objects in a repository. Twice as many fit the ConfigMap.
 const MAX_OBJECTS: usize = 1000;
 
+/// Maximum size of all manifests together, in bytes.
+const MAX_TOTAL_BYTES: u64 = 16 << 20;
+
 /// The files that mark the input of another tool.
 const TEMPLATE_FILES: [&str; 3] = ["Chart.yaml", "kustomization.yaml", "kustomization.yml"];
 
@@ -60,6 +63,12 @@ pub(super) fn find(directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
         let because = format!("{} needs Helm or Kustomize", file.display());
         return Err(refuse(because).hint("commit the rendered manifests, or use Flux or Argo CD"));
     }
+    let is_project =
+        |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == "compose" || stem == "docker-compose");
+    if let Some(file) = files.iter().find(is_project) {
+        let because = format!("its path has no Compose file, but {} is below it", file.display());
+        return Err(refuse(because).hint("name that file's directory with --path"));
+    }
     if files.is_empty() {
         return Err(refuse("its path has neither compose.yaml nor manifests".to_owned()).hint("check --path"));
     }
@@ -70,6 +79,9 @@ pub(super) async fn apply(run: &mut Run<'_>, files: Vec<PathBuf>) -> Result<(), 
     let namespace = run.session.namespace().to_owned();
     let mark = format!("{namespace}/{}", run.tracker.name);
     let mut manifests = read(run, files)?;
+    for manifest in &manifests {
+        stored_data::check_scaling(&run.session, &manifest.object).await?;
+    }
     let mut current = BTreeSet::new();
     for ManifestObject { object, .. } in &mut manifests {
         object.set(&["metadata", "annotations", APPLIED_BY], mark.as_str());
@@ -105,6 +117,11 @@ pub(super) async fn apply(run: &mut Run<'_>, files: Vec<PathBuf>) -> Result<(), 
 /// Reads and checks all manifests.
 fn read(run: &Run<'_>, files: Vec<PathBuf>) -> Result<Vec<ManifestObject>, CliError> {
     let directory = std::env::current_dir()?;
+    // Parsed YAML is many times larger than its text. A file that is unreadable fails below.
+    let size: u64 = files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+    if size > MAX_TOTAL_BYTES {
+        return Err(refuse(format!("its manifests exceed the limit of {} MiB", MAX_TOTAL_BYTES >> 20)).into());
+    }
     let manifests = manifests::collect(&Files { filename: files, recursive: false }, &mut io::empty(), "apply")?;
     if manifests.len() > MAX_OBJECTS {
         return Err(refuse(format!("it exceeds the limit of {MAX_OBJECTS} objects")).into());

@@ -12,7 +12,7 @@ use std::{
 
 use quorate_backup::encryption::DecryptionKey;
 use quorate_client::{error::CliError, input::read_limited};
-use quorate_compose::{MAX_FILE_BYTES, decode_text};
+use quorate_compose::{MAX_FILE_BYTES, decode_text, is_compose_file};
 use quorate_objects::diagnosis::enumerate;
 use quorate_proto::error::{ApiError, Reason};
 
@@ -38,11 +38,24 @@ impl Secrets {
             ApiError::new(Reason::Invalid, "failed to decrypt the commit", format!("{name}: {error}"))
         };
         let mut files = list_files(root, &|_| true).map_err(|error| failure(root, error))?;
+        let links: Vec<PathBuf> = files.iter().filter(|path| path.is_symlink()).cloned().collect();
         files.retain(|path| path.extension().is_some_and(|extension| extension == "age") && path.is_file());
         for path in files {
             if !self.decrypt(&path, key).map_err(|error| failure(&path, error))? {
                 self.foreign.push(path.strip_prefix(root).unwrap_or(&path).display().to_string());
             }
+        }
+        for link in links {
+            self.mark_if_decrypted(&link).map_err(|error| failure(&link, error))?;
+        }
+        Ok(())
+    }
+
+    /// Makes a link to a plain file count as one. The conversion knows such a file by the age file beside it.
+    fn mark_if_decrypted(&mut self, link: &Path) -> io::Result<()> {
+        // A link that leads nowhere fails where it is used.
+        if link.canonicalize().is_ok_and(|target| self.files.contains(&target)) && self.files.insert(link.to_owned()) {
+            replace(&link.with_added_extension("age"), b"", 0o644)?;
         }
         Ok(())
     }
@@ -58,6 +71,9 @@ impl Secrets {
             replace(&target, b"", 0o000)?;
             return Ok(false);
         };
+        if is_compose_file(&plain) {
+            return Err(io::Error::other("viewers would read the values of a Compose file; put them in `.env.age`"));
+        }
         let name = target.file_name().unwrap_or_default().to_string_lossy();
         // A binary file has no lines that a message could quote.
         if let Ok(text) = decode_text(&plain, &name) {
@@ -104,7 +120,8 @@ impl Secrets {
             && self.foreign.iter().any(|file| is_named(first, file))
         {
             let files = enumerate(self.foreign.iter().filter(|file| is_named(first, file)).cloned());
-            first.because = format!("{files} is not encrypted for this site, so: {}", first.because);
+            let effect = first.because.trim_end_matches(": Permission denied (os error 13)");
+            first.because = format!("{files} is not encrypted for this site, or is damaged: {effect}");
             first.hint = Some(format!("encrypt it also for the recipient that `quorate follow key {source}` prints"));
         }
         error
@@ -158,12 +175,14 @@ mod tests {
         }
         fs::write(path("public"), "TAG=1").unwrap();
         std::os::unix::fs::symlink("public", path(".env")).unwrap();
+        std::os::unix::fs::symlink(".env", path("linked")).unwrap();
 
         let mut secrets = Secrets::default();
         let key = DecryptionKey::from_identity_file(identity.as_bytes()).unwrap();
         secrets.decrypt_all(directory.path(), Some(&key)).unwrap();
         assert_eq!(fs::read_to_string(path(".env")).unwrap(), "TAG=1\nexport PIN='battery staple' # old\nDEBUG=true\n");
         assert_eq!(fs::read_to_string(path("public")).unwrap(), "TAG=1");
+        assert!(secrets.files.contains(&path("linked")) && path("linked.age").exists());
         assert_eq!(Vec::from_iter(&secrets.variables), ["DEBUG", "PIN"]);
         assert_eq!(secrets.redact("battery is not true"), "*** is not true");
 

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use quorate_client::session::{Filter, Session};
 use quorate_objects::{
-    kinds::{CUSTOMRESOURCEDEFINITIONS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, Registry},
+    kinds::{
+        CUSTOMRESOURCEDEFINITIONS, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, Registry,
+        STATEFULSETS,
+    },
     object::Object,
 };
 use quorate_proto::{
@@ -21,6 +24,25 @@ pub(super) fn endangers_data(manifest: &Object) -> Option<&'static str> {
         return Some("`ownerReferences` would have the object deleted if its owner is missing");
     }
     deletes_claims(manifest, "whenScaled").then_some("`whenScaled: Delete` would let a commit delete claims")
+}
+
+/// Fails if a manifest would scale down a StatefulSet that a user has set to delete its claims then.
+pub(super) async fn check_scaling(session: &Session<'_>, manifest: &Object) -> Result<(), ApiError> {
+    if manifest.is_custom() || manifest.kind() != STATEFULSETS.kind {
+        return Ok(());
+    }
+    let mut reference = session.reference(&STATEFULSETS, manifest.name());
+    reference.namespace = manifest.namespace().map(str::to_owned).or(reference.namespace);
+    let Some(stored) = session.find_by_reference(reference).await? else { return Ok(()) };
+    let (wanted, current) = (manifest.as_workload(), stored.as_workload());
+    let loses_pods =
+        wanted.replicas().or(Some(1)) < current.replicas() || wanted.first_ordinal() != current.first_ordinal();
+    if loses_pods && deletes_claims(&stored, "whenScaled") {
+        let because = format!("statefulset/{} has `whenScaled: Delete`, so it would delete claims", stored.name());
+        return Err(ApiError::new(Reason::Invalid, "the commit is refused", because)
+            .hint("scale it with `quorate scale` first"));
+    }
+    Ok(())
 }
 
 fn deletes_claims(object: &Object, event: &str) -> bool {

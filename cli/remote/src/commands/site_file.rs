@@ -1,4 +1,4 @@
-//! The site file of `quorate site setup` and `quorate init --site`.
+//! The site file of `quorate site setup` and `quorate init --site FILE`.
 //!
 //! Each table is one command, and its keys are that command's flags, so the file has the defaults and the checks of the
 //! command line. The key `NAME` gives the contents of the file that the flag `--NAME-file` would name.

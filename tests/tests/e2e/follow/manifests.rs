@@ -116,6 +116,9 @@ fn commit_reads_nothing_of_the_node_and_must_be_small_and_signed() {
         server.write("compose.yaml", &format!("services: {{web: {{image: web, {keys}"));
         assert_refused(&cluster, &server, &["No such file"]);
     }
+    server.shell("mkdir clone/deploy; mv clone/compose.yaml clone/deploy");
+    assert_refused(&cluster, &server, &["deploy/compose.yaml is below it"]);
+    server.shell("rm -r clone/deploy");
     server.write("compose.yaml", "services: {web: {build: .}}");
     assert_refused(&cluster, &server, &["does not run `build`", "push the image in CI"]);
     server.shell("yes | head -c 300M >clone/large");

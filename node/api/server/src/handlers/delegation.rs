@@ -78,7 +78,6 @@ fn plan(grant: &Grant, snapshot: &Snapshot) -> Result<Txn, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::rpc::Request;
     use serde_json::json;
 
     use super::*;
@@ -89,9 +88,10 @@ mod tests {
         fixture.put(json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata}));
     }
 
-    async fn delegate(fixture: &Fixture, caller: &Caller, generation: i64) -> Result<Grant, Reason> {
+    fn delegate(fixture: &Fixture, caller: &Caller, generation: i64) -> Result<Grant, Reason> {
         let delegation = Delegation { namespace: "shop".into(), source: "web".into(), uid: "a".into(), generation };
-        fixture.send(caller, Request::Delegate(delegation)).await.map_err(|error| error.reason)?;
+        let grant = Grant { delegation, author: author(caller).unwrap() };
+        fixture.store.commit(&plan(&grant, &fixture.store.latest()).map_err(|error| error.reason)?);
         Ok(Grant::find(&fixture.store.latest(), "shop", "web").unwrap().unwrap())
     }
 
@@ -100,12 +100,12 @@ mod tests {
         let fixture = Fixture::new();
         let editor = fixture.caller_with_role("ann", "edit", Some("shop")).await;
         put_secret(&fixture, 1);
-        let grant = delegate(&fixture, &editor, 1).await.unwrap();
+        let grant = delegate(&fixture, &editor, 1).unwrap();
         assert!(grant.secret(&fixture.store.latest()).is_some());
 
         put_secret(&fixture, 2);
         assert!(grant.secret(&fixture.store.latest()).is_none());
-        assert_eq!(delegate(&fixture, &editor, 1).await, Err(Reason::Conflict));
+        assert_eq!(delegate(&fixture, &editor, 1), Err(Reason::Conflict));
     }
 
     #[tokio::test]
@@ -113,7 +113,7 @@ mod tests {
         let fixture = Fixture::new();
         let editor = fixture.caller_with_role("ann", "edit", Some("shop")).await;
         put_secret(&fixture, 1);
-        let grant = delegate(&fixture, &editor, 1).await.unwrap();
+        let grant = delegate(&fixture, &editor, 1).unwrap();
         assert_eq!(fixture.api.access().authenticate_author(&grant).await.unwrap().user().username, "ann");
 
         fixture.revoke("ann").await.unwrap();
