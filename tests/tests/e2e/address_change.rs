@@ -91,3 +91,19 @@ fn renumber(cluster: &DevCluster, addresses: [&str; 3], prefix: &str) {
         ensure(there && output.stdout.lines().filter(|line| line.contains(" Ready ")).count() == 3, output.to_string())
     });
 }
+
+#[test]
+fn long_other_cluster_at_the_address_of_a_node_is_named() {
+    let cluster = DevCluster::up();
+    let _ = cluster.run_ok("dev kill n3");
+    let _ = cluster.run_ok("dev start --no-daemon n3");
+    let data = cluster.directory().join("other");
+    let mut other = cluster.command("dev exec n3 -- sh -c");
+    let binary = quorate_tests::launch::binary().unwrap();
+    let script = format!("HOME={0} setsid {1} up --simulated --data-dir {0}/data", data.display(), binary.display());
+    assert!(other.arg(format!("{script} </dev/null >/dev/null 2>&1 &")).status().unwrap().success());
+    wait_for("the problem", WAIT_TIMEOUT, || {
+        let problems = cluster.run_ok("problems");
+        ensure(problems.contains("another cluster answers at 10.99.0.3:7443"), problems)
+    });
+}

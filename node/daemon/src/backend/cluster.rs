@@ -228,6 +228,12 @@ impl ClusterBackend for NodeClusterBackend {
         for alarm in cluster_status::clock_skew_alarms(&self.name, &self.links.clock_skews(), &snapshot) {
             cluster_status::add_node_alarm(&mut overview, alarm);
         }
+        for (node, address) in self.links.foreign_addresses() {
+            cluster_status::add_node_alarm(
+                &mut overview,
+                cluster_status::foreign_address_alarm(node, address, &snapshot),
+            );
+        }
         let mut to_ask = Vec::new();
         if !forwarded {
             to_ask.extend(status.members.iter().map(|member| member.id).filter(|member| *member != self.own));

@@ -191,6 +191,16 @@ pub(crate) fn clock_skew_alarms(own: &str, clocks: &[(NodeId, i64)], snapshot: &
     reported.collect()
 }
 
+/// Returns the alarm for a peer whose address leads to a node with certificates of another CA.
+pub(crate) fn foreign_address_alarm(node: NodeId, address: std::net::SocketAddr, snapshot: &Snapshot) -> NodeAlarm {
+    let peer = name_of(snapshot, node);
+    let message = format!(
+        "another cluster answers at {address}, the address of {peer}: if that machine was reset, delete node {peer} \
+         and join it again"
+    );
+    NodeAlarm { node: peer, reason: "OtherClusterAtAddress".to_owned(), message }
+}
+
 /// Formats a duration in the largest whole unit.
 fn format_duration(seconds: u64) -> String {
     let (count, unit) = match seconds {

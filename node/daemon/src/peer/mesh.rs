@@ -92,6 +92,16 @@ impl PeerTransport for MeshTransport {
         let peers = Arc::clone(&mesh.peers().borrow());
         peers.iter().filter_map(|(node, peer)| Some((*node, peer.clock_skew_secs?))).collect()
     }
+
+    fn foreign_addresses(&self) -> Vec<(NodeId, std::net::SocketAddr)> {
+        let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
+        let peers = Arc::clone(&mesh.peers().borrow());
+        peers
+            .iter()
+            .filter(|(_, peer)| !peer.is_up)
+            .filter_map(|(node, peer)| Some((*node, peer.foreign_address?)))
+            .collect()
+    }
 }
 
 /// Returns the other members. An empty `members` means that this node has received no state yet, so

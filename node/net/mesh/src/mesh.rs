@@ -111,6 +111,8 @@ pub struct PeerState {
     /// The seconds by which the peer's clock is ahead, negative if it is behind. Known only while
     /// one side rejects the other's certificate as expired because of clock skew.
     pub clock_skew_secs: Option<i64>,
+    /// An address of the peer at which another cluster has answered the last dial, which has failed.
+    pub foreign_address: Option<SocketAddr>,
     /// The peer's clock in the latest handshake. Peers of every release state it.
     pub clock: Option<HandshakeTime>,
 }

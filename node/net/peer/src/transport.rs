@@ -123,6 +123,11 @@ pub trait PeerTransport: Send + Sync + 'static {
     fn clock_skews(&self) -> Vec<(NodeId, i64)> {
         Vec::new()
     }
+
+    /// Returns the unreachable nodes at one of whose addresses another cluster answers.
+    fn foreign_addresses(&self) -> Vec<(NodeId, std::net::SocketAddr)> {
+        Vec::new()
+    }
 }
 
 /// A peer stream error.

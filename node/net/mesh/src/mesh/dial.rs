@@ -35,6 +35,7 @@ use crate::{
     pki::certificate::Subject,
     quic::{
         bind::canonical,
+        dial_error::DialError,
         frame::{self, FrameError},
         stream::Stream,
         stream_socket::RELAYED,
@@ -229,8 +230,12 @@ impl Inner {
         let relayed =
             relayed.filter_map(|address| async move { Some((address, Ok(self.dial_relayed(to, alpn).await?))) });
         let mut dials = stream::select(direct.collect::<FuturesUnordered<_>>(), Box::pin(relayed));
-        let mut tried = Vec::new();
+        let (mut tried, mut foreign, mut has_answer) = (Vec::new(), None, false);
         while let Some((address, dialled)) = dials.next().await {
+            has_answer |= matches!(dialled, Err(DialError::Closed(_)));
+            if dialled.as_ref().is_err_and(DialError::is_untrusted_peer) {
+                foreign = Some(address);
+            }
             let because = match dialled {
                 Ok(connection) => match timeout(HELLO_TIMEOUT, self.initiate_hello(&connection, to, alpn)).await {
                     Ok(Ok(link)) => return Ok(link),
@@ -254,6 +259,10 @@ impl Inner {
                 Err(error) => error.to_string(),
             };
             tried.push(FailedAttempt { address: address.to_string(), because });
+        }
+        // A server that refuses the protocol shows no certificate, and so leaves open whose it is.
+        if foreign.is_some() || !has_answer {
+            self.publish_peer(to, |state| state.foreign_address = foreign);
         }
         Err(MeshError::Unreachable { node: to, tried })
     }
@@ -412,6 +421,7 @@ impl Inner {
             state.build = theirs.build.chars().take(MAX_BUILD_LEN).collect();
             state.observed_address = Some(canonical(theirs.seen)).filter(|seen| *seen != RELAYED);
             state.clock_skew_secs = None;
+            state.foreign_address = None;
             state.clock = stated;
         });
         self.learn(peer, AddressSource::Advertised, theirs.addresses);

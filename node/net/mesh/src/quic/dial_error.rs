@@ -15,6 +15,9 @@ use crate::{
 /// The TLS alert `no_application_protocol` (RFC 7301).
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
+/// The TLS alert `unknown_ca` (RFC 8446).
+const UNKNOWN_CA: u8 = 48;
+
 /// Failure to establish an outbound connection, or to complete a join request on it.
 #[derive(Debug, Error)]
 pub(crate) enum DialError {
@@ -61,6 +64,12 @@ impl DialError {
     /// Returns whether a server responded that is not a node of the expected cluster.
     pub(crate) const fn is_other_cluster(&self) -> bool {
         matches!(self, Self::UnknownIssuer | Self::NotNode)
+    }
+
+    /// Returns whether this node has ended a handshake with a peer, because it trusts no CA of its certificate.
+    pub(crate) fn is_untrusted_peer(&self) -> bool {
+        let alert = quinn::TransportErrorCode::crypto(UNKNOWN_CA);
+        matches!(self, Self::Closed(quinn::ConnectionError::TransportError(error)) if error.code == alert)
     }
 
     /// Returns whether the server's certificate has expired by the local clock.
