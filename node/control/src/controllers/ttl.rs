@@ -15,7 +15,10 @@ use crate::{
 /// How far an event's time may lie in the future and still count.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Deletes a join token when it expires.
+/// How long an expired join token is kept, so that its user learns that it has expired.
+const EXPIRED_TOKEN_RETENTION: Duration = Duration::from_hours(7 * 24);
+
+/// Deletes a join token some time after it has expired.
 pub(crate) fn reconcile_join_token(
     _: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
@@ -26,7 +29,7 @@ pub(crate) fn reconcile_join_token(
         return decision.wait_for_confirmed_time(&token.key, context);
     }
     if let Some(expires) = time(&token.object, &["spec", "expires"]) {
-        delete_at(expires, token, context, decision);
+        delete_at(expires.checked_add(EXPIRED_TOKEN_RETENTION).unwrap_or(expires), token, context, decision);
     }
 }
 

@@ -94,7 +94,7 @@ fn last_backup(objects: &Snapshot, claim: &Object) -> Result<i64, MissingBackup>
         Err(_) => return missing("the backup target is unreadable", "see `quorate problems`"),
     };
     let Some(time) = volume_backup::last_backup(claim).filter(|time| *time >= target.created) else {
-        return missing("it has no backup in the backup target", "back it up with `quorate volume backup`");
+        return missing("it has no backup in the backup target", "back it up with `quorate backup now`");
     };
     if coverage::verification(objects, &target, claim).damage().is_some() {
         return missing("its backups may not restore", "see `quorate problems`");

@@ -50,7 +50,7 @@ fn invalid_used_revoked_expired_or_foreign_token_is_rejected() {
 
     let expired = create_token(&cluster, "--ttl 1s").0;
     sleep_for(Duration::from_millis(2000));
-    join_expecting_failure(&cluster, &expired).assert_error(1, &["token"]);
+    join_expecting_failure(&cluster, &expired).assert_error(1, &["the token expired at"]);
 
     // Start a second cluster.
     let (data, log) = (cluster.directory().join("other"), cluster.directory().join("other.log"));

@@ -129,7 +129,7 @@ impl<'a> NodeLiveness<'a> {
     /// Returns the message for a node that has timed out. It is stored, so it does not change as
     /// time passes.
     pub(crate) fn timeout_message(&self, node: &str) -> String {
-        format!("no heartbeat from {node} for {}s", self.heartbeat(node).timeout.as_secs())
+        format!("no heartbeat from {node} for over {}s", self.heartbeat(node).timeout.as_secs())
     }
 }
 

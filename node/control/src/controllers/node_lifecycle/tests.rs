@@ -39,7 +39,7 @@ fn node_becomes_unknown_at_heartbeat_timeout() {
     }
     let late = cluster.advance(1);
     assert_eq!(state(&cluster, "n3"), "Unknown unreachable:NoSchedule unreachable:NoExecute");
-    assert_eq!(late.reasons[&key("n3")], "no heartbeat from n3 for 6s");
+    assert_eq!(late.reasons[&key("n3")], "no heartbeat from n3 for over 6s");
     cluster.partitioned.clear();
     cluster.advance(1);
     assert_eq!(["n1", "n3"].map(|node| state(&cluster, node)), ["True", "True"]);
@@ -154,7 +154,7 @@ fn mass_outage_sets_unknown_without_taints() {
         cluster.execute(&last);
     }
     assert_eq!(written, 3, "each node is written once");
-    let why = "no heartbeat from n4 for 6s; 3 of 5 nodes became unreachable or not ready at once: eviction is \
+    let why = "no heartbeat from n4 for over 6s; 3 of 5 nodes became unreachable or not ready at once: eviction is \
         suspended because the leader may be partitioned";
     assert_eq!(last.reasons[&key("n4")], why);
     let message = condition_field(&cluster.get(&key("n4")).object, "Ready", "message").map(str::to_owned);

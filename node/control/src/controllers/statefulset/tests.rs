@@ -269,7 +269,7 @@ fn pod_on_lost_node_is_not_duplicated() {
     assert_eq!(pod_lines(&cluster), ["web-0 n1 web:1 not ready", "web-1 n2 web:1"]);
     assert_eq!(
         decision.reasons[&pod_key("web-0")],
-        "no heartbeat from n1 for 6s: a stateful set pod must be unique, so it is not replaced until n1 is deleted, \
+        "no heartbeat from n1 for over 6s: a stateful set pod must be unique, so it is not replaced until n1 is deleted, \
          and continues if n1 returns"
     );
     cluster.partitioned.clear();

@@ -36,7 +36,7 @@ fn original_stays_if_node_returns_within_five_minutes() {
     let revision = store_revision(&cluster);
     let decision = cluster.advance(298);
     assert_eq!(store_revision(&cluster), revision, "the pod must be written once");
-    let why = "no heartbeat from n3 for 6s: the pod may be replaced on another node in the meantime, and is kept if n3 \
+    let why = "no heartbeat from n3 for over 6s: the pod may be replaced on another node in the meantime, and is kept if n3 \
         returns before";
     assert_eq!(decision.reasons[&original], format!("{why} {deadline}"));
     cluster.partitioned.clear();
@@ -50,7 +50,7 @@ fn replacement_stays_after_five_minutes() {
     let (mut cluster, original) = with_displaced_pod();
     let decision = cluster.advance(300);
     assert_eq!(cluster.show(), ["web n1 Ready", "web n2 Ready", "web n3 Terminating", "web n1 Ready"]);
-    let why = "no heartbeat from n3 for 6s: the pod is replaced on another node if still needed, and terminates \
+    let why = "no heartbeat from n3 for over 6s: the pod is replaced on another node if still needed, and terminates \
         when n3 returns or is deleted";
     assert_eq!(decision.reasons[&original], why);
     cluster.partitioned.clear();
@@ -408,13 +408,13 @@ fn node_lost_status_is_written_once_and_cleared() {
     let lost = pod_statuses(&cluster, "n3");
     assert_eq!(
         lost[0],
-        "NodeLost no heartbeat from n3 for 6s: the pod terminates when n3 returns or is deleted | False NodeNotReady"
+        "NodeLost no heartbeat from n3 for over 6s: the pod terminates when n3 returns or is deleted | False NodeNotReady"
     );
     let evicted_at = rfc3339(cluster.context().wall + Duration::from_secs(300));
     assert_eq!(
         lost[1],
         format!(
-            "NodeLost no heartbeat from n3 for 6s: the pod will be evicted at {evicted_at} unless n3 returns | \
+            "NodeLost no heartbeat from n3 for over 6s: the pod will be evicted at {evicted_at} unless n3 returns | \
              False NodeNotReady"
         )
     );
@@ -494,7 +494,9 @@ fn pod_bound_to_lost_node_reports_node_lost() {
     cluster.advance(1);
     assert_eq!(
         pod_statuses(&cluster, "n3"),
-        ["NodeLost no heartbeat from n3 for 6s: the pod tolerates this and stays bound to n3 | False NodeNotReady"]
+        [
+            "NodeLost no heartbeat from n3 for over 6s: the pod tolerates this and stays bound to n3 | False NodeNotReady"
+        ]
     );
 }
 
@@ -505,7 +507,7 @@ fn pods_stay_ready_and_report_mass_outage() {
     cluster.run();
     cluster.partitioned = ["n3", "n4", "n5"].map(str::to_owned).into();
     cluster.advance(7);
-    let why = "NodeLost no heartbeat from n4 for 6s; 3 of 5 nodes became unreachable or not ready at once: eviction \
+    let why = "NodeLost no heartbeat from n4 for over 6s; 3 of 5 nodes became unreachable or not ready at once: eviction \
         is suspended because the leader may be partitioned | True -";
     assert_eq!(pod_statuses(&cluster, "n4"), [why]);
     assert_eq!(pod_statuses(&cluster, "n1"), ["- - | True -"]);
@@ -523,7 +525,7 @@ fn pods_stay_ready_and_report_mass_outage() {
     assert_eq!(pod_statuses(&cluster, "n3"), ["- - | True -"]);
     assert!(
         pod_statuses(&cluster, "n4")[0]
-            .starts_with("NodeLost no heartbeat from n4 for 6s: the pod may be replaced on another node")
+            .starts_with("NodeLost no heartbeat from n4 for over 6s: the pod may be replaced on another node")
     );
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Ready")).count(), 5, "{:?}", cluster.show());
 }
@@ -560,7 +562,7 @@ fn mass_outage_also_suspends_earlier_evictions() {
     cluster.advance(7);
     cluster.partitioned.extend(["n3", "n4", "n5"].map(str::to_owned));
     cluster.advance(100);
-    let suspended = "NodeLost no heartbeat from n6 for 6s; 3 of 5 nodes became unreachable or not ready at once: \
+    let suspended = "NodeLost no heartbeat from n6 for over 6s; 3 of 5 nodes became unreachable or not ready at once: \
         eviction is suspended because the leader may be partitioned | False NodeNotReady";
     assert_eq!(
         (pod_statuses(&cluster, "n6"), cluster.show()),

@@ -13,7 +13,7 @@ fn deletes_expired_join_tokens_and_events() {
     let start = cluster.now;
     let wall = cluster.context().wall;
     cluster.apply(json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": "t"},
-        "spec": {"expires": rfc3339(wall + Duration::from_secs(30))}}));
+        "spec": {"expires": rfc3339(wall + Duration::from_secs(30) - EXPIRED_TOKEN_RETENTION)}}));
     for number in 0..150 {
         cluster.apply(json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": format!("e{number}")}, "lastTimestamp": rfc3339(wall)}));
     }

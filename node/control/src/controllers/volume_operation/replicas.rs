@@ -113,7 +113,7 @@ fn wait_for_old_copies(change: &Change<'_>, claim: &Object) -> Result<(), Obstac
     let Some(copy) = replicated.record.replicas.iter().find(|copy| may_have_copy(&copy.node)) else { return Ok(()) };
     Err(Obstacle::Wait(format!(
         "node {} may have a newer copy of claim {} than the backup: join node {}, run `quorate volume promote \
-         --force`, or cancel this operation and run `quorate volume restore`",
+         --force`, or cancel this operation and run `quorate restore claim`",
         copy.node,
         claim.name(),
         replicated.record.peer(&copy.node).node

@@ -164,7 +164,7 @@ pub(super) fn refuse_adopted_data(change: &Change<'_>) -> Result<(), Obstacle> {
     }
     let Some(claim) = change.claims_with_data().first().copied() else { return Ok(()) };
     Err(Obstacle::Fail(format!(
-        "a node still had the data of claim {}, which was kept: run `quorate volume restore` to replace it",
+        "a node still had the data of claim {}, which was kept: run `quorate restore claim` to replace it",
         claim.name()
     )))
 }
