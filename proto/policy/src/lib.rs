@@ -11,5 +11,6 @@ pub mod default_policy;
 pub mod inventory;
 pub mod pod_security;
 pub mod security_settings;
+pub mod small_memory;
 pub mod source_schedule;
 pub mod workload;

@@ -158,7 +158,10 @@ pub fn warnings(object: &Object, namespace: Option<&Object>, registry: &Resource
     let unchecked = (object.is_custom() && kind.is_none())
         .then(|| "the fields were not checked, because the manifests have no CustomResourceDefinition for this kind and version".to_owned());
     let mut warnings: Vec<String> =
-        [unchecked, insecure, limitation, update_only, create_only].into_iter().flatten().collect();
+        [unchecked, insecure, quorate_policy::small_memory::warning(object), limitation, update_only, create_only]
+            .into_iter()
+            .flatten()
+            .collect();
     if kind.is_some_and(|kind| is_builtin_ingress(kind, object)) {
         warnings.extend(Options::warnings(object));
     }

@@ -105,7 +105,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Cluster,
-        effect: "The claim's past restores, which `quorate volume restore --undo` reverts.",
+        effect: "The claim's past restores, which `quorate restore claim --undo` reverts.",
     },
     Entry {
         key: "quorate.dev/volume-operation",
@@ -168,7 +168,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::ClusterAndEditors,
-        effect: "The backup for which `quorate volume restore` created the claim. A Compose project may adopt it.",
+        effect: "The backup for which `quorate restore claim` created the claim. A Compose project may adopt it.",
     },
     Entry {
         key: "quorate.dev/namespace-identity",

@@ -181,7 +181,15 @@ fn kind_warnings(
     let insecure = pod_security::workload_warning(after, snapshot);
     let of_claims = storage::warnings(before, after, snapshot);
     let unsupported = pod_features::warning(after, snapshot);
-    insecure.into_iter().chain(unsupported).chain(strategy.warning(after)).chain(of_service).chain(of_claims).collect()
+    let memory = quorate_policy::small_memory::warning(after);
+    insecure
+        .into_iter()
+        .chain(unsupported)
+        .chain(memory)
+        .chain(strategy.warning(after))
+        .chain(of_service)
+        .chain(of_claims)
+        .collect()
 }
 
 /// Sets a new pod's priority from its priority class.
