@@ -171,6 +171,11 @@ impl ImageManager {
         Ok(ImageOffer::new(layers, export))
     }
 
+    /// Returns how many of an image's layers, lowest first, an import does not need.
+    pub async fn count_layers(&self, layers: &[String]) -> usize {
+        transfer::select_layers(&*self.runtime, layers).await.present
+    }
+
     /// Imports the images in an archive, ignoring the tags that it contains.
     ///
     /// # Errors

@@ -315,6 +315,9 @@ pub enum ImageAction {
         /// Whether to pull the image from its registry.
         pull: bool,
     },
+    /// Counts the lowest layers with these diff IDs that an upload to this node may leave out. Response: `Received`,
+    /// with that number.
+    CountLayers(#[serde(deserialize_with = "bounded_vec::at_most::<256, _, _>")] Vec<String>),
 }
 
 /// The arguments of [`ImageRequest::Resolve`].

@@ -6,7 +6,7 @@
 use std::{
     ffi::OsString,
     fs::File,
-    io::{self, Seek as _, Write as _},
+    io::{self, BufReader, Read, Seek as _, Write as _},
     path::Path,
     process::{Child, Stdio},
     time::Duration,
@@ -14,13 +14,14 @@ use std::{
 
 use quorate_args::{Image, Load, Verb, compose::ComposeBuild};
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::{compose_state::observed_storage::list_if_allowed, image};
+use quorate_commands::{compose_state::observed_storage::list_if_allowed, image, volume::format};
 use quorate_compose::{Build, Options};
+use quorate_image::archive::{ArchiveError, LayerFilter};
 use quorate_objects::{kinds::NODES, node_role::DOCKER_RUNTIME};
 use quorate_process::Program;
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::image::{ImageAction, ImageName, LoadedImage},
+    rpc::image::{ImageAction, ImageName, ImageResponse, LoadedImage},
 };
 
 use crate::prepare;
@@ -117,13 +118,20 @@ pub(crate) async fn ensure_engine(session: &Session<'_>, build: &Build) -> Resul
 /// Builds an image, and loads it unless the cluster already has the result.
 pub(crate) async fn build_and_load(session: &mut Session<'_>, build: &Build, is_quiet: bool) -> Result<(), CliError> {
     Box::pin(ensure_engine(session, build)).await?;
+    let Build { image, location, .. } = build;
     let failed = |mut error: ApiError| {
-        error.what = format!("failed to build image {}", build.image);
-        error.because = format!("{}: {}", build.location, error.because);
+        error.what = format!("failed to build image {image}");
+        error.because = format!("{location}: {}", error.because);
         error
     };
+    let mut build = build.clone();
+    if !build.flags.iter().any(|(flag, _)| *flag == "platform")
+        && let Some(architecture) = foreign_architecture(session).await?
+    {
+        build.flags.push(("platform", Some(format!("linux/{architecture}"))));
+    }
     // Attestations contain the build time, which would give every build a new image ID.
-    let mut command = docker().args(arguments(build, is_quiet)).env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
+    let mut command = docker().args(arguments(&build, is_quiet)).env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
     if is_quiet {
         command = command.stdout(Stdio::null());
     } else {
@@ -142,6 +150,20 @@ pub(crate) async fn build_and_load(session: &mut Session<'_>, build: &Build, is_
     load(session, &build.image, id.trim()).await
 }
 
+/// Returns the architecture of most nodes, if none has that of this machine's engine.
+async fn foreign_architecture(session: &Session<'_>) -> Result<Option<String>, ApiError> {
+    let nodes = list_if_allowed(session, &NODES).await?;
+    let of_nodes: Vec<&str> = nodes.iter().filter_map(|node| node.as_node().architecture()).collect();
+    let own = start(docker().args(["version", "--format={{.Server.Arch}}"]).stdout(Stdio::piped())).and_then(finish)?;
+    Ok(select_architecture(own.trim(), &of_nodes).map(str::to_owned))
+}
+
+fn select_architecture<'a>(own: &str, of_nodes: &[&'a str]) -> Option<&'a str> {
+    let count = |name: &&str| of_nodes.iter().filter(|other| *other == name).count();
+    // A witness reports none.
+    of_nodes.iter().copied().filter(|name| !name.is_empty()).max_by_key(count).filter(|_| !of_nodes.contains(&own))
+}
+
 /// Loads an image of this machine's engine, unless the cluster has it under that name.
 pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Result<(), CliError> {
     let is_loaded = |loaded: Option<Vec<LoadedImage>>| {
@@ -150,10 +172,16 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
     if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return Ok(());
     }
+    // The node may have lost a layer since, or another node may get the upload. The whole image always works.
+    if let Err(error) = Box::pin(load_missing_layers(session, name)).await {
+        writeln!(session.console.err, "note: failed to send only the new layers of {name}: {}", error.cause())?;
+    }
+    if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
+        return Ok(());
+    }
     let mut save = start(docker().args(["save", "--", name]).stdout(Stdio::piped()))?;
     let mut archive = save.stdout.take().ok_or_else(|| docker_error("`docker save` has no output".to_owned()))?;
-    let load = Load { archives: vec!["-".into()], selector: String::new() };
-    let result = quorate_commands::run(session, Verb::Image(Image::Load(load)), &mut archive).await;
+    let result = upload(session, &mut archive).await;
     // Closing the pipe ends `docker save` if the upload has failed.
     drop(archive);
     let saved = finish(save);
@@ -162,6 +190,37 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
         return result;
     }
     Ok(saved.map(drop)?)
+}
+
+/// Loads an image without the layers that the node has. Does nothing if it has none, or cannot tell.
+async fn load_missing_layers(session: &mut Session<'_>, name: &str) -> Result<(), CliError> {
+    let inspect = docker().args(["image", "inspect", "--format={{range .RootFS.Layers}}{{.}} {{end}}", "--", name]);
+    let layers: Vec<String> =
+        start(inspect.stdout(Stdio::piped())).and_then(finish)?.split_whitespace().map(str::to_owned).collect();
+    let total = layers.len();
+    let request = image::in_namespace(session.namespace(), ImageAction::CountLayers(layers));
+    let present = match image::wait_for_result(&session.client, &request, |_| ()).await {
+        Ok(ImageResponse::Received(present @ 1..)) => usize::try_from(present).unwrap_or(0).min(total),
+        // A node before release 0.5 cannot decode the request. Any other fault recurs in the upload.
+        _ => return Ok(()),
+    };
+    // An archive names its layers only at its end, so it is read twice.
+    let (mut whole, mut filtered) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    start(docker().args(["save", "--", name]).stdout(whole.try_clone()?)).and_then(finish)?;
+    let invalid = |error: ArchiveError| docker_error(error.to_string());
+    whole.rewind()?;
+    let filter = LayerFilter::scan(BufReader::new(&whole), present).map_err(invalid)?;
+    whole.rewind()?;
+    filter.copy(BufReader::new(&whole), &mut filtered).map_err(invalid)?;
+    let size = format::size(filtered.stream_position()?);
+    filtered.rewind()?;
+    writeln!(session.console.err, "Sending {} of {total} layers ({size})", total - present)?;
+    upload(session, &mut filtered).await
+}
+
+async fn upload(session: &mut Session<'_>, archive: &mut dyn Read) -> Result<(), CliError> {
+    let load = Load { archives: vec!["-".into()], selector: String::new() };
+    quorate_commands::run(session, Verb::Image(Image::Load(load)), archive).await
 }
 
 /// Returns the arguments of `docker`. Each value is joined to its flag, so none is read as a flag.
@@ -212,6 +271,13 @@ fn docker_error(because: String) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn image_is_built_for_the_nodes_only_if_none_could_run_it() {
+        assert_eq!(select_architecture("arm64", &["amd64", "", "", "riscv64", "amd64", ""]), Some("amd64"));
+        assert_eq!(select_architecture("arm64", &["amd64", "amd64", "arm64"]), None);
+        assert_eq!(select_architecture("arm64", &[]), None);
+    }
 
     #[test]
     fn inline_dockerfile_is_read_from_its_start() {

@@ -115,7 +115,7 @@ pub(super) async fn fetch(
 }
 
 /// Asks the runtime what it needs. If it cannot tell, it gets everything.
-async fn select_layers(runtime: &dyn Runtime, layers: &[String]) -> LayerSelection {
+pub(super) async fn select_layers(runtime: &dyn Runtime, layers: &[String]) -> LayerSelection {
     runtime.select_layers(layers).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "failed to list the layers on this node; fetching the whole image");
         LayerSelection::default()

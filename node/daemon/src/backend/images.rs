@@ -240,6 +240,10 @@ impl Shared {
                     async move { self.load(request, upload, size, Some(&namespace)).await.map(ImageResponse::Loaded) };
                 Ok(with_progress(Box::pin(load), Arc::default()))
             }
+            ImageAction::CountLayers(layers) => {
+                let present = self.agent()?.images().count_layers(&layers).await;
+                Ok(one(ImageResponse::Received(present as u64)))
+            }
             ImageAction::List => Ok(one(ImageResponse::Images(self.list(Some(&namespace)).await?))),
             ImageAction::Find(names) => {
                 let snapshot = self.deps.objects.snapshot(ReadConsistency::Linearizable).await?;

@@ -3,10 +3,12 @@
 mod contents;
 mod entries;
 mod error;
+#[cfg(target_os = "linux")]
 mod export;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+#[cfg(target_os = "linux")]
 mod import;
 mod listing;
 mod strip;
@@ -15,8 +17,11 @@ mod tests;
 
 pub use self::{
     error::ArchiveError,
-    export::{ExportOptions, export},
     filter::LayerFilter,
-    import::{ImportedImage, import},
     strip::{ArchivedImage, strip_tags, strip_tags_with},
+};
+#[cfg(target_os = "linux")]
+pub use self::{
+    export::{ExportOptions, export},
+    import::{ImportedImage, import},
 };

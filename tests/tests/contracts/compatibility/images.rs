@@ -19,6 +19,7 @@ fn image_action_encoding_is_stable() {
             ("remove", ImageAction::Remove { request, name: name() }),
             ("retain", ImageAction::Retain { request, name: name() }),
             ("resolve-on", ImageAction::ResolveOn { node: "n2".to_owned(), name: name(), pull: true }),
+            ("count-layers", ImageAction::CountLayers(vec!["sha256:00".to_owned()])),
         ],
     );
     golden.close();

@@ -106,9 +106,11 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             ImageAction::Load { request, .. }
             | ImageAction::Remove { request, .. }
             | ImageAction::Retain { request, .. } => Some(request),
-            ImageAction::Upload { .. } | ImageAction::List | ImageAction::Find(_) | ImageAction::ResolveOn { .. } => {
-                None
-            }
+            ImageAction::Upload { .. }
+            | ImageAction::List
+            | ImageAction::Find(_)
+            | ImageAction::ResolveOn { .. }
+            | ImageAction::CountLayers(_) => None,
         },
         Request::Write(write) => Some(&mut write.request),
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),

@@ -5,10 +5,9 @@ use std::io;
 use quorate_tar::WriteError;
 use thiserror::Error;
 
-use crate::{
-    document::{DocumentError, MAX_DOCUMENT_SIZE},
-    store::StoreError,
-};
+use crate::document::{DocumentError, MAX_DOCUMENT_SIZE};
+#[cfg(target_os = "linux")]
+use crate::store::StoreError;
 
 /// Maximum number of images in an archive.
 pub(super) const MAX_IMAGES: usize = 64;
@@ -67,6 +66,7 @@ pub enum ArchiveError {
     InvalidConfiguration(String),
     #[error(transparent)]
     Document(#[from] DocumentError),
+    #[cfg(target_os = "linux")]
     #[error(transparent)]
     Store(#[from] StoreError),
 }
