@@ -80,7 +80,7 @@ pub struct DevUp {
     #[arg(long, value_name = "MODE", value_parser = ["tunnel", "direct", "relay"], conflicts_with = "simulated")]
     pub pod_network: Option<String>,
     /// Container runtime of all hosts, or one for each, as in docker,native,native. The last also
-    /// applies to further hosts [default: docker, or the current runtimes]
+    /// applies to further hosts [default: the current runtimes, or docker if it is installed]
     #[arg(long, value_name = "RUNTIME", value_delimiter = ',', conflicts_with = "simulated")]
     pub runtime: Vec<HostRuntime>,
     /// Also give the hosts, pods and Services of a new cluster IPv6 addresses

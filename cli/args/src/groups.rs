@@ -45,27 +45,51 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { heading: "Other commands", commands: &["kv", "dev", "version", "completion", "help"] },
 ];
 
-/// Returns `root` with a help text that lists its commands by group.
+/// The commands that most people need, which fit one screen.
+const COMMON: &[Group] = &[
+    Group { heading: "Set up and deploy", commands: &["init", "compose", "follow", "apply", "image"] },
+    Group { heading: "See what is going on", commands: &["status", "problems", "dashboard", "get", "logs", "exec"] },
+    Group { heading: "Keep your data", commands: &["backup", "restore", "volume"] },
+    Group { heading: "Run the cluster", commands: &["nodes", "upgrade", "notify", "doctor", "user", "context"] },
+];
+
+const COMMON_FOOTER: &str =
+    "`quorate help --all` lists all commands and the global options, and --help after a command explains it.\n";
+
+/// Returns `root` with a help text that lists the common commands.
+pub(crate) fn with_short_help(root: Command) -> Command {
+    let sections = render_groups(&root, COMMON);
+    root.override_help(format!("{}\n{COMMON_FOOTER}", sections.join("\n")))
+}
+
+/// Returns `root` with a help text that lists all its commands by group, and its options.
 pub fn with_grouped_help(root: Command) -> Command {
+    let mut sections = render_groups(&root, GROUPS);
+    // Without visible commands, `all-args` is the options under their headings.
+    let mut options = root.clone();
+    options.build();
+    sections.push(render(&mut show_only(options, &[]), "{all-args}"));
+    root.override_help(sections.join("\n"))
+}
+
+/// Returns the usage, and a section for each group.
+fn render_groups(root: &Command, groups: &[Group]) -> Vec<String> {
     let mut listing = root.clone();
     // The first rendering also makes clap add the `help` command, which the groups include.
     let mut sections = vec![render(&mut listing, "{about-with-newline}\n{usage-heading} {usage}")];
 
     // clap aligns only the commands that it lists together. Padded names align all groups.
-    let width = GROUPS.iter().flat_map(|group| group.commands).map(|name| name.len()).max().unwrap_or(0);
+    let width = groups.iter().flat_map(|group| group.commands).map(|name| name.len()).max().unwrap_or(0);
     listing = listing.mut_subcommands(|command| {
         let padded = format!("{:width$}", command.get_name());
         command.name(padded)
     });
-    for group in GROUPS {
+    for group in groups {
         listing = show_only(listing, group.commands);
         sections.push(render(&mut listing, &format!("{}:\n{{subcommands}}", group.heading)));
     }
 
-    // Without visible commands, `all-args` is the options under their headings.
-    listing = show_only(listing, &[]);
-    sections.push(render(&mut listing, "{all-args}"));
-    root.override_help(sections.join("\n"))
+    sections
 }
 
 /// Hides all commands but `names`, and lists these in the given order.
@@ -102,8 +126,13 @@ mod tests {
 
     #[test]
     fn each_request_for_help_lists_the_groups() {
-        let expected = with_grouped_help(Arguments::command()).render_help().to_string();
-        assert!(GROUPS.iter().all(|group| expected.contains(&format!("\n\n{}:\n", group.heading))), "{expected}");
+        let all = parse(["quorate", "help", "--all"]).unwrap_err().to_string();
+        assert!(GROUPS.iter().all(|group| all.contains(&format!("\n\n{}:\n", group.heading))), "{all}");
+        let expected = with_short_help(Arguments::command()).render_help().to_string();
+        for name in COMMON.iter().flat_map(|group| group.commands) {
+            assert!(expected.contains(&format!("\n  {name} ")), "{expected}");
+        }
+        assert!(expected.lines().count() <= 36, "{expected}");
         for (line, exit_code) in [("quorate --help", 0), ("quorate -h", 0), ("quorate help", 0), ("quorate", 2)] {
             let error = parse(line.split(' ')).unwrap_err();
             assert_eq!(error.to_string(), expected, "{line}");

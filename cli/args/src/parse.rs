@@ -1,57 +1,20 @@
 //! Command-line parsing with `kubectl` and `docker` compatibility.
 //!
-//! Boolean flags accept `=true` and `=false`, and `node rm` deletes a node. If a command has a
-//! different name in Quorate or needs a manifest, the error suggests a working equivalent.
+//! Boolean flags accept `=true` and `=false`, and Docker's spellings work where they are unambiguous.
 
 use std::ffi::OsString;
 
 use clap::{
     CommandFactory as _, Parser as _,
-    error::{ContextKind, ContextValue, Error, ErrorKind},
+    error::{ContextKind, Error, ErrorKind},
 };
 
 use crate::{
     compose::{self, ComposeCommand},
-    groups::with_grouped_help,
-    node::NODE_TIP,
+    groups::{with_grouped_help, with_short_help},
+    tips::{UnknownCommand, error_context, with_tip},
     verb::{Arguments, Verb},
 };
-
-/// Unsupported `kubectl` and `docker` commands, with the suggested alternative for each.
-const SUGGESTIONS: &[(&[&str], &str)] = &[
-    (
-        &["run"],
-        "create a pod, then run a shell in it:\n    echo '{apiVersion: v1, kind: Pod, metadata: {name: tmp}, spec: {containers: [{name: tmp, image: busybox, command: [sleep, 1h]}]}}' | quorate create -f -\n    quorate exec -it tmp -- sh",
-    ),
-    (
-        &["expose"],
-        "create a service that selects the pods by label:\n    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
-    ),
-    (
-        &["autoscale"],
-        "create a HorizontalPodAutoscaler:\n    echo '{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: web}, minReplicas: 2, maxReplicas: 9, metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 80}}}]}}' | quorate create -f -",
-    ),
-    (
-        &["deployment", "deploy"],
-        "echo '{apiVersion: apps/v1, kind: Deployment, metadata: {name: web}, spec: {selector: {matchLabels: {app: \
-         web}}, template: {metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: nginx}]}}}}' | \
-         quorate create -f -",
-    ),
-    (
-        &["service", "svc"],
-        "quorate get services lists services; create one from a manifest:\n    echo '{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}' | quorate create -f -",
-    ),
-    (&["ps", "ls"], "quorate get pods (add -A for all namespaces)"),
-    (&["inspect"], "quorate describe pod/web, or quorate get pod/web -o yaml"),
-    (&["rm"], "quorate delete deploy/web"),
-    (&["debug"], "quorate exec -it web -- sh, or kubectl debug node/n1"),
-    (&["stack"], "quorate compose -f stack.yaml up"),
-    (&["-k", "--kustomize", "kustomize"], "kustomize build DIRECTORY | quorate apply -f -"),
-    (&["cluster-info"], "quorate status"),
-    (&["api-versions"], "quorate kinds"),
-    (&["current-context", "view"], "quorate context list"),
-    (&["selector", "serviceaccount", "subject"], "quorate edit deploy/web, or quorate patch"),
-];
 
 /// Parses a command line.
 ///
@@ -59,6 +22,13 @@ const SUGGESTIONS: &[(&[&str], &str)] = &[
 /// Fails if the command line is invalid, or requests help or the version.
 pub fn parse(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Arguments, Error> {
     let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+    if matches!(&words[..], [_, help, all, ..] if (help == "help" || help == "--help") && (all == "--all" || all == "all"))
+    {
+        return Err(with_grouped_help(Arguments::command())
+            .try_get_matches_from(["quorate", "--help"])
+            .err()
+            .unwrap_or_else(|| Error::new(ErrorKind::DisplayHelp)));
+    }
     // The words `compose` and `logs` may also be values or parts of another command.
     if let Some(rewritten) = compose::spell_out_tail(&words)
         && let Ok(mut arguments) = parse_words(rewritten.words)
@@ -76,10 +46,10 @@ pub fn parse(words: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Arg
 fn parse_words(mut words: Vec<OsString>) -> Result<Arguments, Error> {
     loop {
         match Arguments::try_parse_from(&words) {
-            Err(error) if normalize_bool_flag(&error, &mut words) || rewrite_node_rm(&error, &mut words) => {}
+            Err(error) if normalize_bool_flag(&error, &mut words) || rewrite_docker_spelling(&error, &mut words) => {}
             // Grouping renders the help, which other command lines should not pay for.
             Err(error) if is_help(&error) => {
-                let grouped = with_grouped_help(Arguments::command()).try_get_matches_from(&words);
+                let grouped = with_short_help(Arguments::command()).try_get_matches_from(&words);
                 return Err(grouped.err().unwrap_or(error));
             }
             read => return read.map_err(|error| with_tip(error, &words)),
@@ -108,42 +78,31 @@ fn normalize_bool_flag(error: &Error, words: &mut Vec<OsString>) -> bool {
     true
 }
 
-/// Rewrites Swarm's `node rm` as `delete node`. Returns whether `words` changed.
-fn rewrite_node_rm(error: &Error, words: &mut [OsString]) -> bool {
-    let Some(at) = unknown_node_subcommand(error, words).filter(|at| words[at + 1] == "rm") else { return false };
-    (words[at], words[at + 1]) = ("delete".into(), "node".into());
+/// Rewrites Docker's spelling of a command, if it has one meaning here. Returns whether `words` changed.
+fn rewrite_docker_spelling(error: &Error, words: &mut Vec<OsString>) -> bool {
+    let Some(unknown) = UnknownCommand::of(error, words) else { return false };
+    let first_known =
+        |names: &[&'static str]| names.iter().copied().find(|name| unknown.parent.find_subcommand(name).is_some());
+    let at = unknown.position;
+    let (start, replacement) = match (unknown.parent.get_name(), unknown.word) {
+        ("node", "rm") if words[at - 1] == "node" => (at - 1, vec!["delete", "node"]),
+        ("node", "ls" | "list") if words[at - 1] == "node" => (at - 1, vec!["nodes"]),
+        ("quorate", "images") => (at, vec!["image", "list"]),
+        ("quorate", "rmi") => (at, vec!["image", "remove"]),
+        ("image" | "notify", "rm") => (at, vec!["remove"]),
+        ("context", "rm") => (at, vec!["delete"]),
+        (_, "ls" | "list") => (at, Vec::from_iter(first_known(&["list", "ls", "show"]))),
+        _ => return false,
+    };
+    if replacement.is_empty() || replacement == [unknown.word] {
+        return false;
+    }
+    words.splice(start..=at, replacement.into_iter().map(OsString::from));
     true
-}
-
-/// Returns the position of `node` in `words`, if the error rejects its subcommand.
-fn unknown_node_subcommand(error: &Error, words: &[OsString]) -> Option<usize> {
-    let unknown = error_context(error, ContextKind::InvalidSubcommand)?;
-    words.windows(2).position(|pair| pair == ["node", unknown])
-}
-
-fn with_tip(mut error: Error, words: &[OsString]) -> Error {
-    let word = error_context(&error, ContextKind::InvalidSubcommand)
-        .or_else(|| error_context(&error, ContextKind::InvalidArg));
-    let tip = SUGGESTIONS.iter().find(|(words, _)| word.is_some_and(|word| words.contains(&word)));
-    if let Some(tip) = unknown_node_subcommand(&error, words).map(|_| NODE_TIP).or(tip.map(|(_, tip)| *tip)) {
-        error.remove(ContextKind::SuggestedSubcommand);
-        error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
-    }
-    error
-}
-
-fn error_context(error: &Error, kind: ContextKind) -> Option<&str> {
-    match error.get(kind) {
-        Some(ContextValue::String(text)) => Some(text),
-        _ => None,
-    }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_apiserver::offline as check;
-    use quorate_manifest::manifest;
 
     use super::*;
 
@@ -173,32 +132,22 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_commands_suggest_an_alternative() {
-        for (line, tip) in [
-            ("quorate apply -k .", "kustomize build DIRECTORY | quorate apply -f -"),
-            ("quorate run web --image=nginx", "quorate exec -it tmp -- sh"),
-            ("quorate create deployment web --image=nginx", "kind: Deployment"),
-            ("quorate config view", "quorate context list"),
-            ("quorate ps -a", "quorate get pods"),
-            ("quorate service ls", "quorate get services"),
-            ("quorate node ls", "quorate nodes"),
-            ("quorate set serviceaccount deploy/web shop", "quorate edit deploy/web"),
+    fn docker_spellings_are_accepted() {
+        for (docker, own) in [
+            ("image ls", "image list"),
+            ("images", "image list"),
+            ("-n images images", "-n images image list"),
+            ("rmi web", "image remove web"),
+            ("node ls", "nodes"),
+            ("context ls", "context list"),
+            ("context rm old", "context delete old"),
+            ("backup ls", "backup list"),
+            ("notify ls", "notify show"),
+            ("compose list", "compose ls"),
+            ("info", "status"),
         ] {
-            let message = parse_line(line).unwrap_err();
-            assert!(message.contains("\n  tip: ") && message.contains(tip), "{message}");
+            let parsed = |line: &str| format!("{:?}", parse_line(&format!("quorate {line}")).unwrap());
+            assert_eq!(parsed(docker), parsed(own));
         }
-        assert!(!parse_line("quorate juggle").unwrap_err().contains("tip: "));
-    }
-
-    #[test]
-    fn suggested_manifests_are_valid() {
-        let mut found = 0;
-        for text in SUGGESTIONS.iter().filter_map(|(_, tip)| tip.split('\'').nth(1)) {
-            for manifest in manifest::read(text, "tip").unwrap() {
-                assert!(check::errors(&manifest.object, None, check::ResourceRegistry::builtin()).is_empty(), "{text}");
-                found += 1;
-            }
-        }
-        assert_eq!(found, 5);
     }
 }

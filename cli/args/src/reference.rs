@@ -68,7 +68,8 @@ fn render_command(page: &mut String, command: &Command, heading: &str) {
             writeln!(page, "{line}").unwrap();
         }
     }
-    for subcommand in visible_subcommands(command) {
+    // Older spellings are hidden from the help, but are still part of the interface.
+    for subcommand in command.get_subcommands() {
         render_command(page, subcommand, "###");
     }
 }
@@ -101,10 +102,6 @@ fn describe(argument: &Arg) -> String {
         write!(text, " [env: `{}`]", variable.display()).unwrap();
     }
     text
-}
-
-fn visible_subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|command| !command.is_hide_set())
 }
 
 fn summary(command: &Command) -> String {

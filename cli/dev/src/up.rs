@@ -59,7 +59,10 @@ pub(crate) async fn run(
     let state_dir = StateDir::new(arguments.which.simulated, UP_FAILED)?;
     let existing = state_dir.read_topology(UP_FAILED)?;
     let mut topology = Topology::new(arguments.nodes, arguments.range, state_dir.simulated, existing.as_ref())?;
-    topology.set_runtimes(&arguments.runtime, existing.as_ref())?;
+    let lacks_docker = existing.is_none() && !state_dir.simulated && !quorate_process::is_installed("dockerd");
+    let runtimes: &[HostRuntime] =
+        if arguments.runtime.is_empty() && lacks_docker { &[HostRuntime::Native] } else { &arguments.runtime };
+    topology.set_runtimes(runtimes, existing.as_ref())?;
     topology.pod_network = arguments.pod_network.clone().or(topology.pod_network);
     if arguments.dual_stack && existing.is_some_and(|existing| !existing.dual_stack) {
         let error = ApiError::new(Reason::Conflict, UP_FAILED, "a cluster without IPv6 already exists");
