@@ -1,24 +1,34 @@
 //! Arguments of `quorate backup` and `quorate cluster recover`.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_options::{log_summary::LogSummary, recipient::Recipient};
 
 use crate::{
-    values::duration,
-    volume::{OperationWaitArgs, ScheduleFlags, TARGET_HELP, TargetLocationArgs},
+    values::claim,
+    volume::{
+        OperationWaitArgs, ScheduleArgs, ScheduleFlags, SnapshotsArgs, TARGET_HELP, TargetArgs, TargetLocationArgs,
+        VerifyArgs,
+    },
 };
 
 /// Additional help text for the commands that write backup files.
 const FILE_HELP: &str =
     "These files contain no volumes and no loaded images. `quorate backup setup` sets up backups of everything.";
 
+/// Additional help text for `quorate backup schedule`.
+const SCHEDULE_HELP: &str = "Without a claim or -n, this is the schedule of the cluster; `--cluster --off` stops it, and \
+    `quorate volume schedule --off` that of a namespace.\n\n\
+    --recipient sets another schedule, on which each member saves a file without volumes. While that exists, --every, \
+    --keep and --off alone apply to it.";
+
 /// Additional help text for `quorate backup setup`.
 fn setup_help() -> String {
     format!(
         "A new schedule has the defaults --every 24h --keep 7 --keep-weekly 4 --keep-monthly 6. Repeating the command \
-         changes nothing.\n\n{TARGET_HELP}"
+         changes nothing.\n\nFor SFTP without --ssh-key-file, the command generates a key and offers to install it with \
+         your own `ssh`.\n\n{TARGET_HELP}"
     )
 }
 
@@ -27,12 +37,24 @@ pub enum Backup {
     /// Set up scheduled, verified backups of all volumes, objects and loaded images
     #[command(after_help = setup_help())]
     Setup(Box<BackupSetup>),
+    /// Back up the whole site, or some claims
+    Now(BackupNow),
+    /// List the backups of all namespaces, of one with -n, or of a claim
+    List(SnapshotsArgs),
+    /// Show or change the schedule of the cluster, a namespace or a claim
+    #[command(after_help = SCHEDULE_HELP)]
+    Schedule(BackupSchedule),
+    /// Read all backups of a namespace back, and optionally restore them to scratch space
+    Verify(VerifyArgs),
+    /// Show, set, reset or remove the place to which the cluster writes backups
+    Target(TargetArgs),
     /// Delete one backup from the backup target
     Delete(DeleteBackup),
     /// Save a running cluster's objects to a file, including Secrets but no volumes
-    #[command(after_help = FILE_HELP)]
+    #[command(hide = true, after_help = FILE_HELP)]
     Save(SaveBackup),
     /// Verify a backup file and summarize its contents, without a cluster
+    #[command(hide = true)]
     Inspect {
         /// Backup file, or - for standard input
         #[arg(value_name = "FILE")]
@@ -41,16 +63,15 @@ pub enum Backup {
         key: BackupKey,
     },
     /// Create a single-node cluster on this machine from a backup file
+    #[command(hide = true)]
     Restore(Restore),
     /// Generate an age identity for encrypted backups, and print its recipient
+    #[command(hide = true)]
     Keygen {
         /// Identity file to create; an existing file is never overwritten
         #[arg(value_name = "FILE")]
         file: PathBuf,
     },
-    /// Show or change the schedule on which each member saves encrypted backup files, without volumes
-    #[command(after_help = FILE_HELP)]
-    Schedule(BackupSchedule),
 }
 
 #[derive(Debug, Args)]
@@ -62,6 +83,25 @@ pub struct BackupSetup {
     pub recovery_file: Option<PathBuf>,
     #[command(flatten)]
     pub schedule: ScheduleFlags,
+    /// Install a generated SFTP key without asking
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct BackupNow {
+    /// Claims as NAME or pvc/NAME; claims that share a pod with them are included [default: all of the namespace
+    /// with -n, or else the whole site]
+    #[arg(value_name = "CLAIM", value_parser = claim, conflicts_with_all = ["all", "all_namespaces"])]
+    pub claims: Vec<String>,
+    /// Back up all bound claims of the namespace
+    #[arg(long)]
+    pub all: bool,
+    /// Back up the claims of all namespaces, but not the cluster's objects
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
+    #[command(flatten)]
+    pub wait: OperationWaitArgs,
 }
 
 #[derive(Debug, Args)]
@@ -113,19 +153,12 @@ pub struct BackupKey {
 
 #[derive(Debug, Args)]
 pub struct BackupSchedule {
-    /// Interval between backups [default: unchanged, or 24h]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub every: Option<Duration>,
-    /// Number of backups that each member retains [default: unchanged, or 7]
-    #[arg(long, value_name = "COUNT")]
-    pub keep: Option<usize>,
-    /// Encrypt the backups to this age recipient; may be repeated, and is required for a new
-    /// schedule
+    #[command(flatten)]
+    pub schedule: ScheduleArgs,
+    /// Encrypt scheduled files to this age recipient; may be repeated
     #[arg(long, value_name = "RECIPIENT")]
+    #[arg(conflicts_with_all = ["claim", "cluster", "inherit", "off", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"])]
     pub recipient: Vec<Recipient>,
-    /// Stop scheduled backups and keep the existing files
-    #[arg(long, conflicts_with_all = ["every", "keep", "recipient"])]
-    pub off: bool,
 }
 
 #[derive(Debug, Args)]

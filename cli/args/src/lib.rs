@@ -38,7 +38,9 @@ mod runtime;
 mod service;
 pub mod site;
 pub mod socket_url;
+pub mod ssh_host;
 mod streaming;
+mod tips;
 mod top;
 mod upgrade;
 mod user;
@@ -49,7 +51,9 @@ pub mod volume;
 mod wait;
 
 pub use self::{
-    backup::{Backup, BackupKey, BackupSchedule, BackupSetup, Cut, DeleteBackup, Recover, Restore, SaveBackup},
+    backup::{
+        Backup, BackupKey, BackupNow, BackupSchedule, BackupSetup, Cut, DeleteBackup, Recover, Restore, SaveBackup,
+    },
     create::{Create, CreateOptions, DataSources, NewObject, NewSecret},
     dev::{Dev, DevInit, DevKill, DevStart, DevTarget, DevUp, HostRuntime},
     drain::{Drain, Label, Leave, Rebalance, Taint},
@@ -70,7 +74,7 @@ pub use self::{
     problems::{ProblemName, Problems, ProblemsCommand},
     rollout::{Rollout, RolloutStatus, RolloutTarget},
     runtime::{RuntimeName, RuntimeOptions},
-    service::{Daemon, IngressProxy, Init, Reset},
+    service::{Daemon, IngressProxy, Init, Reset, SetupStep},
     streaming::{Attach, Copy, Exec, ListenAddress, PortForward},
     top::{SortResource, Top, TopNodes, TopPods},
     upgrade::{Upgrade, UpgradeCommand},

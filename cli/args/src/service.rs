@@ -1,13 +1,27 @@
 //! Arguments of the commands that set up, run, check and remove this machine's node.
 
-use std::{path::PathBuf, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
-use crate::{Up, explicit::WithExplicit, node::LogFormat, values::duration};
+use crate::{Up, explicit::WithExplicit, node::LogFormat, ssh_host::SshHost, values::duration};
 
 #[derive(Debug, Args)]
 pub struct Init {
+    /// Set up these machines over SSH, as [USER@]HOST[:PORT]; the first has the cluster, or gets it [default: this
+    /// machine]
+    #[arg(value_name = "HOST")]
+    pub hosts: Vec<SshHost>,
+    /// Also set up this machine as a witness, which votes but runs no pods
+    #[arg(long, value_name = "HOST", requires = "hosts")]
+    pub witness: Option<SshHost>,
+    /// Take the packages for the hosts from this release directory or URL [default: where install.sh found this
+    /// program]
+    #[arg(long, value_name = "PLACE", requires = "hosts")]
+    pub from: Option<String>,
+    /// Create no join token
+    #[arg(long, hide = true)]
+    pub no_token: bool,
     #[command(flatten)]
     pub flags: WithExplicit<Up>,
     /// Also set up the repositories, the backups and the alerts in this file, as `quorate site setup` does
@@ -16,6 +30,34 @@ pub struct Init {
     /// Wait at most this long for the node to become Ready; 0s waits indefinitely
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub timeout: Duration,
+}
+
+/// What `quorate init HOST...` runs on a machine.
+#[derive(Debug, Subcommand)]
+pub enum SetupStep {
+    /// Describe this machine and what `doctor` finds
+    Check {
+        /// Leave out what only pods need
+        #[arg(long)]
+        witness: bool,
+        /// Leave out what the package manager will install
+        #[arg(long)]
+        before_package: bool,
+        #[command(flatten)]
+        flags: Box<WithExplicit<Up>>,
+    },
+    /// Report which machines answer over UDP
+    Probe {
+        /// Answer the other machines at this address until standard input ends
+        #[arg(long, value_name = "ADDRESS")]
+        answer_at: Option<SocketAddr>,
+        /// The addresses of each machine, separated by commas
+        machines: Vec<String>,
+    },
+    /// Create a join token, and revoke it when standard input ends
+    Token,
+    /// Create an administrator's context
+    Context,
 }
 
 #[derive(Debug, Args)]

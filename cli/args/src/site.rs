@@ -25,11 +25,12 @@ pub enum SiteCommand {
         file: PathBuf,
     },
     /// Back up all volumes, objects and loaded images to the backup target
+    #[command(hide = true)]
     Backup(SiteBackupArgs),
     /// List the backups of the site in a backup target, without a cluster
     Snapshots(SiteSnapshotsArgs),
     /// Rebuild a site from its backup target, with this machine as its first node
-    #[command(after_help = RESTORE_HELP)]
+    #[command(hide = true, after_help = RESTORE_HELP)]
     Restore(Box<SiteRestoreArgs>),
 }
 

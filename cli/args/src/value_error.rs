@@ -46,7 +46,7 @@ pub(crate) enum ValueError {
     Ttl(#[from] TtlError),
     #[error("invalid lease `{0}`: expected an ID from `quorate kv lease list`")]
     Lease(String),
-    #[error("invalid endpoint `{0}`: expected HOST:PORT or {SCHEME}{DAEMON_SOCKET}")]
+    #[error("invalid endpoint `{0}`: expected HOST:PORT, ssh://USER@HOST or {SCHEME}{DAEMON_SOCKET}")]
     Endpoint(String),
     #[error("invalid node address `{0}`: expected HOST:PORT")]
     NodeAddress(String),

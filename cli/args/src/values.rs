@@ -133,8 +133,13 @@ pub(crate) fn lease(text: &str) -> Result<LeaseId, ValueError> {
 
 /// Parses a node endpoint: `HOST:PORT` or `unix:///PATH`.
 pub(crate) fn endpoint(text: &str) -> Result<String, ValueError> {
-    let is_endpoint =
-        if text.starts_with(socket_url::SCHEME) { socket_url::path(text).is_some() } else { host_port(text).is_ok() };
+    let is_endpoint = if text.starts_with(socket_url::SCHEME) {
+        socket_url::path(text).is_some()
+    } else if text.starts_with(crate::ssh_host::SCHEME) {
+        crate::ssh_host::SshEndpoint::parse(text).is_some()
+    } else {
+        host_port(text).is_ok()
+    };
     match is_endpoint {
         true => Ok(text.to_owned()),
         false => Err(ValueError::Endpoint(text.to_owned())),
@@ -273,7 +278,9 @@ mod tests {
             let message = endpoint(invalid).unwrap_err().to_string();
             assert_eq!(
                 message,
-                format!("invalid endpoint `{invalid}`: expected HOST:PORT or unix:///run/quorate/api.sock")
+                format!(
+                    "invalid endpoint `{invalid}`: expected HOST:PORT, ssh://USER@HOST or unix:///run/quorate/api.sock"
+                )
             );
         }
         let message = host_port("unix:///run/quorate/api.sock").unwrap_err().to_string();

@@ -26,7 +26,7 @@ use crate::{
     output::{Output, StatusOutput},
     restore::RestoreCommand,
     rollout::Rollout,
-    service::{Daemon, IngressProxy, Init, Reset},
+    service::{Daemon, IngressProxy, Init, Reset, SetupStep},
     site,
     streaming::{Attach, Copy, Exec, PortForward},
     top::Top,
@@ -40,9 +40,18 @@ use crate::{
 /// Additional help text for `quorate kubeconfig`.
 const KUBECONFIG: &str = "--merge writes to $KUBECONFIG or ~/.kube/config, and keeps the other entries and the current context. Under sudo, it writes to the file of the user who ran sudo.\n\nThe kubeconfig contains a private key: anyone who can read it has your permissions in the cluster. After quorate login, it contains no secret and calls quorate for a token instead.";
 
-/// Additional help text for the commands that have a part of the backups.
-const BACKUP_HELP: &str = "`quorate backup setup` sets up scheduled, verified backups of all volumes, objects and \
-    loaded images. `quorate restore` restores a claim, a namespace or the site from them.";
+/// Additional help text for `quorate init`.
+const INIT_HELP: &str = "With hosts, the command first checks all machines, and changes none if one fails. It then \
+    installs Quorate, creates the cluster, joins the others and saves a context. Repeat it after an interruption, or \
+    with a further host to add that one.\n\n  quorate init root@a root@b root@c";
+
+/// Additional help text for `quorate backup`.
+const BACKUP_HELP: &str = "`quorate restore` brings back a claim, a namespace or the site, and \
+    `quorate compose restore` a project.\n\n`save`, `inspect`, `restore` and `keygen` handle single files that have the cluster's \
+    objects, but no volumes.";
+
+/// Additional help text for the commands beside `quorate backup`.
+const DATA_HELP: &str = "`quorate backup` and `quorate restore` handle backups.";
 
 /// Run containers on a cluster of equal machines, without masters.
 #[derive(Debug, Parser)]
@@ -61,8 +70,8 @@ pub struct Global {
     /// Use this context instead of the current one
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CONTEXT", hide_env = true)]
     context: Option<String>,
-    /// Connect to this node, HOST:PORT or unix:///SOCKET, instead of the context's nodes; may be
-    /// repeated
+    /// Connect to this node, HOST:PORT, ssh://USER@HOST or unix:///SOCKET, instead of the context's
+    /// nodes; may be repeated
     #[arg(long, global = true, value_name = "NODE", value_parser = endpoint)]
     pub endpoint: Vec<String>,
     /// Use this namespace [default: the context's, or else `default`]
@@ -83,8 +92,9 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Create a cluster on this machine, and run its node as a systemd service
-    Init(Init),
+    /// Create a cluster on this machine, or on several over SSH
+    #[command(after_help = INIT_HELP)]
+    Init(Box<Init>),
     /// Join this machine to a cluster as a node
     Join(Join),
     /// Bootstrap a cluster on this machine, or restart its node, in the foreground
@@ -188,7 +198,8 @@ pub enum Verb {
     /// Promote workers and demote members
     #[command(subcommand, after_help = NODE_TIP)]
     Node(NodeCommand),
-    /// Show the cluster's members, voters and current fault tolerance
+    /// Show the applications, problems, backups and nodes
+    #[command(alias = "info")]
     Status {
         /// Set the output format
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
@@ -206,17 +217,17 @@ pub enum Verb {
     Cluster(Cluster),
     /// Remove a node gracefully: transfer its vote and pods to other nodes, then stop its daemon
     Leave(Leave),
-    /// Back up everything on a schedule with `backup setup`, or manage single backups
+    /// Set up, start, list and verify backups
     #[command(subcommand, after_help = BACKUP_HELP)]
     Backup(Backup),
     /// Restore a claim, a namespace or the whole site from the backup target
     #[command(subcommand)]
     Restore(RestoreCommand),
-    /// List, move, back up, verify, restore, import and export persistent volumes
-    #[command(subcommand, alias = "volumes", after_help = BACKUP_HELP)]
+    /// List, move, import and export persistent volumes
+    #[command(subcommand, alias = "volumes", after_help = DATA_HELP)]
     Volume(volume::VolumeCommand),
-    /// Set up a site from a file, back it up, or rebuild it from its backup
-    #[command(subcommand, after_help = BACKUP_HELP)]
+    /// Set up a site from a file, or list its backups without a cluster
+    #[command(subcommand, after_help = DATA_HELP)]
     Site(site::SiteCommand),
     /// Send problems to webhooks, and heartbeats to an outside service
     #[command(subcommand)]
@@ -254,6 +265,12 @@ pub enum Verb {
     /// Print the ID token of a context that has a login, as kubectl's credential plugin
     #[command(hide = true)]
     Credential,
+    /// Run a step of `quorate init` for the client that is connected to the standard input
+    #[command(subcommand, hide = true)]
+    SetupStep(SetupStep),
+    /// Pass datagrams between a node and the client that is connected to the standard input
+    #[command(hide = true)]
+    Relay { node: String },
     /// Write the man pages to a directory
     #[command(hide = true)]
     Man { directory: PathBuf },
@@ -370,7 +387,7 @@ pub enum Context {
         /// Name of the context
         name: String,
     },
-    /// Set a context's default namespace to the one given with -n
+    /// Set a context's default namespace with -n, or else replace its nodes with --endpoint
     #[command(alias = "set-context")]
     Set {
         /// Name of the context [default: the current one]

@@ -31,20 +31,26 @@ pub enum VolumeCommand {
     /// Keep one copy of a replicated volume whose other copy is gone, even if it lacks writes
     Promote(PromoteArgs),
     /// Back up volumes to the backup target
+    #[command(hide = true)]
     Backup(BackupArgs),
     /// List the backups of a namespace or a claim
+    #[command(hide = true)]
     Snapshots(SnapshotsArgs),
     /// Replace the contents of volumes with a backup, or undo that
+    #[command(hide = true)]
     Restore(RestoreArgs),
     /// Read all backups of a namespace back, and optionally restore them to scratch space
+    #[command(hide = true)]
     Verify(VerifyArgs),
     /// List running and recent moves, backups, restores, verifications, clones and migrations
     Operations(OperationsArgs),
     /// Cancel an operation that has not replaced any data yet
     Cancel(CancelArgs),
     /// Show, set, reset or remove the place to which the cluster writes backups
+    #[command(hide = true)]
     Target(TargetArgs),
     /// Show or change the backup schedule of a claim, a namespace or the cluster
+    #[command(hide = true)]
     Schedule(ScheduleArgs),
     /// Copy a local directory or tar archive into a volume
     Import(ImportArgs),
@@ -238,7 +244,7 @@ pub enum TargetCommand {
 
 #[derive(Debug, Args)]
 pub struct TargetLocationArgs {
-    /// A directory that all nodes share, sftp:USER@HOST:/PATH, s3:https://HOST/BUCKET/PATH, or a recovery file
+    /// A directory that all nodes share, sftp://USER@HOST/PATH, s3:https://HOST/BUCKET/PATH, or a recovery file
     #[arg(value_name = "LOCATION")]
     pub location: String,
     #[command(flatten)]
