@@ -12,6 +12,7 @@ use std::{
 };
 
 use nix::unistd::{User, geteuid};
+use quorate_args::ssh_host;
 use quorate_fs::{atomic_file, if_exists};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -45,7 +46,7 @@ pub struct Config {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// Last known node endpoints (`host:port`), tried in order.
+    /// Last known node endpoints (`host:port` or `ssh://…`), tried in order.
     pub endpoints: Vec<String>,
     /// The cluster ID.
     pub cluster: String,
@@ -275,10 +276,14 @@ impl Context {
         }
         let others = self.endpoints.iter().filter(|endpoint| !advertised.contains(endpoint));
         let (first, last): (Vec<_>, Vec<_>) = others.cloned().partition(|endpoint| endpoint == responder);
+        // The cluster never advertises the ways through SSH, so they do not become stale.
+        let (through_ssh, stale): (Vec<_>, Vec<_>) =
+            last.into_iter().partition(|endpoint| endpoint.starts_with(ssh_host::SCHEME));
         self.endpoints = first
             .into_iter()
             .chain(advertised.iter().cloned())
-            .chain(last.into_iter().take(MAX_STALE_ENDPOINTS))
+            .chain(through_ssh)
+            .chain(stale.into_iter().take(MAX_STALE_ENDPOINTS))
             .collect();
     }
 

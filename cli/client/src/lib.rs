@@ -23,6 +23,7 @@ pub mod local_node;
 pub mod output;
 pub mod passphrase;
 pub mod session;
+pub mod ssh;
 pub mod terminal;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

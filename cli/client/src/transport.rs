@@ -8,6 +8,7 @@
 
 pub mod bearer;
 mod quic;
+pub mod relay;
 pub(crate) mod unix;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -18,7 +19,7 @@ use futures_util::{
     stream::{self, FuturesUnordered},
 };
 use parking_lot::Mutex as ValueMutex;
-use quorate_args::socket_url;
+use quorate_args::{socket_url, ssh_host};
 use quorate_host::clock::SystemRandom;
 use quorate_mesh::{
     ClusterTrust, UserIdentity,
@@ -54,6 +55,9 @@ const REPOSITORY_HEDGE_DELAY: Duration = Duration::from_secs(60);
 /// Time allowed for reaching any node. It covers the slowest handshake of a busy node, plus one
 /// retry.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The same if an endpoint needs a login with SSH first.
+const SSH_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay before all endpoints are dialled again.
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
@@ -152,7 +156,8 @@ pub fn client_with(
     }
     // Stay below the request timeout, so that the user sees the connection error instead of a
     // generic timeout.
-    let connect_timeout = CONNECT_TIMEOUT.min(request_timeout * 9 / 10);
+    let uses_ssh = endpoints.iter().any(|endpoint| endpoint.starts_with(ssh_host::SCHEME));
+    let connect_timeout = if uses_ssh { SSH_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT }.min(request_timeout * 9 / 10);
     Ok(Client::new(
         Arc::new(FailoverTransport::new(nodes, more, connect_timeout)),
         Arc::new(SystemRandom),
@@ -317,7 +322,9 @@ impl NodePool {
                 }
                 Err(failures) => failures,
             };
-            let is_final = failures.iter().all(|failure| failure.reason != Reason::Unavailable);
+            // A failed login with SSH is not repeated at once.
+            let has_only_ssh = order.iter().all(|(_, endpoint)| endpoint.name().starts_with(ssh_host::SCHEME));
+            let is_final = has_only_ssh || failures.iter().all(|failure| failure.reason != Reason::Unavailable);
             if is_final || Instant::now() + REDIAL_DELAY >= deadline {
                 return Err(merge_errors(failures));
             }
@@ -397,7 +404,12 @@ async fn await_first_response(
 
 /// Builds the transient error for an endpoint that did not accept the connection in time.
 fn dial_timeout_error(name: &str) -> ApiError {
-    ApiError::new(Reason::Unavailable, CONNECT_FAILED, format!("{name}: no response")).hint(quic::UNREACHABLE_HINT)
+    let hint = if name.starts_with(ssh_host::SCHEME) {
+        "check that the machine is up, and that its node is running"
+    } else {
+        quic::UNREACHABLE_HINT
+    };
+    ApiError::new(Reason::Unavailable, CONNECT_FAILED, format!("{name}: no response")).hint(hint)
 }
 
 /// Merges the errors of all endpoints. A permanent error determines the reason and the hint.

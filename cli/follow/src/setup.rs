@@ -1,11 +1,9 @@
 //! `quorate follow URL`: check the settings, and store them as a source.
 
-mod ssh;
-
 use std::{collections::BTreeMap, fs::File, io::Read, path::Path};
 
-use quorate_args::follow::Follow;
-use quorate_client::{error::CliError, input::read_limited, session::Session};
+use quorate_args::{follow::Follow, ssh_host::SshHost};
+use quorate_client::{error::CliError, input::read_limited, session::Session, ssh::keys};
 use quorate_commands::{resource::compose::load_error, sources};
 use quorate_objects::{
     compose::dns_label,
@@ -64,9 +62,18 @@ pub(crate) async fn run(
             let known_hosts = previous.known_hosts.filter(|_| arguments.known_hosts_file.is_none());
             repository.known_hosts = Some(match known_hosts {
                 Some(known) => known,
-                None => ssh::host_keys(&address, arguments.known_hosts_file.as_deref(), session.console.err).await?,
+                None => {
+                    let server = SshHost { user: None, host: address.host.clone(), port: Some(address.port) };
+                    keys::host_keys(
+                        &server,
+                        arguments.known_hosts_file.as_deref(),
+                        "--known-hosts-file",
+                        session.console.err,
+                    )
+                    .await?
+                }
             });
-            let key = ssh::KeyPair::obtain(repository.ssh_key.take().or(previous.ssh_key), &name).await?;
+            let key = keys::KeyPair::obtain(repository.ssh_key.take().or(previous.ssh_key), &name).await?;
             repository.ssh_key = Some(key.private);
             deploy_key = Some(key.public).filter(|_| arguments.ssh_key_file.is_none());
         }

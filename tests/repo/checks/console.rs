@@ -44,7 +44,7 @@ const EXEMPT: &[(&str, usize, &str)] = &[
     ("cli/src/commands/up.rs", 1, "the log, whose fields are escaped"),
     ("cli/remote/src/commands/context.rs", 1, "it restricts the file's permissions"),
     ("cli/remote/src/commands/user.rs", 1, "it restricts the file's permissions"),
-    ("cli/remote/src/dispatch.rs", 1, "`kubeconfig` restricts the file's permissions"),
+    ("cli/remote/src/dispatch.rs", 2, "`kubeconfig` restricts the file's permissions, and `relay` writes datagrams"),
     ("node/daemon/src/local/ingress/log.rs", 1, "the proxy has escaped its log lines"),
     ("node/runtime/interface/src/host/copy/child.rs", 1, "a pipe to the daemon"),
     ("node/storage/volume/src/rsync.rs", 1, "a pipe to rsync"),

@@ -301,7 +301,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "cli/client",
-        &["proto", "proto/objects", "proto/schema", "node/net/mesh", "node/sys/fs", "node/sys/host", "cli/args"],
+        &[
+            "proto",
+            "proto/objects",
+            "proto/schema",
+            "node/net/mesh",
+            "node/sys/fs",
+            "node/sys/host",
+            "node/sys/process",
+            "cli/args",
+        ],
     ),
     (
         "cli/commands",
@@ -346,6 +355,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "proto/problems",
             "proto/schema",
             "proto/storage",
+            "node/runtime/image",
             "node/net/mesh",
             "node/sys/host",
             "cli/args",

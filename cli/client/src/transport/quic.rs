@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use quorate_args::ssh_host::SshEndpoint;
 use quorate_host::clock::SystemClock;
 use quorate_mesh::{Client, ClientError, ReceiveStream, SendStream, UserIdentity, quic::frame::FrameError};
 use quorate_proto::{
@@ -15,7 +16,9 @@ use quorate_proto::{
 };
 
 use super::{
-    CONNECT_FAILED, Connection, Credential, Endpoint, bearer, chain, connection_lost, read_responses, request_too_large,
+    CONNECT_FAILED, Connection, Credential, Endpoint, bearer, chain, connection_lost, read_responses,
+    relay::{Route, Tunnel},
+    request_too_large,
 };
 use crate::{
     client::{InputSender, ResponseStream},
@@ -23,8 +26,9 @@ use crate::{
 };
 
 /// Hint for unreachable nodes.
-pub(super) const UNREACHABLE_HINT: &str = "check that the nodes are running and UDP is not blocked. If their \
-    addresses have changed, run `quorate context renew` as root on a node, or use --endpoint HOST:PORT";
+pub(super) const UNREACHABLE_HINT: &str = "check that the nodes are running. Where UDP is blocked, use --endpoint \
+    ssh://USER@HOST. If their addresses have changed, run `quorate context renew` as root on a node, or use \
+    --endpoint HOST:PORT";
 
 /// Hint for a node whose certificate has expired by this machine's clock.
 pub(super) const EXPIRED_NODE_HINT: &str =
@@ -66,12 +70,13 @@ pub(super) fn identity(context: Option<&Context>, endpoint: &str) -> Result<Arc<
 pub(super) struct QuicEndpoint {
     name: String,
     credential: Credential,
+    ssh: Option<Route>,
 }
 
 impl QuicEndpoint {
-    /// `name` is `host:port`.
+    /// `name` is `host:port`, or leads through SSH.
     pub(super) fn new(name: &str, credential: Credential) -> Self {
-        Self { name: name.to_owned(), credential }
+        Self { name: name.to_owned(), credential, ssh: SshEndpoint::parse(name).map(Route::new) }
     }
 }
 
@@ -82,15 +87,22 @@ impl Endpoint for QuicEndpoint {
     }
 
     async fn connect(&self) -> Result<Arc<dyn Connection>, ApiError> {
-        let client = match &self.credential {
+        let tunnel = match &self.ssh {
+            Some(route) => Some(Arc::new(route.open().await?)),
+            None => None,
+        };
+        let address = tunnel.as_ref().map_or_else(|| self.name.clone(), |tunnel| tunnel.address.to_string());
+        let connected = match &self.credential {
             Credential::Certificate(identity) => {
                 let clock = Arc::new(SystemClock::start());
-                let connected = Client::connect(std::slice::from_ref(&self.name), identity, clock).await;
-                connected.map_err(|error| connect_error(&error))?
+                let connected = Client::connect(std::slice::from_ref(&address), identity, clock).await;
+                connected.map_err(|error| connect_error(&error))
             }
-            Credential::Login(login) => bearer::connect(&self.name, login.trust()).await?,
+            Credential::Login(login) => bearer::connect(&address, login.trust()).await,
         };
-        Ok(Arc::new(QuicConnection { client: Arc::new(client), credential: self.credential.clone() }))
+        let client =
+            connected.map_err(|error| ApiError { because: error.because.replace(&address, &self.name), ..error })?;
+        Ok(Arc::new(QuicConnection { client: Arc::new(client), credential: self.credential.clone(), _tunnel: tunnel }))
     }
 }
 
@@ -98,6 +110,7 @@ impl Endpoint for QuicEndpoint {
 struct QuicConnection {
     client: Arc<Client>,
     credential: Credential,
+    _tunnel: Option<Arc<Tunnel>>,
 }
 
 impl QuicConnection {

@@ -55,15 +55,23 @@ pub(crate) async fn run(
             Ok(())
         }
         Context::Set { name, current } => {
-            let Some(namespace) = &global.namespace else {
+            if global.namespace.is_none() && global.endpoint.is_empty() {
                 let because = "no namespace was specified";
-                return Err(CliError::usage("failed to modify the context", because, "specify one with --namespace"));
-            };
+                return Err(CliError::usage(
+                    "failed to modify the context",
+                    because,
+                    "specify one with --namespace, or nodes with --endpoint",
+                ));
+            }
             let named = name.as_deref().or(global.context()).filter(|_| !current);
             let changed = Config::update(path, |config| {
                 let name = config.select(named)?.0.to_owned();
                 if let Some(context) = config.contexts.get_mut(&name) {
-                    context.namespace = Some(namespace.clone());
+                    context.namespace = global.namespace.clone().or(context.namespace.take());
+                    // A wrapper may pass --endpoint to every command.
+                    if global.namespace.is_none() {
+                        context.endpoints.clone_from(&global.endpoint);
+                    }
                 }
                 Ok::<_, ApiError>(name)
             });

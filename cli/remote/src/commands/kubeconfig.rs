@@ -119,7 +119,8 @@ pub(super) async fn https_access(
     };
     let names_nodes = global.endpoint.iter().any(|endpoint| !endpoint.starts_with(socket_url::SCHEME));
     let known = if names_nodes { &global.endpoint } else { &context.endpoints };
-    let nodes: Vec<String> = known.iter().filter(|node| !node.starts_with(socket_url::SCHEME)).cloned().collect();
+    // Neither a socket nor SSH carries HTTPS.
+    let nodes: Vec<String> = known.iter().filter(|node| !node.contains("://")).cloned().collect();
     if nodes.is_empty() {
         let api_error = ApiError::new(Reason::Invalid, what, "no node endpoint has a network address");
         return Err(api_error.hint("specify one with --endpoint HOST:PORT").into());

@@ -1,25 +1,31 @@
-//! The deploy key of a source and the keys of its server, from the OpenSSH programs of this machine.
+//! The key with which a cluster logs in to a server, and the keys of that server, from the OpenSSH programs of this machine.
 
 use std::{fs, io::Write, path::Path, time::Duration};
 
-use quorate_client::{error::CliError, output};
+use quorate_args::ssh_host::SshHost;
 use quorate_process::{Program, ProgramError};
 use quorate_proto::error::{ApiError, Reason};
 use tempfile::NamedTempFile;
 
-use super::FAILED;
-use crate::address::Address;
+use crate::{error::CliError, output};
+
+const FAILED: &str = "failed to prepare the SSH keys";
+
+const DEFAULT_PORT: u16 = 22;
 
 const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) struct KeyPair {
-    pub(super) private: String,
-    pub(super) public: String,
+/// A key without a passphrase.
+pub struct KeyPair {
+    /// The text of its file.
+    pub private: String,
+    /// Its line in `authorized_keys`.
+    pub public: String,
 }
 
 impl KeyPair {
     /// Checks a private key, or generates one.
-    pub(super) async fn obtain(private: Option<String>, source: &str) -> Result<Self, CliError> {
+    pub async fn obtain(private: Option<String>, name: &str) -> Result<Self, CliError> {
         let directory = tempfile::tempdir().map_err(failure)?;
         let path = directory.path().join("key");
         if let Some(private) = &private {
@@ -28,7 +34,7 @@ impl KeyPair {
             writeln!(file, "{private}").map_err(failure)?;
             file.persist(&path).map_err(failure)?;
         } else {
-            let generate = keygen().args(["-q", "-t", "ed25519", "-N", "", "-C", &format!("quorate-{source}"), "-f"]);
+            let generate = keygen().args(["-q", "-t", "ed25519", "-N", "", "-C", &format!("quorate-{name}"), "-f"]);
             generate.arg(&path).run().await.map_err(program_failure)?;
         }
         let public = match keygen().args(["-y", "-P", "", "-f"]).arg(&path).run().await {
@@ -42,8 +48,15 @@ impl KeyPair {
 }
 
 /// Returns the lines of `known_hosts` for a server: those of `file`, of the user's own file, or else of the server.
-pub(super) async fn host_keys(address: &Address, file: Option<&Path>, err: &mut dyn Write) -> Result<String, CliError> {
-    let name = address.known_name();
+/// `flag` is the one by which the user names such a file.
+pub async fn host_keys(
+    server: &SshHost,
+    file: Option<&Path>,
+    flag: &str,
+    err: &mut dyn Write,
+) -> Result<String, CliError> {
+    let (host, port) = (server.host.to_ascii_lowercase(), server.port.unwrap_or(DEFAULT_PORT));
+    let name = if port == DEFAULT_PORT { host.clone() } else { format!("[{host}]:{port}") };
     let mut lookup = keygen().args(["-F", &name]);
     if let Some(file) = file {
         lookup = lookup.arg("-f").arg(file);
@@ -53,17 +66,17 @@ pub(super) async fn host_keys(address: &Address, file: Option<&Path>, err: &mut 
     if !known.is_empty() {
         return Ok(known);
     }
-    let hint = format!("pass the output of `ssh-keyscan -p {} {}` with --known-hosts-file", address.port, address.host);
+    let hint = format!("pass the output of `ssh-keyscan -p {port} {host}` with {flag}");
     if let Some(file) = file {
         return Err(failure(format!("{} has no key for {name}", file.display())).hint(hint).into());
     }
-    let scan = Program::new("ssh-keyscan").args(["-p", &address.port.to_string(), &address.host]);
+    let scan = Program::new("ssh-keyscan").args(["-p", &port.to_string(), &host]);
     let shown = key_lines(&scan.accept(&[1]).timeout(SCAN_TIMEOUT).run().await.map_err(program_failure)?.stdout);
     if shown.is_empty() {
         return Err(failure(format!("this machine gets no host key from {name}")).hint(hint).into());
     }
     let fingerprints = keygen().args(["-l", "-f", "-"]).input(&shown).run().await.map_err(program_failure)?.stdout;
-    writeln!(err, "warning: the source will trust these keys; compare them with those that the server publishes:")?;
+    writeln!(err, "warning: the cluster will trust these keys; compare them with those that the server publishes:")?;
     output::lines(fingerprints.trim_end(), err)?;
     Ok(shown)
 }
@@ -83,7 +96,7 @@ fn failure(because: impl std::fmt::Display) -> ApiError {
 fn program_failure(error: ProgramError) -> ApiError {
     match error {
         ProgramError::Missing { program } => {
-            failure(format!("this machine has no program `{program}`")).hint("install OpenSSH's client, or use HTTPS")
+            failure(format!("this machine has no program `{program}`")).hint("install OpenSSH's client")
         }
         error => failure(error),
     }
