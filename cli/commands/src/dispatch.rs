@@ -3,7 +3,9 @@
 use std::io::Read;
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::{Backup, Cluster, Get, Output, Selectors, Verb, restore::RestoreCommand, site::SiteCommand};
+use quorate_args::{
+    Backup, Cluster, Get, Output, Selectors, Verb, restore::RestoreCommand, site::SiteCommand, volume::VolumeCommand,
+};
 use quorate_client::{error::CliError, session::Session, terminal::InputSource};
 
 use crate::{
@@ -60,7 +62,15 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         Verb::Ca(command) => ca::run(session, command, None).await,
         Verb::Token(arguments) => token::run(session, arguments).await,
         Verb::Volume(command) => Box::pin(volume::run(session, command, stdin)).await,
-        Verb::Backup(Backup::Setup(arguments)) => Box::pin(volume::setup::run(session, &arguments)).await,
+        Verb::Backup(Backup::Setup(arguments)) => Box::pin(volume::setup::run(session, &arguments, stdin)).await,
+        Verb::Backup(Backup::Now(arguments)) => Box::pin(volume::site_backup::now(session, arguments)).await,
+        Verb::Backup(Backup::List(arguments)) => Box::pin(volume::list::backups(session, &arguments)).await,
+        Verb::Backup(Backup::Verify(arguments)) => {
+            Box::pin(volume::run(session, VolumeCommand::Verify(arguments), stdin)).await
+        }
+        Verb::Backup(Backup::Target(arguments)) => {
+            Box::pin(volume::run(session, VolumeCommand::Target(arguments), stdin)).await
+        }
         Verb::Backup(Backup::Delete(arguments)) => {
             Box::pin(volume::delete_backup::run(session, &arguments, stdin)).await
         }
@@ -91,6 +101,8 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Notify(_)
         | Verb::Follow(_)
         | Verb::RunSource
+        | Verb::SetupStep(_)
+        | Verb::Relay { .. }
         | Verb::Completion { .. }
         | Verb::Man { .. }
         | Verb::Join(_)

@@ -59,7 +59,7 @@ pub(super) fn check_mountable(claim: &Object, what: &str) -> Result<(), ApiError
         return Err(refused("the claim is a block device, which has no files"));
     }
     if claim.as_storage().phase() == Some("Lost") {
-        return Err(refused("the claim has lost its volume").hint("`quorate volume restore` restores it from a backup"));
+        return Err(refused("the claim has lost its volume").hint("`quorate restore claim` restores it from a backup"));
     }
     match held_reason(claim) {
         Some(reason) => Err(refused(reason).hint("try again when `quorate volume operations` shows that it has ended")),

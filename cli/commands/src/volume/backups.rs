@@ -160,7 +160,7 @@ fn short_volume_id(name: &str) -> &str {
 
 /// Builds the error for a backup that could not be selected in `namespace`.
 pub(super) fn selection_error(what: &str, error: &SelectError, namespace: &str) -> ApiError {
-    let list = format!("`quorate volume snapshots -n {namespace}` lists all backups");
+    let list = format!("`quorate backup list -n {namespace}` lists all backups");
     match error {
         SelectError::MustChoose { doubt, .. } => ApiError::new(Reason::Conflict, what, doubt.to_string())
             .hint(format!("choose one with `--snapshot ID`; {list}")),

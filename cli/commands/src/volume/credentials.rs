@@ -48,6 +48,11 @@ pub(super) fn named_file(arguments: &TargetLocationArgs) -> Result<Option<Recove
     path.is_file().then(|| Recovery::read(path)).transpose()
 }
 
+/// Checks a target that has all its credentials.
+pub(super) fn check(target: &Recovery) -> Result<Recovery, CliError> {
+    complete(&target.location, &TargetCredentialArgs::default(), &target.credentials, false, |_| None)
+}
+
 /// Reads the credentials for a location. `defaults` has those that neither a flag nor a variable gives.
 pub(super) fn with_defaults(
     arguments: &TargetLocationArgs,

@@ -58,7 +58,7 @@ async fn select_volume_backup(session: &Session<'_>, arguments: &DeleteBackup) -
     let namespace = session.namespace();
     let listed = backups::list(session, None).await?;
     let backup = selection::find(&listed, &arguments.id).map_err(|error| {
-        let hint = format!("see `quorate volume snapshots -n {namespace}`, or add --site for a backup of the site");
+        let hint = format!("see `quorate backup list -n {namespace}`, or add --site for a backup of the site");
         backups::selection_error(DELETE_FAILED, &error, namespace).hint(hint)
     })?;
     let remaining = selection::latest_without(&listed, backup);

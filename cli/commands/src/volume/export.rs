@@ -90,7 +90,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ExportArgs) -> Re
     if !users.is_empty() {
         session.warn(&[format!(
             "the volume is used by {}, so the export is not one point in time; stop them, or use \
-             `quorate volume backup`",
+             `quorate backup now`",
             claims::pod_names(&users)
         )])?;
     }

@@ -35,7 +35,7 @@ const CONTINUES: &str = "the operation continues in the cluster; `quorate volume
     `quorate volume cancel` stops it";
 
 const REPAIR_HINT: &str = "if the repository is damaged, copy it back from another medium; or move it aside, and run \
-    `quorate volume target reset` and `quorate site backup`; then verify it again; docs/guides/backup.md also has a \
+    `quorate backup target reset` and `quorate backup now`; then verify it again; docs/guides/backup.md also has a \
     repair in place";
 
 /// How long a command waits for its operations.

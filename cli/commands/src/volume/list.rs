@@ -1,5 +1,7 @@
 //! `quorate volume list`, `snapshots` and `operations`.
 
+use std::collections::BTreeSet;
+
 use quorate_args::{
     StatusOutput,
     volume::{ListArgs, OperationsArgs, SnapshotsArgs},
@@ -20,9 +22,12 @@ use quorate_proto::{
     rpc::volume::{OperationStatus, VolumeList, VolumeRequest, VolumeSummary},
 };
 
+use serde_json::json;
+
 use super::{
     backups, claims,
     format::{self, NONE},
+    target,
 };
 
 const OPERATIONS_FAILED: &str = "failed to list volume operations";
@@ -139,6 +144,43 @@ fn copies_cell(summary: &VolumeSummary) -> String {
     }
     let states: Vec<String> = summary.replicas.iter().map(|copy| format!("{} {}", copy.node, copy.state)).collect();
     format!("{} ({})", summary.copies, states.join(", "))
+}
+
+/// Runs `quorate backup list`. In JSON, each backup of the cluster also names its namespace.
+pub(crate) async fn backups(session: &mut Session<'_>, arguments: &SnapshotsArgs) -> Result<(), CliError> {
+    if arguments.claim.is_some() || session.named_namespace.is_some() {
+        return Box::pin(snapshots(session, arguments)).await;
+    }
+    let target = match target::current(session).await {
+        Err(error) if error.reason == Reason::Forbidden => return Box::pin(snapshots(session, arguments)).await,
+        target => target?,
+    };
+    let is_json = arguments.output == StatusOutput::Json;
+    let mut namespaces = BTreeSet::new();
+    match &target {
+        Some(target) => {
+            namespaces.extend(claims::summaries(session, true).await?.into_iter().map(|summary| summary.namespace));
+            if !is_json {
+                target::print(session, target)?;
+            }
+        }
+        None => writeln!(session.console.err, "No backups exist. `quorate backup setup` sets them up.")?,
+    }
+    let mut documents = Vec::new();
+    for namespace in namespaces {
+        session.named_namespace = Some(namespace.clone());
+        if is_json {
+            for backup in backups::list(session, None).await? {
+                let mut document = json!(backup);
+                document["namespace"] = json!(namespace);
+                documents.push(document);
+            }
+        } else {
+            writeln!(session.console.out, "\nVolumes of {namespace}:")?;
+            Box::pin(snapshots(session, arguments)).await?;
+        }
+    }
+    if is_json { output::json(&documents, session.console.out) } else { Ok(()) }
 }
 
 pub(super) async fn snapshots(session: &mut Session<'_>, arguments: &SnapshotsArgs) -> Result<(), CliError> {

@@ -50,7 +50,7 @@ impl Recovery {
         })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         // The parser's message can quote a secret.
         let recovery: Self = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| format!("it is another kind of file, or damaged in line {}", error.line()))?;
@@ -58,6 +58,10 @@ impl Recovery {
             return Err("its format is not that of this release".to_owned());
         }
         Ok(recovery)
+    }
+
+    pub(super) fn is_at(&self, location: &str) -> bool {
+        self.location.trim_end_matches('/') == location.trim_end_matches('/')
     }
 
     fn to_text(&self) -> io::Result<String> {
@@ -80,7 +84,7 @@ impl RecoveryFiles {
     /// Returns the latest file of a location. A file that cannot be read is someone else's.
     pub(super) fn find(&self, location: &str) -> Option<Recovery> {
         let existing = self.paths().take_while(|path| path.exists());
-        existing.filter_map(|path| Recovery::read(&path).ok()).filter(|found| found.location == location).last()
+        existing.filter_map(|path| Recovery::read(&path).ok()).filter(|found| found.is_at(location)).last()
     }
 
     /// Returns the target of an attempt that has failed or was interrupted. Its password may be in use.
@@ -99,7 +103,7 @@ impl RecoveryFiles {
     /// Gives the target that has been set a file of its own, unless it has one. Returns its path.
     pub(super) fn finish(&self, recovery: &Recovery) -> Result<PathBuf, ApiError> {
         let path = self.write_new(recovery).map_err(|error| self.write_error(&error))?;
-        if self.pending()?.is_some_and(|pending| pending.location == recovery.location) {
+        if self.pending()?.is_some_and(|pending| pending.is_at(&recovery.location)) {
             fs::remove_file(self.pending_path()).map_err(|error| self.write_error(&error))?;
         }
         Ok(path)

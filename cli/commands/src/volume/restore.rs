@@ -214,7 +214,7 @@ pub(super) async fn replace(
     let operation = start::start(session, &group, intent).await?;
     drop(progress);
     let command =
-        format!("quorate volume restore {} --undo={} -n {}", undoable.join(" "), operation.id, group.namespace);
+        format!("quorate restore claim {} --undo={} -n {}", undoable.join(" "), operation.id, group.namespace);
     let mut follower = OperationFollower::new(Goal::Success, Wait::start(wait));
     follower.add(operation);
     follower.finish(session).await?;

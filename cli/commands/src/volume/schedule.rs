@@ -84,7 +84,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> 
 }
 
 pub(super) fn check_limits(flags: &ScheduleFlags) -> Result<(), CliError> {
-    let stop_hint = "`quorate volume schedule --off` stops scheduled backups";
+    let stop_hint = "--off stops the scheduled backups of a claim, and --cluster --off those of the cluster";
     if flags.every.is_some_and(|every| every.as_secs() < MIN_INTERVAL_SECONDS || every.subsec_nanos() != 0) {
         let because = format!("--every must be whole seconds, and at least {}", duration::format(MIN_INTERVAL_SECONDS));
         return Err(CliError::usage(SET_FAILED, because, stop_hint));

@@ -2,9 +2,9 @@
 //!
 //! Invariant: an existing schedule changes only in the settings that the flags name.
 
-use std::path::Path;
+use std::{io::Read, path::Path};
 
-use quorate_args::BackupSetup;
+use quorate_args::{BackupSetup, volume::ScheduleFlags};
 use quorate_client::{error::CliError, session::Session};
 use quorate_objects::{capability::Capability, kinds::NODES, node_fault::NodeFault, object::Object};
 use quorate_proto::{
@@ -13,18 +13,38 @@ use quorate_proto::{
 };
 use quorate_storage::backup_target::location::Location;
 
-use super::{claims, credentials, format, recovery_file::RecoveryFiles, schedule, target};
+use super::{
+    claims, credentials, format,
+    recovery_file::{Recovery, RecoveryFiles},
+    schedule, sftp_login, target,
+};
 use crate::compose_state::observed_storage::list_if_allowed;
 
 /// The schedule of a cluster that has none, unless the user changes it.
 const NEW_SCHEDULE: Schedule = Schedule { keep_weekly: 4, keep_monthly: 6, ..schedule::DEFAULT };
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> Result<(), CliError> {
+pub(crate) async fn run(
+    session: &mut Session<'_>,
+    arguments: &BackupSetup,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
     schedule::check_limits(&arguments.schedule)?;
-    let (status, recovery_note) = set_target(session, arguments).await?;
+    let (status, recovery_note) = Box::pin(set_target(session, arguments, stdin)).await?;
     writeln!(session.console.out, "{recovery_note}\n")?;
+    set_schedule(session, status, &arguments.schedule).await
+}
+
+/// Sets up backups from the text of a recovery file. It reads no file and no variable, and so suits the dashboard.
+pub async fn run_with_recovery(session: &mut Session<'_>, text: &str) -> Result<(), CliError> {
+    let recovery = Recovery::parse(text)
+        .map_err(|because| CliError::usage("invalid recovery file", because, "reload the page"))?;
+    let status = target::set(session, &credentials::check(&recovery)?).await?;
+    set_schedule(session, status, &ScheduleFlags::default()).await
+}
+
+async fn set_schedule(session: &mut Session<'_>, status: TargetStatus, flags: &ScheduleFlags) -> Result<(), CliError> {
     let current = status.schedule;
-    let wanted = schedule::with_flags(current.unwrap_or(NEW_SCHEDULE), &arguments.schedule);
+    let wanted = schedule::with_flags(current.unwrap_or(NEW_SCHEDULE), flags);
     let basic = schedule::basic_part(wanted);
     let needs_upgrade = basic.merge(current) != wanted;
     let stored = schedule::set(session, current, wanted).await;
@@ -34,7 +54,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> R
             let status = schedule::set_basic(session, Some(basic)).await?;
             session.warn(&[format!(
                 "only the interval and --keep are set, because {}; after the upgrade, set the rest, as in \
-                 `quorate volume schedule --cluster --keep-weekly 4 --keep-monthly 6`",
+                 `quorate backup schedule --cluster --keep-weekly 4 --keep-monthly 6`",
                 error.because
             )])?;
             status
@@ -58,10 +78,17 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &BackupSetup) -> R
 }
 
 /// Sets the target and writes its recovery file. Also returns what the user must know about that file.
-async fn set_target(session: &mut Session<'_>, arguments: &BackupSetup) -> Result<(TargetStatus, String), CliError> {
+async fn set_target(
+    session: &mut Session<'_>,
+    arguments: &BackupSetup,
+    stdin: &mut dyn Read,
+) -> Result<(TargetStatus, String), CliError> {
     let files = RecoveryFiles::new(arguments.recovery_file.as_deref());
     let given = &arguments.target;
-    if given.credentials.password_file.is_some() || credentials::named_file(given)?.is_some() {
+    let lacks_ssh_files = given.location.starts_with("sftp:")
+        && (given.credentials.ssh_key_file.is_none() || given.credentials.ssh_known_hosts_file.is_none());
+    let has_password = given.credentials.password_file.is_some();
+    if has_password && !lacks_ssh_files || credentials::named_file(given)?.is_some() {
         let recovery = credentials::read(given, true)?;
         let status = target::set(session, &recovery).await?;
         return match files.finish(&recovery) {
@@ -77,26 +104,42 @@ async fn set_target(session: &mut Session<'_>, arguments: &BackupSetup) -> Resul
 
     let location = Location::parse(&given.location).ok();
     let current = target::current(session).await?;
-    let is_repeated = current.zip(location.as_ref()).is_some_and(|(current, given)| current.location == given.as_str());
+    let current = current.zip(location.as_ref()).filter(|(current, given)| current.location == given.as_str());
+    let current = current.map(|(current, _)| current);
     let pending = files.pending()?;
     // Another site may have a directory of the same name, and a recovery file here.
     let is_remote = location.is_some_and(|location| location.directory().is_none());
     let saved = files.find(&given.location).filter(|_| is_remote);
-    let known = saved.or_else(|| pending.clone().filter(|pending| pending.location == given.location));
-    let keeps_password = is_repeated && known.is_none();
-    let password = pending.map_or_else(|| new_password(session), |pending| pending.credentials.password);
-    let is_generated = known.as_ref().is_none_or(|known| known.credentials.password == password);
-    let defaults = known.map_or_else(|| TargetCredentials { password, ..Default::default() }, |it| it.credentials);
+    let is_saved = saved.is_some();
+    let known = saved.or_else(|| pending.clone().filter(|pending| pending.is_at(&given.location)));
+    let keeps_password = current.is_some() && known.is_none() && !has_password;
+    let note = "The password stays the same. Keep the recovery file that was written with it.";
+    if let Some(current) =
+        current.filter(|_| keeps_password && lacks_ssh_files && given.credentials.ssh_key_file.is_none())
+    {
+        // Another user has set it up, and the cluster has a key.
+        return Ok((current, note.to_owned()));
+    }
+    let pending_password = pending.map(|pending| pending.credentials.password);
+    let password = pending_password.clone().unwrap_or_else(|| new_password(session));
+    let is_generated = !has_password && known.as_ref().is_none_or(|known| known.credentials.password == password);
+    let mut defaults = known.map_or_else(|| TargetCredentials { password, ..Default::default() }, |it| it.credentials);
+    let has_new_key = Box::pin(sftp_login::complete(session, arguments, &mut defaults, !is_saved, stdin)).await?;
     let mut recovery = credentials::with_defaults(given, &defaults, true)?;
     if keeps_password {
         recovery.credentials.password.clear();
-        let note = "The password stays the same. Keep the recovery file that was written with it.";
         return Ok((target::set(session, &recovery).await?, note.to_owned()));
     }
-    if is_generated {
+    // A pending password may be in use, so no other replaces it.
+    if is_generated || has_new_key && pending_password.is_none_or(|pending| pending == recovery.credentials.password) {
         files.begin(&recovery)?;
     }
-    let status = target::set(session, &recovery).await?;
+    let status = target::set(session, &recovery).await.map_err(|error| match error.hint {
+        None if has_new_key => {
+            error.hint("check that the nodes reach the server and that it allows the key, and repeat the command")
+        }
+        _ => error,
+    })?;
     Ok((status, describe_file(&files.finish(&recovery)?)))
 }
 

@@ -6,7 +6,11 @@
 //!
 //! Invariant: the command says that the site is backed up only if the cluster knows of no data without a backup.
 
-use quorate_args::{site::SiteBackupArgs, volume::OperationWaitArgs};
+use quorate_args::{
+    BackupNow,
+    site::SiteBackupArgs,
+    volume::{BackupArgs, OperationWaitArgs},
+};
 use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -30,6 +34,20 @@ struct VolumeBackups {
     refusals: Vec<ApiError>,
     /// The claims that have yet to be requested.
     remaining: Vec<ClaimGroup>,
+}
+
+/// Runs `quorate backup now`, which backs up the site unless the user selects a part of it.
+pub(crate) async fn now(session: &mut Session<'_>, arguments: BackupNow) -> Result<(), CliError> {
+    let BackupNow { claims, all, all_namespaces, wait } = arguments;
+    if all || all_namespaces || !claims.is_empty() || session.named_namespace.is_some() {
+        return Box::pin(start::back_up(session, BackupArgs { all: claims.is_empty(), claims, all_namespaces, wait }))
+            .await;
+    }
+    if wait.no_wait {
+        let hint = "omit --no-wait, or back up only the claims with -A";
+        return Err(CliError::usage(BACKUP_FAILED, "the command starts its parts one after another", hint));
+    }
+    Box::pin(run(session, &SiteBackupArgs { timeout: wait.timeout })).await
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: &SiteBackupArgs) -> Result<(), CliError> {

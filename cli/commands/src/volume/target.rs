@@ -27,7 +27,7 @@ const RESET_QUESTION: &str = "Whoever has created the repositories that are in t
     backups, and no volume counts as backed up until its next backup. Accept them in place of the recorded ones?";
 
 /// Returns the backup target, if one is set.
-pub(super) async fn current(session: &Session<'_>) -> Result<Option<TargetStatus>, ApiError> {
+pub async fn current(session: &Session<'_>) -> Result<Option<TargetStatus>, ApiError> {
     volumes::request(&session.client, VolumeRequest::Target, "failed to read the backup target").await
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn run(
             let request = VolumeRequest::ResetTarget { request: client.request_id() };
             let stored = volumes::request(&client, request, RESET_FAILED).await?;
             drop(progress);
-            writeln!(session.console.err, "note: `quorate site backup` writes new backups of everything")?;
+            writeln!(session.console.err, "note: `quorate backup now` writes new backups of everything")?;
             stored
         }
         Some(TargetCommand::Remove) => {

@@ -97,6 +97,14 @@ impl Location {
         (self.backend == Backend::Directory).then(|| Path::new(&self.text))
     }
 
+    /// Returns the `USER@HOST[:PORT]` of an SFTP location.
+    #[must_use]
+    pub fn sftp_server(&self) -> Option<&str> {
+        let rest = self.text.strip_prefix("sftp:")?;
+        let parts = rest.strip_prefix("//").map_or_else(|| rest.split_once(':'), |url| url.split_once('/'));
+        parts.map(|(server, _)| server)
+    }
+
     /// Returns the repository of a namespace in this target.
     ///
     /// # Errors

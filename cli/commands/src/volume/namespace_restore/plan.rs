@@ -67,7 +67,7 @@ impl Plan {
     fn add_claim(&mut self, situation: &Situation<'_>, claim: &str, volume: &str) {
         let namespace = situation.namespace;
         let command = |id: &str| format!("`quorate restore claim {claim} --snapshot {id} -n {namespace}`");
-        let list = format!("`quorate volume snapshots {claim} -n {namespace}`");
+        let list = format!("`quorate backup list {claim} -n {namespace}`");
         let chosen = choose(situation, claim, volume);
         if is_left_alone(situation.claims, claim) {
             let replacement = match &chosen {

@@ -107,7 +107,7 @@ async fn restore_uses_the_backup_that_its_prompt_named() {
         let prompt = "backup aaaaaaaa (2.00 KiB, 3h old, of this volume)? The replaced data is kept for 7 days";
         assert!(printed.contains(prompt), "{printed}");
         assert_eq!(started(&transport), Vec::from_iter(is_started.then(|| restore_of("data", "a"))));
-        assert_eq!(printed.contains("`quorate volume restore data --undo=op1 -n default`"), is_started, "{printed}");
+        assert_eq!(printed.contains("`quorate restore claim data --undo=op1 -n default`"), is_started, "{printed}");
     }
 }
 
@@ -172,7 +172,7 @@ async fn verification_tests_each_saved_claim_and_fails_on_damage() {
     ]);
     let printed = run_with_transport(&transport, "quorate volume verify --restore", "").await;
     assert_eq!(started(&transport), [("data".to_owned(), Intent::TestRestore { snapshot: None })]);
-    for shown in ["pvc/data passed a test restore", "verify the backups of namespace default", "volume target reset"] {
+    for shown in ["pvc/data passed a test restore", "verify the backups of namespace default", "backup target reset"] {
         assert!(printed.contains(shown), "{shown}: {printed}");
     }
     assert!(printed.ends_with("[exit code 1]\n"), "{printed}");

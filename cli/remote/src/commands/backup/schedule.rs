@@ -1,10 +1,16 @@
-//! `quorate backup schedule`: show, change or remove the ConfigMap of the backup schedule.
+//! `quorate backup schedule`: show, change or remove the schedule of the backup target, or that of backup files.
+//!
+//! The files' schedule is a ConfigMap. A command line that has changed it in any release still does.
 
 use std::io::{self, Write};
 
-use quorate_args::BackupSchedule;
+use quorate_args::{
+    BackupSchedule, Verb,
+    volume::{ScheduleArgs, ScheduleFlags, VolumeCommand},
+};
 use quorate_backup::schedule::{NAME, NAMESPACE, Schedule, ScheduleError};
 use quorate_client::{error::CliError, session::Session};
+use quorate_commands::volume::target;
 use quorate_objects::{kinds::CONFIGMAPS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -17,8 +23,31 @@ use super::NO_VOLUMES_NOTE;
 const SET_FAILED: &str = "failed to set the backup schedule";
 
 pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) -> Result<(), CliError> {
-    let stored = session.find_by_reference(reference()).await?;
-    let BackupSchedule { every, keep, recipient, off } = arguments;
+    if needs_target(&arguments.schedule) {
+        let mut arguments = arguments.schedule;
+        arguments.cluster |= arguments.claim.is_none() && !arguments.inherit && session.named_namespace.is_none();
+        return of_target(session, arguments).await;
+    }
+    let stored = match session.find_by_reference(reference()).await {
+        // The user of a namespace cannot mean the files.
+        Err(error)
+            if error.reason == Reason::Forbidden
+                && arguments.recipient.is_empty()
+                && session.named_namespace.is_some() =>
+        {
+            return of_target(session, arguments.schedule).await;
+        }
+        stored => stored?,
+    };
+    let BackupSchedule { schedule: mut arguments, recipient } = arguments;
+    let has_target = stored.is_none() && recipient.is_empty() && has_target(session).await?;
+
+    // A script that turns the files off must not end the backups of everything.
+    if has_target && !arguments.off {
+        arguments.cluster = session.named_namespace.is_none();
+        return of_target(session, arguments).await;
+    }
+    let (every, keep, off) = (arguments.flags.every, arguments.flags.keep.map(|keep| keep as usize), arguments.off);
     let current = stored.as_ref().map(Schedule::parse);
     let schedule = if off {
         if stored.is_some() {
@@ -56,11 +85,37 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) ->
         session.warn(&warnings)?;
         Some(schedule)
     };
+    if has_target {
+        let hint = match &session.named_namespace {
+            Some(namespace) => format!("`quorate volume schedule -n {namespace} --off` stops those of the namespace"),
+            None => "`quorate backup schedule --cluster --off` stops those".to_owned(),
+        };
+        return Ok(writeln!(session.console.out, "Scheduled files are off. Backups to the target continue: {hint}")?);
+    }
     print(schedule.as_ref(), session.console.out)?;
     if schedule.is_some() {
         writeln!(session.console.err, "note: {NO_VOLUMES_NOTE}")?;
     }
     Ok(())
+}
+
+/// Returns whether the arguments have something that the schedule of the files lacks.
+fn needs_target(arguments: &ScheduleArgs) -> bool {
+    let ScheduleArgs { claim, cluster, flags, inherit, .. } = arguments;
+    let basic = ScheduleFlags { every: flags.every, keep: flags.keep, ..ScheduleFlags::default() };
+    claim.is_some() || *cluster || *inherit || *flags != basic
+}
+
+async fn has_target(session: &Session<'_>) -> Result<bool, ApiError> {
+    match target::current(session).await {
+        // A node before release 0.3 has none.
+        Err(error) if matches!(error.reason, Reason::BadRequest | Reason::Forbidden) => Ok(false),
+        target => Ok(target?.is_some()),
+    }
+}
+
+async fn of_target(session: &mut Session<'_>, arguments: ScheduleArgs) -> Result<(), CliError> {
+    quorate_commands::run(session, Verb::Volume(VolumeCommand::Schedule(arguments)), &mut io::empty()).await
 }
 
 fn reference() -> Reference {

@@ -78,7 +78,7 @@ impl Plan {
         }
         let creates_objects = situation.sources.objects.as_ref().is_some_and(|objects| !objects.created.is_empty());
         if plan.restores.is_empty() && !creates_objects {
-            let hint = format!("`quorate volume snapshots -n {}` lists the backups", situation.namespace);
+            let hint = format!("`quorate backup list -n {}` lists the backups", situation.namespace);
             return Err(ApiError::new(Reason::NotFound, situation.what, "found no backup of its volumes").hint(hint));
         }
         Ok(plan)
