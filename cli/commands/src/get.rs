@@ -98,6 +98,14 @@ async fn print_tables(
     }
     if found.is_empty() && errors.is_empty() {
         print_no_resources(session, targets, filter)?;
+        let is_in_namespace = !filter.all_namespaces && targets.iter().any(|target| target.kind.namespaced);
+        // A script that polls has no use for it.
+        if is_in_namespace
+            && show_headers
+            && let Some(hint) = Box::pin(crate::namespace_hint::find(session)).await
+        {
+            writeln!(session.console.err, "hint: {hint}")?;
+        }
     }
     CliError::if_any(errors)
 }
@@ -313,6 +321,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn tables_match_kubectl_output() {
+        let namespaces = ["default", "shop"]
+            .map(|name| serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
         let pods = || Ok(vec![table(PODS, &[WEB_1]), table(&[], &[WEB_2]), Response::End]);
         let services = || Ok(vec![table(&["NAME", "TYPE"], &[&["web", "ClusterIP"]]), Response::End]);
         let empty = || Ok(vec![table(PODS, &[]), Response::End]);
@@ -322,7 +332,7 @@ mod tests {
                 run_command("quorate get pods -o wide", [pods()]).await,
                 run_command("quorate get pods -A", [pods()]).await,
                 run_command("quorate get pods,svc", [pods(), services()]).await,
-                run_command("quorate get pods", [empty()]).await,
+                run_command("quorate get pods", [empty(), Ok(vec![objects(&namespaces), Response::End])]).await,
                 run_command("quorate get pods -A", [empty()]).await,
                 run_command("quorate get nodes", [empty()]).await,
                 run_command("quorate get pods -w", [pods()]).await,

@@ -29,6 +29,7 @@ mod kv;
 mod label;
 mod leave;
 pub mod logs;
+pub mod namespace_hint;
 mod node;
 pub mod node_loss;
 mod patch;
@@ -39,7 +40,7 @@ mod rollout;
 pub mod scale;
 mod set;
 pub mod sources;
-mod status;
+pub mod status;
 mod taint;
 #[cfg(test)]
 mod tests;

@@ -1,8 +1,10 @@
-//! `quorate cluster status` (or `quorate status`): show members, voters and fault tolerance.
+//! `quorate cluster status`: show members, voters and fault tolerance. `quorate status` leads with a summary.
 //!
 //! The request works without a quorum, so that it can report quorum loss. The table shows only the
 //! background tasks that are failing, and the JSON output has all of them. Both include the
 //! list of `quorate problems`, and the verdict of `quorate explain loss` on all nodes.
+
+mod summary;
 
 use std::{
     io::{self, Write},
@@ -32,6 +34,7 @@ use quorate_proto::{
 };
 use tokio::time::timeout;
 
+use self::summary::Summary;
 use crate::{ca, node_loss, problems};
 
 /// Maximum number of problems in the table. `quorate problems` lists the rest.
@@ -82,9 +85,20 @@ async fn fetch(client: &Client) -> Result<StatusParts, ApiError> {
     Ok(StatusParts { document, listed, loss })
 }
 
+/// Prints the status, led by what the user has. `applications` returns a line for each.
+pub async fn run_with_summary(
+    session: &mut Session<'_>,
+    applications: impl AsyncFnOnce(&Session<'_>) -> Result<Vec<String>, ApiError>,
+) -> Result<(), CliError> {
+    let parts = fetch(&session.client).await?;
+    let summary = Box::pin(Summary::fetch(session, applications)).await;
+    print(session, &parts, Some(&summary))
+}
+
 pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) -> Result<(), CliError> {
-    let StatusParts { document, listed, loss } = fetch(&session.client).await?;
+    let parts = fetch(&session.client).await?;
     if output_format == StatusOutput::Json {
+        let StatusParts { document, listed, loss } = parts;
         let mut value: serde_json::Value = output::decode_json(&document)?;
         // An unknown value is absent, as in the rest of the document.
         if let (Some(fields), Ok(list)) = (value.as_object_mut(), &listed) {
@@ -98,11 +112,25 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
         }
         return output::json(&value, session.console.out);
     }
-    let overview: ClusterHealth = output::decode_json(&document)?;
+    print(session, &parts, None)
+}
+
+fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summary>) -> Result<(), CliError> {
+    let StatusParts { document, listed, loss } = parts;
+    let overview: ClusterHealth = output::decode_json(document)?;
     if overview.simulated {
         session.print_simulated_note()?;
     }
     let out = &mut *session.console.out;
+    let loss = loss.as_ref().map(|loss| loss.message.clone());
+    if let Some(summary) = summary {
+        print_lines("Apps:", &summary.applications, out)?;
+        print_lines("Health:", listed.as_ref().ok().map(describe_health).as_slice(), out)?;
+        print_problems(listed, &overview, out)?;
+        print_lines("Backups:", &summary.backups, out)?;
+        print_lines("Free space:", &summary.free_space, out)?;
+        print_lines("Node loss:", loss.as_slice(), out)?;
+    }
     writeln!(out, "Cluster:    {}", overview.cluster)?;
     let standing = match overview.standing {
         MemberState::Member => "",
@@ -119,8 +147,8 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     if let Some(tolerance) = &overview.tolerance {
         writeln!(out, "Tolerates:  {tolerance}")?;
     }
-    if let Some(loss) = &loss {
-        writeln!(out, "Node loss:  {}", loss.message)?;
+    if summary.is_none() {
+        print_lines("Node loss:", loss.as_slice(), out)?;
     }
     if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections {
         writeln!(out, "Elections:  timeout {shortest} to {longest} ms, heartbeat every {heartbeat} ms")?;
@@ -148,16 +176,13 @@ pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) 
     for failure in overview.tasks.iter().filter_map(describe_failure) {
         writeln!(out, "Failing:    {failure}")?;
     }
-    match &listed {
-        Ok(list) => print_problems(list, &overview, out)?,
-        Err(error) => writeln!(out, "Problems:   not listed: {}", error.because)?,
+    if summary.is_none() {
+        print_problems(listed, &overview, out)?;
     }
     if let Some(next) = &overview.next {
         writeln!(out, "Next:       {next}")?;
     }
-    for (index, wait) in overview.waits.iter().enumerate() {
-        writeln!(out, "{:<12}{wait}", if index == 0 { "Waits:" } else { "" })?;
-    }
+    print_lines("Waits:", &overview.waits, out)?;
     for advice in &overview.advice {
         writeln!(out, "Advice:     {advice}")?;
     }
@@ -179,8 +204,30 @@ fn late() -> ApiError {
     ApiError::new(Reason::Timeout, "failed to list problems", "the list did not arrive in time; run `quorate problems`")
 }
 
+/// Prints lines beside a label, if there are any.
+fn print_lines(label: &str, lines: &[String], out: &mut dyn Write) -> io::Result<()> {
+    let labels = std::iter::once(label).chain(std::iter::repeat(""));
+    labels.zip(lines).try_for_each(|(label, line)| writeln!(out, "{label:<12}{line}"))
+}
+
+fn describe_health(list: &ProblemList) -> String {
+    match list.problems.len() + list.omitted {
+        0 => "no problems found".to_owned(),
+        1 => "1 problem; `quorate problems` says what to do".to_owned(),
+        count => format!("{count} problems; `quorate problems` says what to do"),
+    }
+}
+
 /// Prints a few of the problems that no other line shows.
-fn print_problems(list: &ProblemList, overview: &ClusterHealth, out: &mut dyn Write) -> io::Result<()> {
+fn print_problems(
+    listed: &Result<ProblemList, ApiError>,
+    overview: &ClusterHealth,
+    out: &mut dyn Write,
+) -> io::Result<()> {
+    let list = match listed {
+        Ok(list) => list,
+        Err(error) => return writeln!(out, "Problems:   not listed: {}", error.because),
+    };
     let remaining: Vec<&Problem> = list.problems.iter().filter(|problem| !has_own_line(problem, overview)).collect();
     for (index, problem) in select_fairly(&remaining, MAX_PROBLEMS_SHOWN).into_iter().enumerate() {
         let label = if index == 0 { "Problems:" } else { "" };

@@ -180,7 +180,14 @@ fn follower_backup_restores_as_a_separate_cluster() {
     machines.start("m3", Some(&token));
     machines.wait_for_voters("m1", 3);
     machines.wait_for_output("m2", "get deployments", all_replicas_ready);
-    let cluster = |node: &str| machines.run_on(node, "status").expect_success().lines().next().map(str::to_owned);
+    let cluster = |node: &str| {
+        machines
+            .run_on(node, "status")
+            .expect_success()
+            .lines()
+            .find(|line| line.starts_with("Cluster:"))
+            .map(str::to_owned)
+    };
     assert_eq!(cluster("m1"), cluster("m3"));
     assert_ne!(cluster("m1"), cluster("n1"), "the restored cluster must have its own ID");
     let again = [&restore[..restore.len() - 1], &["again"]].concat();

@@ -92,3 +92,9 @@ pub fn to_manifest(resource: &Resource, verb: &str) -> Result<ManifestObject, Ap
     let missing = || ApiError::new(Reason::Internal, LOAD_FAILED, format!("{}: no object", resource.location));
     read.map_err(|error| error.to_api_error(verb))?.pop().ok_or_else(missing)
 }
+
+/// Returns the Compose file that a command without `-f` would find in the working directory.
+pub fn file_in_working_directory() -> Option<std::path::PathBuf> {
+    // A file that cannot be examined is none that the user works with.
+    quorate_compose::default_file(&std::env::current_dir().ok()?, &LocalFiles).ok().flatten()
+}

@@ -4,6 +4,7 @@
 //! these commands find a project's objects by their labels.
 
 mod admission;
+pub mod applications;
 mod build;
 mod config;
 mod container_data;

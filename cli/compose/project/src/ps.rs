@@ -336,15 +336,16 @@ pub(crate) fn container_state(pod: &Object, container: &str) -> ContainerState {
 /// Returns the URLs and published ports of a service, from the project's Ingresses, Services and pods.
 pub(crate) fn addresses(objects: &[Object], service: &str) -> Vec<String> {
     let own = objects.iter().filter(|object| service_of(object) == Some(service) && !object.is_terminating());
-    let mut addresses = Vec::new();
-    for object in own {
-        addresses.extend(match object.kind() {
-            kind if kind == INGRESSES.kind => urls(object),
-            kind if kind == PODS.kind => host_ports(object),
-            _ => ports(object),
-        });
+    own.flat_map(addresses_of).collect()
+}
+
+/// Returns the URLs or published ports of an Ingress, a pod or a Service.
+pub(crate) fn addresses_of(object: &Object) -> Vec<String> {
+    match object.kind() {
+        kind if kind == INGRESSES.kind => urls(object),
+        kind if kind == PODS.kind => host_ports(object),
+        _ => ports(object),
     }
-    addresses
 }
 
 fn host_ports(pod: &Object) -> Vec<String> {
