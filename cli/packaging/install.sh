@@ -37,13 +37,13 @@ as_root() {
 }
 
 parse_options() {
-  place='' format='' prefix=''
+  place='' format='' prefix='' step=''
   while [ $# -gt 0 ]; do
     case $1 in
       -h | --help) usage; exit 0 ;;
       --client) format=client; shift; continue ;;
       --*=*) option=${1%%=*} value=${1#*=}; shift ;;
-      --version | --from | --key | --format | --prefix)
+      --version | --from | --key | --format | --prefix | --step)
         [ $# -ge 2 ] || fail "$1 needs a value" "see: sh install.sh --help"
         option=$1 value=$2
         shift 2
@@ -56,6 +56,7 @@ parse_options() {
       --key) release_key=$(tr -d '\r' <"$value") || fail "cannot read $value" "give a release's release-key.pub" ;;
       --format) format=$value ;;
       --prefix) prefix=$value ;;
+      --step) step=$value ;; # `quorate init HOST...` runs the steps name, unpack and install
       *) fail "unknown option $option" "see: sh install.sh --help" ;;
     esac
   done
@@ -153,13 +154,13 @@ install_deb() {
   # Without current lists, apt would leave out the container runtime.
   as_root apt-get update -qq || echo "warning: apt could not update its lists" >&2
   chmod 755 "$work" && chmod 644 "$1" && # apt reads as an unprivileged user
-    as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install --yes "$1"
+    as_root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install --yes --install-recommends "$1"
 }
 
 install_rpm() {
   # The release's signature stands in for that of the file, which has none.
   if has dnf; then
-    as_root dnf install --assumeyes "$1"
+    as_root dnf install --assumeyes --setopt=install_weak_deps=True "$1"
   elif has zypper; then
     as_root zypper --non-interactive install --allow-unsigned-rpm "$1"
   else
@@ -185,13 +186,36 @@ install_client() {
     tar -C "$work/client" --strip-components=1 -xzf "$1" &&
     install -m 644 "$work/client/LICENSE" "$work/client/THIRD-PARTY-NOTICES" "$prefix/share/doc/quorate/" &&
     install -m 755 "$work/client/quorate" "$prefix/bin/.quorate.new" &&
-    mv "$prefix/bin/.quorate.new" "$prefix/bin/quorate" || return
-  echo "To use a cluster, run: ssh root@NODE quorate context export | quorate context import"
+    mv "$prefix/bin/.quorate.new" "$prefix/bin/quorate"
+}
+
+# Unpacks the package beside itself, and prints the path of its program.
+unpack() {
+  mkdir -p "$place/files" && case $format in
+    deb) dpkg-deb --extract "$1" "$place/files" ;;
+    rpm) rpm2archive - <"$1" | tar -C "$place/files" -xz ;;
+    *) tar -C "$place/files" -xzf "$1" ;;
+  esac && find "$place/files" -path '*/bin/quorate'
+}
+
+# Tells `quorate init` where the packages for other machines are, and whose signature they need.
+record_release() {
+  case $place in
+    http://* | https://*) ;;
+    *) place=$(cd "$place" && pwd) ;;
+  esac
+  directory=${XDG_CONFIG_HOME:-${HOME:-}/.config}/quorate
+  { mkdir -p "$directory" && printf '%s\n' "$place" "$release_key" >"$directory/release-$version"; } ||
+    echo "warning: quorate init will need --from to set up other machines" >&2
 }
 
 main() {
   parse_options "$@"
   select_package
+  if [ "$step" = name ]; then
+    echo "$package"
+    return
+  fi
   select_place
   has ssh-keygen || fail "verifying the release needs ssh-keygen" "install openssh-client, or openssh-clients"
   if [ "$format" != client ] && [ "$(id -u)" != 0 ] && ! has sudo; then
@@ -201,6 +225,11 @@ main() {
   trap 'rm -rf "$work"' EXIT
   trap 'exit 1' INT TERM
   fetch_and_verify
+  if [ "$step" = unpack ]; then
+    [ "$format" = deb ] || has tar || fail "unpacking the package needs tar" "install it"
+    unpack "$work/$package" || fail "cannot unpack $package in $place" "free up space there"
+    return
+  fi
   echo "Verified $package"
   # A piped script is the standard input, which a package manager must not read.
   "install_$format" "$work/$package" </dev/null || fail "the installation of $package failed" "see the messages above"
@@ -211,6 +240,11 @@ main() {
   esac
   installed=$("$program" --version) || fail "$program does not run on this machine" "see the message above"
   echo "Installed $installed as $program"
+  [ -n "$step" ] || record_release
+  if [ "$format" = client ]; then
+    echo "To create a cluster, run: quorate init root@HOST..."
+    echo "To use one, run: ssh root@NODE quorate context export | quorate context import"
+  fi
   found=$(command -v quorate) || found=''
   if [ -z "$found" ]; then
     echo "warning: add ${program%/*} to PATH" >&2

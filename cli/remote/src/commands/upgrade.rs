@@ -4,7 +4,7 @@
 
 mod follow;
 mod packages;
-mod release;
+pub(crate) mod release;
 mod trust;
 
 use std::{

@@ -108,7 +108,7 @@ fn check_signature(directory: &Path, trusted_keys: &[String]) -> Result<(), ApiE
 }
 
 /// Downloads a file of the release into `directory`. A broken transfer resumes for as long as it advances.
-async fn fetch(release_url: &str, name: &str, directory: &Path) -> Result<PathBuf, ApiError> {
+pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Result<PathBuf, ApiError> {
     let (url, path) = (format!("{}/{name}", release_url.trim_end_matches('/')), directory.join(name));
     let protocols = if url.starts_with("https:") { "=https" } else { "=http,https" };
     let is_list = [CHECKSUM_FILE, SIGNATURE_FILE].contains(&name);
@@ -168,13 +168,17 @@ fn select_packages(list: &str, architectures: &BTreeSet<&str>, can_read_deb: boo
         let is_tarball = name.starts_with("quorate-") && name.ends_with(&format!("-linux-{architecture}.tar.gz"));
         (is_deb && can_read_deb) || (is_tarball && !name.starts_with("quorate-client-"))
     };
-    // The list may be unsigned, and its names become paths and URLs.
-    let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-+~".contains(&byte));
+    // The list may be unsigned.
     let names = listed_files(list).map(|file| file.name).filter(|name| is_plain(name));
     names
         .filter(|name| architectures.iter().any(|architecture| is_needed(name, architecture)))
         .map(str::to_owned)
         .collect()
+}
+
+/// Returns whether the name of a release's file is safe in a path and in a URL.
+pub(crate) fn is_plain(name: &str) -> bool {
+    name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-+~".contains(&byte))
 }
 
 /// Reads the checksums or their signature.
