@@ -61,6 +61,15 @@ fn browser_operates_a_project_and_its_data() {
     browser.on_phone(|| {
         step("projectOnPhone");
     });
+    let _ = cluster.run_ok("backup target remove");
+    let downloads = cluster.directory().join("downloads");
+    fs::create_dir(&downloads).unwrap();
+    browser.download_to(&downloads);
+    browser.step("setUpBackups", &target.to_str().into());
+    let recovery = fs::read_dir(&downloads).unwrap().next().unwrap().unwrap().path();
+    let _ = cluster.run_ok(&format!("site snapshots {}", recovery.display()));
+    step("setUpAlerts");
+    assert!(cluster.run_ok("notify show").contains("ntfy"));
     step("reviewUnknownImage");
 }
 

@@ -75,6 +75,20 @@ pub enum Command {
     },
     /// `quorate token create`, for one node and one hour.
     JoinToken {},
+    /// `quorate backup target --output json`.
+    BackupTarget {},
+    /// `quorate backup setup`.
+    SetUpBackups {
+        /// The text of a recovery file, which the browser has saved.
+        recovery: String,
+    },
+    /// `quorate notify set` and `quorate notify test`.
+    SetReceiver {
+        /// The value of `--format`, which also becomes the name.
+        format: String,
+        /// The receiver's URL.
+        url: String,
+    },
     /// `quorate diff`.
     Diff(Manifests),
     /// `quorate apply` or `quorate replace`.

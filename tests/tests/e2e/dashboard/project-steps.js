@@ -33,6 +33,27 @@ async function choose(label) {
 }
 
 Object.assign(steps, {
+  async setUpBackups(location) {
+    await go("");
+    await click("Set up backups");
+    await fill("dialog [name=location]", location);
+    await fill("dialog [name=password]", "correct horse battery");
+    assert(all("dialog button:disabled").some((button) => button.textContent === "Start backups"), "no start without a recovery file");
+    await click("Save the recovery file", "dialog");
+    await click("Start backups", "dialog");
+    await see("every 24h", "dialog");
+    await click("Close", "dialog");
+    await see(location, ".stats");
+  },
+
+  async setUpAlerts() {
+    await click("Set up alerts");
+    await fill("dialog [name=url]", "http://10.99.0.254:9/topic");
+    await click("Save and send a test", "dialog");
+    await see("Receiver ntfy is set", "dialog");
+    await click(controls("dialog").includes("Close") ? "Close" : "Cancel", "dialog");
+  },
+
   async projectList() {
     const namespaces = await until("the namespace selector", () => document.querySelector(".topbar select"));
     namespaces.value = "";

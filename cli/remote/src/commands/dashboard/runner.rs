@@ -9,19 +9,23 @@ use std::{
 };
 
 use async_trait::async_trait;
-use quorate_args::{Drain, DryRunArgs, Explain, ExplainCommand, Rollout, RolloutTarget, Verb};
+use clap::ValueEnum as _;
+use quorate_args::{
+    Drain, DryRunArgs, Explain, ExplainCommand, Notify, ReceiverFormat, Rollout, RolloutTarget, SetReceiver, Verb,
+};
 use quorate_client::{
     administration,
     client::Client,
     error::CliError,
     in_process::{InProcessTransport, RequestHandler},
-    output::{Console, Escaping, object_name},
+    output::{self, Console, Escaping, object_name},
     session::Session,
 };
 use quorate_commands::{
     apply::{self, WriteMode},
     diff,
     resource::{custom_kinds, manifests},
+    volume,
 };
 use quorate_dashboard::{Command, CommandRunner, Manifests, Target};
 use quorate_host::clock::{SystemClock, SystemRandom};
@@ -30,7 +34,7 @@ use quorate_objects::kinds::Registry;
 use quorate_proto::error::{ApiError, Reason};
 
 use super::{pasted_compose, project};
-use crate::commands::explain;
+use crate::commands::{explain, notify};
 
 /// Time for which each request is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -112,6 +116,9 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
             let token = administration::create_token(&session.client, TOKEN_LIFETIME, 1).await?;
             Ok(writeln!(session.console.out, "{token}")?)
         }
+        Command::BackupTarget {} => output::json(&volume::target::current(session).await?, session.console.out),
+        Command::SetUpBackups { recovery } => Box::pin(volume::setup::run_with_recovery(session, &recovery)).await,
+        Command::SetReceiver { format, url } => Box::pin(set_receiver(session, format, url)).await,
         Command::Diff(manifests) => write_manifests(session, &manifests, true).await,
         Command::Apply(manifests) => write_manifests(session, &manifests, false).await,
         Command::Project { namespace, name, action } => {
@@ -123,6 +130,23 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
             within_limit(project::run_volume(session, action)).await
         }
     }
+}
+
+async fn set_receiver(session: &mut Session<'_>, name: String, url: String) -> Result<(), CliError> {
+    let format = ReceiverFormat::from_str(&name, false)
+        .map_err(|because| CliError::usage("failed to set the receiver", because, "reload the page"))?;
+    let receiver = SetReceiver {
+        name: name.clone(),
+        format,
+        url: Some(url),
+        url_file: None,
+        token_file: None,
+        ca_file: None,
+        site: None,
+        interval: None,
+    };
+    notify::run(session, Notify::Set(receiver), &mut io::empty()).await?;
+    notify::run(session, Notify::Test { name: Some(name) }, &mut io::empty()).await
 }
 
 /// Bounds the wait for an operation, because a command outlives its browser and takes one of a few slots.

@@ -1,11 +1,11 @@
 // @ts-check
-// The overview: problems, fault tolerance, the nodes with their pods, and recent events.
+// The overview: problems, applications, backups, free space, fault tolerance, the nodes with their pods, and recent events.
 
-import { json } from "../api/client.js";
+import { command, json } from "../api/client.js";
 import { useHealth } from "../api/health.js";
 import { useObjects } from "../api/informer.js";
 import { KINDS, WORKLOADS } from "../api/kinds.js";
-import { count } from "../model/format.js";
+import { bytes, count } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { selectedNamespace } from "../ui/router.js";
 import { usePoll } from "../ui/runtime.js";
@@ -16,12 +16,16 @@ import { eventColumns, newestFirst } from "./columns.js";
 import { legend, nodeMap } from "./node-map.js";
 import { observedNode, observedPod, observedWorkload } from "./observed.js";
 import { problemsIn, withCode } from "./problems.js";
+import { projectsTable } from "./projects.js";
+import { setupButtons } from "./setup.js";
+import { agoOrNever } from "./volumes.js";
 
 /** @import { Child } from "../ui/dom.js" */
 
 const RECENT_EVENTS = 8;
 
 const LOSS_POLL_INTERVAL = 3000;
+const TARGET_POLL_INTERVAL = 10_000;
 
 /** A lost node may leave a request unanswered, which would stop the polling. */
 const LOSS_TIMEOUT = 15_000;
@@ -64,7 +68,27 @@ function readiness(title, isLoaded, statuses) {
   return stat(title, href, [number("ok").toLocaleString("en"), h("small", null, ` / ${active.toLocaleString("en")} ready`)], detail);
 }
 
+/** @returns {{value?: {target: {location: string, lastSiteBackup: number | null} | null}, error?: any}} */
+const useBackupTarget = () => usePoll("backup target", TARGET_POLL_INTERVAL,
+  async () => ({ target: JSON.parse(await command({ backupTarget: {} }, AbortSignal.timeout(LOSS_TIMEOUT))) }));
+
+/** @param {ReturnType<typeof useBackupTarget>} backups */
+function lastBackup({ value }) {
+  const [title, href] = ["Last backup", "#/persistentvolumeclaims"];
+  if (!value) return stat(title, href, "–", "Unknown");
+  if (!value.target) return stat(title, href, "None", "Nothing is backed up", "busy");
+  return stat(title, href, agoOrNever(value.target.lastSiteBackup), value.target.location);
+}
+
+/** @param {import("../api/kinds.js").KubeObject[]} nodes */
+function freeSpace(nodes) {
+  const measured = nodes.map(({ metadata }) => ({ name: metadata.name, free: Number(metadata.annotations?.["quorate.dev/volume-free-bytes"] ?? NaN) }));
+  const [fullest] = measured.filter(({ free }) => free >= 0).sort((a, b) => a.free - b.free);
+  return stat("Free space", "#/nodes", fullest ? bytes(fullest.free) : "–", fullest ? `On the fullest node, ${fullest.name}` : "Unknown");
+}
+
 export function overviewPage() {
+  const backups = useBackupTarget();
   const namespace = selectedNamespace();
   const health = useHealth();
   const { cluster } = health;
@@ -77,10 +101,13 @@ export function overviewPage() {
   const podStatuses = pods.items.map((pod) => observedPod(pod, lost.has(pod.spec.nodeName)));
   const columns = eventColumns({ withObject: true, withNamespace: !namespace });
   return [
-    pageHeader(["Overview", problems.isHealthy && badge({ tone: "ok", label: "No problems" })], addNodeButton()),
+    pageHeader(["Overview", problems.isHealthy && badge({ tone: "ok", label: "No problems" })], [setupButtons(backups.value?.target === null), addNodeButton()]),
     problems.content,
+    card("Applications", projectsTable(namespace)),
     h("div.stats", null,
       tolerance(health),
+      lastBackup(backups),
+      freeSpace(nodes.items),
       readiness("Nodes", nodes.isLoaded, nodes.items.map(observedNode)),
       readiness("Workloads", controllers[0].isLoaded, workloads.map(observedWorkload)),
       readiness("Pods", pods.isLoaded, podStatuses)),

@@ -8,6 +8,7 @@ import { h } from "../ui/dom.js";
 import { projectLink, selectedNamespace } from "../ui/router.js";
 import { table } from "../ui/table.js";
 import { badge, empty, pageHeader, pending } from "../ui/widgets.js";
+import { addressesOf } from "./addresses.js";
 import { observedWorkload } from "./observed.js";
 import { agoOrNever } from "./volumes.js";
 
@@ -41,6 +42,7 @@ export function projectsTable(scope) {
     { title: "Type", style: "minor muted", isFolded: true, value: (row) => (row.name ? "Compose project" : "Namespace") },
     { title: "Namespace", style: "minor muted", value: (row) => row.namespace },
     { title: "Status", value: (row) => row.status.label, cell: (row) => badge(row.status) },
+    { title: "Address", style: "minor", cell: (row) => row.services.map((service) => addressesOf(service, [])) },
     { title: "Services", style: "minor number", value: (row) => row.services.length },
     { title: "Last backup", style: "minor number muted", cell: (row) => (row.volumes.length ? agoOrNever(oldestBackup(row) || null) : "–") },
   ], rows, { whenEmpty: empty("No projects", "Projects appear here after `quorate compose up`, and so do namespaces with workloads.") });
