@@ -2,12 +2,14 @@
 
 use std::{io, path::PathBuf, process::ExitCode};
 
-use quorate_args::{Arguments, Backup, Cluster, Global, Verb, restore::RestoreCommand, site::SiteCommand};
-use quorate_client::{config, error::CliError, output::Console};
+use quorate_args::{
+    Arguments, Backup, Cluster, Global, SetupStep, Verb, restore::RestoreCommand, site::SiteCommand, socket_url,
+};
+use quorate_client::{config, error::CliError, output::Console, transport};
 use quorate_dev::daemon::DaemonFunctions;
 use quorate_node::{daemon::maintenance::import_native_images, leader::voters::expected_voters};
 use quorate_proto::error::ApiError;
-use quorate_remote::block_on;
+use quorate_remote::{block_on, commands::provision::steps};
 
 use crate::{
     commands::{
@@ -52,7 +54,10 @@ fn execute(arguments: Arguments, console: Console<'_>) -> Result<(), CliError> {
 
 async fn run_verb(global: &Global, verb: Verb, mut console: Console<'_>) -> Result<(), CliError> {
     match verb {
-        Verb::Init(arguments) => Box::pin(init::init(global, &contexts()?, arguments, &mut console)).await,
+        Verb::Init(arguments) if arguments.hosts.is_empty() => {
+            Box::pin(init::init(global, &contexts()?, *arguments, &mut console)).await
+        }
+        Verb::SetupStep(step) => Box::pin(setup_step(global, step, &mut console)).await,
         Verb::Join(arguments) => Box::pin(init::join(global, &contexts()?, arguments, &mut console)).await,
         Verb::Doctor(arguments) => Box::pin(doctor::run(&arguments, &mut console)).await,
         Verb::Reset(arguments) => {
@@ -74,6 +79,19 @@ async fn run_verb(global: &Global, verb: Verb, mut console: Console<'_>) -> Resu
             quorate_remote::run_verb(global, verb, &up::local_socket(), Console { out: console.out, err: console.err })
                 .await
         }
+    }
+}
+
+async fn setup_step(global: &Global, step: SetupStep, console: &mut Console<'_>) -> Result<(), CliError> {
+    // Root's current context may be that of another cluster.
+    let own_node = || transport::client(None, &[socket_url::format(&up::local_socket())], global.request_timeout);
+    match step {
+        SetupStep::Check { witness, before_package, flags } => {
+            Box::pin(doctor::report::print(&flags.explicit, witness, before_package, console.out)).await
+        }
+        SetupStep::Probe { answer_at, machines } => steps::probe(answer_at, &machines, console.out).await,
+        SetupStep::Token => steps::hold_token(&own_node()?, console.out).await,
+        SetupStep::Context => steps::print_context(&own_node()?, console.out).await,
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod kubeconfig;
 pub(crate) mod login;
 pub(crate) mod manual;
 pub(crate) mod notify;
+pub mod provision;
 pub(crate) mod rebalance;
 pub mod site_file;
 pub(crate) mod sites;

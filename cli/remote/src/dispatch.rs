@@ -1,16 +1,17 @@
 //! Command dispatch: selects the cluster, and runs the verb.
 
 use std::{
+    fs::File,
     io::{self, Read},
+    os::fd::AsFd as _,
     path::Path,
     sync::Arc,
 };
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::{Backup, Explain, Global, Verb, site::SiteCommand, socket_url};
+use quorate_args::{Backup, Explain, Global, StatusOutput, Verb, site::SiteCommand, socket_url};
 use quorate_client::{
     cert_renewal,
-    client::Client,
     config::{self, Config, Context},
     discovery,
     endpoints::{self, SelectedEndpoints},
@@ -18,19 +19,19 @@ use quorate_client::{
     exported_context::selectable_contexts,
     output::{Console, console},
     session::Session,
-    transport::{self, Credential},
+    transport,
 };
-use quorate_commands::{ca, kinds};
+use quorate_commands::{ca, kinds, namespace_hint, status};
 use quorate_host::clock::SystemClock;
 use quorate_options::paths::CONFIG_FILE;
-use quorate_proto::error::ApiError;
+use quorate_proto::error::{ApiError, Reason};
 
 use crate::{
     commands::{
-        backup, check, context, dashboard, explain, kubeconfig, login, manual, notify, rebalance, site_file::SiteFile,
-        sites, upgrade, user, version,
+        backup, check, context, dashboard, explain, kubeconfig, login, manual, notify, provision, rebalance,
+        site_file::SiteFile, sites, upgrade, user, version,
     },
-    login::Login,
+    context_client::context_client,
 };
 
 /// Runs any verb of the client. `socket` is where this machine's daemon listens, if it has one.
@@ -46,6 +47,14 @@ pub fn run_verb<'a>(
             Verb::Completion { shell } => manual::completion(shell, &mut console),
             Verb::Man { directory } => manual::man(&directory),
             Verb::Kinds => kinds::run(&mut console),
+            Verb::Relay { node } => {
+                // The console holds the lock of standard output, which the relay writes from another thread.
+                let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+                let failure = |error: io::Error| {
+                    ApiError::new(Reason::Unavailable, format!("failed to relay to {node}"), error.to_string())
+                };
+                Ok(transport::relay::serve(&node, io::stdin().lock(), output).map_err(failure)?)
+            }
             Verb::Check(arguments) => check::run(&arguments, &mut io::stdin(), &mut console),
             Verb::Explain(Explain { field: Some(field), .. }) => explain::field::run(&field, &mut console),
             Verb::Backup(Backup::Inspect { file, key }) => backup::inspect(&file, &key, &mut console),
@@ -68,6 +77,7 @@ async fn run_with_contexts(
     match verb {
         Verb::Dashboard(arguments) => Box::pin(dashboard::run(global, &path, socket, arguments, &mut console)).await,
         Verb::Login(arguments) => Box::pin(login::run(global, &path, socket, arguments, &mut console)).await,
+        Verb::Init(arguments) => Box::pin(provision::run(global, &path, *arguments, &mut console)).await,
         Verb::Logout => Box::pin(login::logout(global, &path, &mut console)).await,
         Verb::Credential => Box::pin(login::print_credential(global, &path, &mut console)).await,
         Verb::Context(arguments) => context::run(global, &path, socket, arguments, &mut console).await,
@@ -149,6 +159,13 @@ pub async fn client_command(session: &mut Session<'_>, verb: Verb, stdin: &mut d
         Verb::Site(SiteCommand::Setup { file }) => Box::pin(SiteFile::read(&file)?.apply(session)).await,
         Verb::Notify(verb) => Box::pin(notify::run(session, verb, stdin)).await,
         Verb::Version { client: false } => version::run(session).await,
+        Verb::Status { output: StatusOutput::Table, .. } => {
+            Box::pin(status::run_with_summary(session, quorate_compose_project::applications::describe)).await
+        }
+        verb if namespace_hint::applies_to(&verb) => {
+            let result = quorate_commands::run(session, verb, stdin).await;
+            Box::pin(namespace_hint::add_to_error(session, result)).await
+        }
         verb => quorate_commands::run(session, verb, stdin).await,
     }
 }
@@ -172,18 +189,4 @@ fn session<'a>(
         clock: Arc::new(SystemClock::start()),
         console,
     })
-}
-
-/// Creates a client with the login or the certificate of a context.
-fn context_client(
-    global: &Global,
-    contexts: &Path,
-    name: &str,
-    context: &Context,
-    endpoints: &[String],
-) -> Result<Client, ApiError> {
-    match Login::of(contexts, name, context, endpoints)? {
-        Some(login) => transport::client_with(Some(Credential::Login(login)), endpoints, global.request_timeout),
-        None => transport::client(Some(context), endpoints, global.request_timeout),
-    }
 }

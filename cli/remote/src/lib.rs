@@ -7,6 +7,7 @@
 //! Invariant: this crate and its dependencies build on macOS, and without RocksDB.
 
 pub mod commands;
+mod context_client;
 mod dispatch;
 mod login;
 mod node_commands;

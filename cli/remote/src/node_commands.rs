@@ -9,7 +9,13 @@ const NODE: &str = "the node's machine";
 /// Fails if the verb acts on the machine that runs it.
 pub(crate) fn refuse(verb: &Verb) -> Result<(), CliError> {
     let (command, machine) = match verb {
-        Verb::Init(_) => ("init", NEW_NODE),
+        Verb::Init(init) if init.hosts.is_empty() => {
+            let hint = format!(
+                "name the machines, as in `quorate init root@a root@b root@c`, or run it as root on {NEW_NODE}"
+            );
+            return Err(refusal("init", &hint));
+        }
+        Verb::SetupStep(_) => ("setup-step", NEW_NODE),
         Verb::Join(_) => ("join", NEW_NODE),
         Verb::Up(_) => {
             let hint = "`quorate compose up` deploys a Compose project; `quorate init` on a server creates a cluster";

@@ -12,6 +12,7 @@ mod kubelet_api;
 mod native;
 mod plugins;
 mod replication;
+pub(crate) mod report;
 mod self_test;
 
 use std::{

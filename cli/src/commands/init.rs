@@ -58,7 +58,8 @@ const UNLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 const NEXT_STEPS: &str = "\
 Next steps:
-  quorate status                         show the members and the fault tolerance
+  quorate status                         see how the cluster is doing
+  quorate compose up                     deploy a Compose file
   quorate apply -f FILE                  run a workload
   quorate kubeconfig --merge             connect kubectl
   quorate doctor                         check this machine";
@@ -106,7 +107,7 @@ pub(crate) async fn init(
             console: Console { out: console.out, err: console.err },
         };
         Box::pin(site.apply(&mut session)).await?;
-    } else if created {
+    } else if created && !arguments.no_token {
         print_join_command(&plan.client(global)?, console).await?;
     }
     if node.role == NodeRole::Member {

@@ -17,6 +17,7 @@ use quorate_client::{
     error::CliError,
     output::console,
 };
+use quorate_commands::resource::compose;
 use quorate_node::{
     daemon::{
         self, Engine, PodNetworkMode, Settings, rlimit,
@@ -46,6 +47,8 @@ use crate::{
 const START_FAILED: &str = "failed to start the daemon";
 const BOOTSTRAP_FAILED: &str = "failed to bootstrap the cluster";
 
+const DEFAULT_DATA_DIR: &str = "/var/lib/quorate";
+
 /// The cluster's DNS domain.
 const CLUSTER_DOMAIN: &str = "cluster.local";
 
@@ -57,7 +60,10 @@ pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
     if !daemon::contains_node(&settings.data) {
         // Check the config file before bootstrapping, or the new administrator key could be lost. A
         // restart does not need the file.
-        Config::read(&config_path()?).map_err(|error| error.to_api_error(START_FAILED))?;
+        let config = Config::read(&config_path()?).map_err(|error| error.to_api_error(START_FAILED))?;
+        if named.is_none() && settings.data == Path::new(DEFAULT_DATA_DIR) {
+            refuse_beside_compose_file(&config)?;
+        }
     }
     let data = settings.data.clone();
     launch::run(settings, |settings| {
@@ -67,6 +73,15 @@ pub(crate) fn up(global: &Global, arguments: Up) -> Result<(), CliError> {
         })
     })
     .map_err(|failure| if daemon::has_left(&data) { CliError::NodeLeft(Box::new(failure)) } else { failure })
+}
+
+/// Fails if the user manages a cluster, and so most likely means to deploy to it.
+fn refuse_beside_compose_file(config: &Config) -> Result<(), CliError> {
+    let (Some(context), Some(file)) = (&config.current, compose::file_in_working_directory()) else { return Ok(()) };
+    let because =
+        format!("it would create a new cluster and leave context `{context}`, although {} is here", file.display());
+    let hint = "`quorate compose up` deploys that file; to create a cluster, name its context with --context";
+    Err(CliError::usage("refusing to run `quorate up`", because, hint))
 }
 
 fn config_path() -> Result<PathBuf, ApiError> {

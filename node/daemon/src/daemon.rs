@@ -250,7 +250,7 @@ impl Daemon {
     fn prepare(settings: Settings) -> Result<Self, ApiError> {
         let data_dir = DataDir::open(&settings.data).map_err(|error| error.to_api_error(NOT_STARTED))?;
         let addresses = local_addresses::to_advertise(settings.listen, &settings.advertise);
-        let name = settings.name.clone().unwrap_or_else(local_addresses::host_name);
+        let name = maintenance::new_node_name(&settings);
         let cluster_clock =
             Arc::new(ClusterClock::new(Arc::new(SystemClock::start()), last_known::load(data_dir.path())));
         let daemon = Self {

@@ -25,7 +25,7 @@ pub(super) enum Level {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Finding {
     pub(super) level: Level,
-    check: &'static str,
+    pub(super) check: &'static str,
     pub(super) message: String,
     pub(super) fix: Option<String>,
 }

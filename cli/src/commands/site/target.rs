@@ -11,7 +11,7 @@ use quorate_storage::backup_target::location::Location;
 pub(super) fn read(arguments: &TargetLocationArgs, what: &str) -> Result<SiteTarget, CliError> {
     let Recovery { location, credentials, .. } = credentials::read(arguments, false)?;
     let location = Location::parse(&location).map_err(|error| {
-        CliError::usage(what, chain(&error), "use the location that `quorate volume target` showed")
+        CliError::usage(what, chain(&error), "use the location that `quorate backup target` showed")
     })?;
     Ok(SiteTarget::new(location, credentials)?)
 }

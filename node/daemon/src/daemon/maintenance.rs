@@ -79,7 +79,19 @@ pub fn pod_mtu(settings: &Settings) -> BoxFuture<'_, u16> {
 }
 
 fn first_address(settings: &Settings) -> Option<IpAddr> {
-    local_addresses::to_advertise(settings.listen, &settings.advertise).first().map(SocketAddr::ip)
+    advertised_addresses(settings).first().map(SocketAddr::ip)
+}
+
+/// Returns the addresses that a daemon with these settings gives to other nodes.
+#[must_use]
+pub fn advertised_addresses(settings: &Settings) -> Vec<SocketAddr> {
+    local_addresses::to_advertise(settings.listen, &settings.advertise)
+}
+
+/// Returns the name that a new node with these settings gets.
+#[must_use]
+pub fn new_node_name(settings: &Settings) -> String {
+    settings.name.clone().unwrap_or_else(local_addresses::host_name)
 }
 
 /// Checks the host requirements of the running node, with the daemon's own checks.

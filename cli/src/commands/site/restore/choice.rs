@@ -36,7 +36,7 @@ pub(super) fn select<'a>(
         SelectError::SeveralClusters => candidates = newest_of_each_cluster(&candidates),
         SelectError::UnknownOrder => {}
         SelectError::Empty | SelectError::Unknown(_) | SelectError::Ambiguous(_) | SelectError::UnknownCluster(_) => {
-            let hint = "`quorate site snapshots` lists the backups, and `quorate site backup` writes one";
+            let hint = "`quorate site snapshots` lists the backups, and `quorate backup now` writes one";
             return Err(ApiError::new(Reason::NotFound, RESTORE_FAILED, error.to_string()).hint(hint).into());
         }
     }

@@ -55,7 +55,7 @@ pub(super) async fn run(
         }
         // Some restores have failed, and all have ended.
         Err(CliError::Api(errors)) if errors.iter().all(|error| error.reason == Reason::Conflict) => {
-            errors.into_iter().map(|error| error.hint("repeat it with `quorate volume restore`")).collect()
+            errors.into_iter().map(|error| error.hint("repeat it with `quorate restore claim`")).collect()
         }
         Err(error) => return Err(error),
     };
@@ -70,7 +70,7 @@ pub(super) async fn run(
     if !plan.undecided_claims.is_empty() {
         let names: Vec<&str> = plan.undecided_claims.keys().map(String::as_str).collect();
         let because = format!("these claims have no data until you choose their backups: {}", names.join(", "));
-        let hint = "run the `quorate volume restore` command that the warning gives for each";
+        let hint = "run the `quorate restore claim` command that the warning gives for each";
         errors.push(ApiError::new(Reason::Conflict, RESTORE_FAILED, because).hint(hint));
     }
     CliError::if_any(errors)?;
@@ -96,7 +96,7 @@ fn unrestored_claims(mut claims: VolumeList, plan: &SitePlan) -> Vec<ApiError> {
         let mut in_namespace = plan.restores.iter().filter(|restore| restore.namespace == claim.namespace);
         if in_namespace.any(|restore| restore.claims.contains(&claim.claim)) {
             let because = format!("claim {}/{} is not restored", claim.namespace, claim.claim);
-            let hint = format!("run `quorate volume restore {} -n {}`", claim.claim, claim.namespace);
+            let hint = format!("run `quorate restore claim {} -n {}`", claim.claim, claim.namespace);
             errors.push(ApiError::new(Reason::Conflict, RESTORE_FAILED, because).hint(hint));
         }
     }

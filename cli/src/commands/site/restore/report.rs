@@ -67,8 +67,8 @@ pub(super) fn print_warnings(plan: &SitePlan, console: &mut Console<'_>) -> io::
         };
         writeln!(
             console.err,
-            "warning: claim {claim} is not restored, because {reason}; choose a backup from `quorate volume snapshots \
-             {arguments}`, and run `quorate volume restore {arguments} --snapshot ID`"
+            "warning: claim {claim} is not restored, because {reason}; choose a backup from `quorate backup list \
+             {arguments}`, and run `quorate restore claim {arguments} --snapshot ID`"
         )?;
     }
     for claim in &plan.lost_claims {
@@ -103,7 +103,7 @@ pub(super) fn print_warnings(plan: &SitePlan, console: &mut Console<'_>) -> io::
         writeln!(
             console.err,
             "warning: scheduled backups are suspended, in case the old site still uses the target; resume them with \
-             `quorate volume schedule --cluster --every DURATION`"
+             `quorate backup schedule --cluster --every DURATION`"
         )?;
     }
     Ok(())
