@@ -112,7 +112,7 @@ fn check_claim(
 
     let now = inspector.now.as_second();
     let mut findings = Vec::from_iter(volume_backup::last_failure(claim).map(|failure| {
-        let command = format!("quorate volume backup {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+        let command = format!("quorate backup now {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
         failed("BackupFailed", &failure).hint(format!("correct the cause, and run `{command}`"))
     }));
     if volume_backup::last_backup(claim).is_some()
@@ -187,14 +187,14 @@ fn check_repositories(snapshot: &Snapshot, target: &BackupTarget) -> Vec<Finding
 
 /// `arguments` are those of the `quorate volume verify` that clears the finding.
 fn unverified(backups: &str, fault: &Fault, arguments: &str) -> Finding {
-    let verify = format!("`quorate volume verify {arguments}`");
+    let verify = format!("`quorate backup verify {arguments}`");
     if !fault.is_damage {
         let finding = Finding::warning("BackupUnverified", format!("{backups} could not be verified: {}", fault.error));
         return finding.hint(format!("correct the cause, and run {verify}"));
     }
     Finding::error("BackupDamaged", format!("{backups} may not restore: {}", fault.error)).hint(format!(
-        "copy the repository back from another medium; or move it aside, and run `quorate volume target reset` and \
-         `quorate site backup`; then run {verify}; docs/guides/backup.md also has a repair in place"
+        "copy the repository back from another medium; or move it aside, and run `quorate backup target reset` and \
+         `quorate backup now`; then run {verify}; docs/guides/backup.md also has a repair in place"
     ))
 }
 

@@ -27,8 +27,11 @@ pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
         // A pod that cannot be scheduled is the problem of its workload.
         Some("WaitForFirstConsumer" | "WaitForPodScheduled" | "Binding") => None,
         Some("DataLost") => {
-            let command =
-                format!("quorate volume restore {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+            let namespace = claim.namespace().unwrap_or_default();
+            let command = match claim.label(quorate_objects::compose::PROJECT_LABEL) {
+                Some(project) => format!("quorate compose -p {project} -n {namespace} restore"),
+                None => format!("quorate restore claim {} -n {namespace}", claim.name()),
+            };
             let hint = format!(
                 "bring back a machine that has the data, run `{command}` if it has a backup, or delete the claim to \
                  start with an empty volume"

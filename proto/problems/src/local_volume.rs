@@ -154,7 +154,7 @@ fn check_hold(claim: &Object, operations: &[&Operation]) -> Option<Finding> {
     if operations.iter().any(|operation| !operation.phase.is_final()) {
         return None;
     }
-    let command = format!("quorate volume restore {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+    let command = format!("quorate restore claim {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
     let finding = Finding::error("VolumeHeld", format!("its pods cannot start: {because}"));
     // A source that is being deleted goes with its last unfinished clone.
     let hint = if Hold::of(claim) == Some(Hold::Uncloned) {

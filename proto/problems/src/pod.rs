@@ -67,7 +67,15 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
         && !found.as_node().is_ready()
     {
         let since = found.as_node().status().condition("Ready").and_then(changed);
-        let finding = Finding::error(NODE_UNAVAILABLE, format!("its node {node} is not ready"));
+        let mut finding = Finding::error(NODE_UNAVAILABLE, format!("its node {node} is not ready"));
+        let has_data = pod.as_pod().spec().volumes().any(|volume| volume.claim_name().is_some());
+        if let Some(project) = pod.label(quorate_objects::compose::PROJECT_LABEL).filter(|_| has_data) {
+            let namespace = pod.namespace().unwrap_or_default();
+            finding = finding.hint(format!(
+                "it waits for its data there; if that machine is gone, \
+                 `quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
+            ));
+        }
         return Some(finding.since(since, SCHEDULING_GRACE));
     }
     if pod.is_terminating() {

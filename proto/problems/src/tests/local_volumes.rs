@@ -163,7 +163,7 @@ fn fault_of_a_repository_is_a_problem_of_its_claims_or_else_of_the_cluster() {
         for problem in found {
             assert!(problem.cause.ends_with("pack 1a2b is unreadable"), "{problem:?}");
             let hint = problem.hint.unwrap();
-            assert!(hint.contains(&format!("run `quorate volume verify {arguments}`")), "{hint}");
+            assert!(hint.contains(&format!("run `quorate backup verify {arguments}`")), "{hint}");
         }
     }
 }

@@ -227,7 +227,7 @@ fn check_damage(shop: &Shop) {
         &shop.target.join("namespaces/shop"),
         "printf rotten | dd of=\"$(ls -S data/*/* | head -1)\" bs=1 seek=100000 conv=notrunc",
     );
-    shop.run("volume verify").assert_error(1, &["damaged", "volume target reset"]);
+    shop.run("volume verify").assert_error(1, &["damaged", "backup target reset"]);
     wait_for("the problem", WAIT_TIMEOUT, || {
         let problems = shop.run("problems");
         ensure(problems.stdout.contains("BackupDamaged"), problems.to_string())
@@ -238,10 +238,10 @@ fn check_damage(shop: &Shop) {
 fn check_reset(shop: &Shop) {
     let repository = shop.target.join("namespaces/shop");
     fs::rename(&repository, shop.cluster.directory().join("damaged")).unwrap();
-    shop.run("volume backup data").assert_error_hint_optional(1, &["is missing", "volume target reset"]);
+    shop.run("volume backup data").assert_error_hint_optional(1, &["is missing", "backup target reset"]);
     assert!(!repository.exists());
     shell(&shop.target, &format!("RESTIC_PASSWORD='{PASSWORD}' restic --no-cache -r namespaces/shop init"));
-    shop.run("volume backup data").assert_error_hint_optional(1, &["been replaced", "volume target reset"]);
+    shop.run("volume backup data").assert_error_hint_optional(1, &["been replaced", "backup target reset"]);
 
     // The command has reported the node's failure before the leader has cleaned up after it.
     wait_for("the failed backup to end", WAIT_TIMEOUT, || {

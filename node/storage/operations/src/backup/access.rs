@@ -26,7 +26,7 @@ pub(crate) fn describe(error: &RepositoryError) -> String {
     match error {
         RepositoryError::NoRepository { .. } => format!(
             "{error}; a directory target must be mounted on every node, and one that was emptied needs \
-             `quorate volume target reset`"
+             `quorate backup target reset`"
         ),
         _ => error.to_string(),
     }

@@ -429,7 +429,7 @@ impl<'a> Volumes<'a> {
         let freeze = Freeze { volumes: self.names.to_vec(), has_copy, limit: step.freeze_limit(&step.claims())? };
         match step.backups.expired_freezes.recent_error(&freeze, step.host.clock.now()) {
             Some(error) if step.operation.action.is_scheduled() => Err(StepError::Failed(format!(
-                "{error}; the schedule does not try that again for {} hours, but `quorate volume backup` does",
+                "{error}; the schedule does not try that again for {} hours, but `quorate backup now` does",
                 PAUSE.as_secs() / 3600
             ))),
             _ => Ok(freeze),

@@ -42,7 +42,7 @@ const CLEAR_LINE: &str = "\x1b[2K";
 const SIGNAL_NOTICE: &str = "received, cleaning up";
 
 /// The remedy for a repository that is not the recorded one.
-const RESET_HINT: &str = "if that is intended, an administrator runs `quorate volume target reset`";
+const RESET_HINT: &str = "if that is intended, an administrator runs `quorate backup target reset`";
 
 const FULL: [&str; 4] =
     ["no space left on device", "disk quota exceeded", "storage backend has reached", "quotaexceeded"];
@@ -114,7 +114,7 @@ pub enum RepositoryError {
     /// A repository has the master key of another one, whose readers could read it too.
     #[error(
         "the backup repository {location} has the master key of another one, so its keys were copied from there; \
-         move it away, find out which node has done that, and run `quorate volume target reset`"
+         move it away, find out which node has done that, and run `quorate backup target reset`"
     )]
     SharedKey {
         /// The repository.

@@ -43,7 +43,7 @@ use crate::{
 };
 
 pub(super) const NOT_RESTORED: &str = "failed to start the restore";
-const LIST_HINT: &str = "`quorate volume snapshots` lists the backups of the namespace";
+const LIST_HINT: &str = "`quorate backup list -n NAMESPACE` lists its backups";
 
 /// A user's request for a restore.
 #[derive(Debug, Clone, Copy)]
