@@ -57,6 +57,7 @@ mod permissions;
 mod pod_network;
 mod power;
 mod prometheus;
+mod provision;
 mod remote;
 mod restart;
 mod rollout;
