@@ -60,6 +60,8 @@ fn node_repairs_its_rules_settings_devices_and_routes() {
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     (&stream).read_exact(&mut [0]).unwrap();
     assert_echoes(&stream, 1000);
+    // The old connection says nothing about the table, which the next change needs.
+    wait_for("a new connection to the Service", WAIT_TIMEOUT, || client.tcp(service));
 
     for change in [
         "nft flush map ip quorate services",
