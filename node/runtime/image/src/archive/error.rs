@@ -78,6 +78,7 @@ impl From<WriteError> for ArchiveError {
     }
 }
 
+#[cfg(target_os = "linux")]
 impl ArchiveError {
     /// Returns whether an import may succeed after space has been freed.
     #[must_use]
