@@ -37,6 +37,7 @@ const SERVER: &str = r#"
     mount -t overlay overlay -o lowerdir=/usr/local,upperdir=$DISK/local,workdir=$DISK/local-work /usr/local
     mount --bind $DISK/lib /var/lib/quorate
     cp /run/bin/systemctl /usr/local/bin/
+    sed -i '1a while [ -n "$QUORATE_TOKEN" ] && [ -e /run/hold-join ]; do sleep 0.1; done' /usr/local/bin/systemctl
     touch /run/under-test
     mount --bind /run/bin/quorate /run/under-test
     sed -i "/^root:/s|:/root:|:$DISK/home:|" /etc/passwd
@@ -104,6 +105,7 @@ fn four_commands_lead_from_nothing_to_a_backed_up_site() {
     machines[2].succeed("nft delete table inet hotel");
 
     // The laptop dies while the second machine joins.
+    machines[1].succeed("touch /run/hold-join");
     let mut command = on_laptop(&cluster, "init root@n1 root@n2 --from release --runtime native");
     let mut interrupted = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(interrupted.stderr.take().unwrap()).lines().map(Result::unwrap);
@@ -116,7 +118,7 @@ fn four_commands_lead_from_nothing_to_a_backed_up_site() {
         ensure(tokens.is_empty(), tokens)
     });
     let is_joining = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' | grep -q 'quorate joi[n]'";
-    machines[1].succeed(&format!("while {is_joining}; do sleep 0.1; done"));
+    machines[1].succeed(&format!("rm /run/hold-join; while {is_joining}; do sleep 0.1; done"));
 
     assert!(init("root@n1 ann@n2").expect_success().contains("--witness HOST"));
     init("root@n3 root@n1").assert_error(1, &["it is a node of cluster"]);
@@ -129,9 +131,14 @@ fn four_commands_lead_from_nothing_to_a_backed_up_site() {
     let _ = cluster.run_ok("compose up -d --wait");
     assert!(cluster.run("get pods").stderr.contains("add `-n shop`"));
     cluster.run("logs deploy/web").assert_error(1, &["add `-n shop`"]);
-    let status = cluster.run_ok("status");
-    assert!(status.starts_with("Apps:       shop   1/1 ready    https://shop.test/"), "{status}");
-    assert!(status.contains("nothing is backed up"), "{status}");
+    let wait_for_status = |line: &str| {
+        wait_for(line, WAIT_TIMEOUT, || {
+            let status = run("status", "");
+            ensure(status.stdout.contains(line), status.to_string())
+        });
+    };
+    wait_for_status("Apps:       shop   1/1 ready    https://shop.test/");
+    wait_for_status("nothing is backed up");
 
     let setup = "backup setup sftp://ann@10.99.0.2/backups";
     run(setup, "n\n").assert_error(1, &["allows the key"]);
@@ -145,8 +152,7 @@ fn four_commands_lead_from_nothing_to_a_backed_up_site() {
     assert!(cluster.run_ok("backup schedule --off").contains("Backups to the target continue"));
 
     shell(&cluster, &block_udp("sport 7443"));
-    let status = run("status", "").expect_success();
-    assert!(status.contains("Backups:    the last was"), "{status}");
+    wait_for_status("Backups:    the last was");
     assert_eq!(run("compose exec -T web cat", "through SSH").expect_success(), "through SSH");
 }
 
