@@ -124,7 +124,11 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
     let out = &mut *session.console.out;
     let loss = loss.as_ref().map(|loss| loss.message.clone());
     if let Some(summary) = summary {
-        print_lines("Apps:", &summary.applications, out)?;
+        let mut applications = summary.applications.clone();
+        if overview.leader.is_none() && !applications.is_empty() {
+            applications.push("(last known state: the cluster has no leader)".to_owned());
+        }
+        print_lines("Apps:", &applications, out)?;
         print_lines("Health:", listed.as_ref().ok().map(describe_health).as_slice(), out)?;
         print_problems(listed, &overview, out)?;
         print_lines("Backups:", &summary.backups, out)?;
@@ -212,6 +216,7 @@ fn print_lines(label: &str, lines: &[String], out: &mut dyn Write) -> io::Result
 
 fn describe_health(list: &ProblemList) -> String {
     match list.problems.len() + list.omitted {
+        0 if !list.unchecked.is_empty() => format!("not all was checked: {}", list.unchecked.join("; ")),
         0 => "no problems found".to_owned(),
         1 => "1 problem; `quorate problems` says what to do".to_owned(),
         count => format!("{count} problems; `quorate problems` says what to do"),

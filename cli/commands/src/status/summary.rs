@@ -1,4 +1,4 @@
-//! What a user has in the cluster: applications, backups and free space.
+//! The summary of `quorate status`: applications, backups and free space.
 //!
 //! A part that the user may not read is left out. One that fails or is late says so, and delays no other.
 

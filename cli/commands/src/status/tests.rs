@@ -70,6 +70,13 @@ fn problems_response(list: &ProblemList) -> Result<Vec<Response>, ApiError> {
     Ok(vec![Response::Problems(Document(serde_json::to_vec(list).unwrap().into()))])
 }
 
+#[test]
+fn health_is_not_reported_for_what_was_not_checked() {
+    assert_eq!(super::describe_health(&ProblemList::default()), "no problems found");
+    let partial = ProblemList { unchecked: vec!["the volumes".to_owned()], ..ProblemList::default() };
+    assert_eq!(super::describe_health(&partial), "not all was checked: the volumes");
+}
+
 pub(crate) fn no_problems() -> Result<Vec<Response>, ApiError> {
     problems_response(&ProblemList::default())
 }

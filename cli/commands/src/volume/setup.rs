@@ -88,7 +88,8 @@ async fn set_target(
     let lacks_ssh_files = given.location.starts_with("sftp:")
         && (given.credentials.ssh_key_file.is_none() || given.credentials.ssh_known_hosts_file.is_none());
     let has_password = given.credentials.password_file.is_some();
-    if has_password && !lacks_ssh_files || credentials::named_file(given)?.is_some() {
+    let has_all_credentials = has_password && !lacks_ssh_files;
+    if has_all_credentials || credentials::named_file(given)?.is_some() {
         let recovery = credentials::read(given, true)?;
         let status = target::set(session, &recovery).await?;
         return match files.finish(&recovery) {
@@ -114,10 +115,17 @@ async fn set_target(
     let known = saved.or_else(|| pending.clone().filter(|pending| pending.is_at(&given.location)));
     let keeps_password = current.is_some() && known.is_none() && !has_password;
     let note = "The password stays the same. Keep the recovery file that was written with it.";
-    if let Some(current) =
-        current.filter(|_| keeps_password && lacks_ssh_files && given.credentials.ssh_key_file.is_none())
-    {
-        // Another user has set it up, and the cluster has a key.
+    // Another user has set it up. The cluster has a key, which this machine lacks.
+    let keeps_key = keeps_password && lacks_ssh_files && given.credentials.ssh_key_file.is_none();
+    if let Some(current) = current.filter(|_| keeps_key) {
+        if given.credentials.ssh_known_hosts_file.is_some() {
+            let hint = "add --ssh-key-file, or name the recovery file in place of the location";
+            return Err(CliError::usage(
+                "failed to replace the host keys",
+                "the target's private key is unknown here",
+                hint,
+            ));
+        }
         return Ok((current, note.to_owned()));
     }
     let pending_password = pending.map(|pending| pending.credentials.password);
@@ -131,7 +139,9 @@ async fn set_target(
         return Ok((target::set(session, &recovery).await?, note.to_owned()));
     }
     // A pending password may be in use, so no other replaces it.
-    if is_generated || has_new_key && pending_password.is_none_or(|pending| pending == recovery.credentials.password) {
+    let keeps_pending_password = pending_password.is_none_or(|pending| pending == recovery.credentials.password);
+    let saves_new_key = has_new_key && keeps_pending_password;
+    if is_generated || saves_new_key {
         files.begin(&recovery)?;
     }
     let status = target::set(session, &recovery).await.map_err(|error| match error.hint {

@@ -172,12 +172,13 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
     if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return Ok(());
     }
-    // The node may have lost a layer since, or another node may get the upload. The whole image always works.
-    if let Err(error) = Box::pin(load_missing_layers(session, name)).await {
-        writeln!(session.console.err, "note: failed to send only the new layers of {name}: {}", error.cause())?;
-    }
+    let partial = Box::pin(load_missing_layers(session, name)).await;
     if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return Ok(());
+    }
+    // The node may have lost a layer since, or another node may have got the upload. The whole image needs neither.
+    if let Err(error) = partial {
+        writeln!(session.console.err, "note: failed to send only the new layers of {name}: {}", error.cause())?;
     }
     let mut save = start(docker().args(["save", "--", name]).stdout(Stdio::piped()))?;
     let mut archive = save.stdout.take().ok_or_else(|| docker_error("`docker save` has no output".to_owned()))?;

@@ -69,7 +69,7 @@ pub(super) async fn poll(run: &mut Run<'_>, repository: &Repository, sandbox: &d
 /// A commit that the branch has.
 struct Fetched {
     commit: String,
-    /// Why its files are not in the checkout, or must not be used.
+    /// The reason for refusing it, such as its size or its signature.
     refusal: Option<String>,
 }
 

@@ -47,11 +47,11 @@ impl Log {
     }
 }
 
-/// What the steps of a run share.
+/// The state that the steps of a run share.
 pub(super) struct Run<'a> {
     pub(super) session: Session<'a>,
     pub(super) tracker: Tracker,
-    /// What the run has decrypted.
+    /// The decrypted files and values.
     pub(super) secrets: Secrets,
 }
 

@@ -19,7 +19,7 @@ use quorate_proto::error::{ApiError, Reason};
 /// The length from which a value is removed from messages. Shorter ones, such as `true`, are part of any text.
 const MIN_REDACTED_LEN: usize = 6;
 
-/// What has been decrypted.
+/// The decrypted files and values of a checkout.
 #[derive(Default)]
 pub(super) struct Secrets {
     /// The plain files.

@@ -149,8 +149,8 @@ async fn set_up(
     let progress = Progress::spinner("Installing");
     let installations = machines.iter_mut().zip(&checked).map(async |(machine, checked)| {
         // A node changes its version only through `quorate upgrade`.
-        if let Some(package) = machine.package.clone().filter(|_| checked.report.node.is_none() || !machine.has_program)
-        {
+        let may_install = checked.report.node.is_none() || !machine.has_program;
+        if let Some(package) = machine.package.clone().filter(|_| may_install) {
             log.line(machine, &format!("installing {package}"))?;
             Box::pin(machine.install()).await?;
         }
@@ -165,13 +165,19 @@ async fn set_up(
         let advertised = plan::addresses_to_advertise(own, &checked);
         let outcome = match &own.report.node {
             Some(node) if node.is_running => "is already running",
-            // This keeps a node that exists.
-            node if node.is_some() || saved.is_none() => {
-                machine.quorate(&flags.for_init(&advertised, node.is_none())).await?;
-                if node.is_some() { "has started" } else { "has created the cluster" }
+            Some(_) => {
+                // `init` keeps a node that exists.
+                machine.quorate(&flags.for_init(&advertised, false)).await?;
+                "has started"
             }
-            _ => {
-                if !Box::pin(machine.join(&machines[0], &flags.for_join(&advertised, machine.is_witness))).await? {
+            None if machine.host == machines[0].host => {
+                machine.quorate(&flags.for_init(&advertised, true)).await?;
+                "has created the cluster"
+            }
+            None => {
+                let arguments = flags.for_join(&advertised, machine.is_witness);
+                let is_token_revoked = Box::pin(machine.join(&machines[0], &arguments)).await?;
+                if !is_token_revoked {
                     log.line(&machines[0], "warning: a join token was not revoked; see `quorate token list`")?;
                 }
                 if machine.is_witness { "has joined as a witness" } else { "has joined" }

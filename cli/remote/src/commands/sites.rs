@@ -5,7 +5,8 @@
 use futures_util::future::join_all;
 use quorate_args::StatusOutput;
 use quorate_client::{
-    client::{Client, unexpected},
+    administration,
+    client::Client,
     config::{Config, Context},
     error::CliError,
     output::{self, Console},
@@ -22,14 +23,13 @@ use quorate_proto::{
     error::ApiError,
     kv::query::ReadConsistency,
     rpc::{
-        OutputFormat, Request, Response, Selection,
-        cluster_status::ClusterHealth,
+        OutputFormat, Selection,
         volume::{TargetStatus, VolumeRequest},
     },
 };
 use serde::Serialize;
 
-/// What one site has answered. A value that it has not given is `None`.
+/// The status of one site. Unknown values are `None`.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Site {
@@ -41,7 +41,7 @@ struct Site {
     has_backup_target: Option<bool>,
     /// A Unix timestamp.
     last_backup: Option<i64>,
-    /// Why a value is missing.
+    /// The first error of its requests.
     error: Option<String>,
 }
 
@@ -71,7 +71,7 @@ async fn ask(name: &str, client: Result<Client, ApiError>) -> Site {
         Err(error) => return Site { error: Some(error.because), ..site },
     };
     // Requests take turns to connect, so each further one would wait for an offline site again.
-    match overview(&client).await {
+    match administration::health(&client).await {
         Ok(health) => {
             let workers = health.workers.map_or((0, 0), |workers| (workers.ready, workers.total));
             let ready = health.members.iter().filter(|member| member.ready.as_deref() == Some("True"));
@@ -101,14 +101,6 @@ async fn ask(name: &str, client: Result<Client, ApiError>) -> Site {
     site.has_backup_target = target.as_ref().map(Option::is_some);
     site.last_backup = target.flatten().and_then(|target| target.last_site_backup);
     site
-}
-
-async fn overview(client: &Client) -> Result<ClusterHealth, ApiError> {
-    let request = Request::Overview { forwarded: false };
-    match client.request(request.clone()).await? {
-        Response::Overview(document) => output::decode_json(&document),
-        response => Err(unexpected(&request, &response)),
-    }
 }
 
 fn row(site: &Site, now: Timestamp) -> Vec<String> {

@@ -47,7 +47,13 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) ->
         arguments.cluster = session.named_namespace.is_none();
         return of_target(session, arguments).await;
     }
-    let (every, keep, off) = (arguments.flags.every, arguments.flags.keep.map(|keep| keep as usize), arguments.off);
+    let ScheduleArgs { flags: ScheduleFlags { every, keep, .. }, off, .. } = arguments;
+    let keep = keep.map(|keep| keep as usize);
+    if stored.is_some() && session.named_namespace.is_some() {
+        let warning =
+            "-n has no effect on the schedule of backup files; `quorate volume schedule` has that of a namespace";
+        session.warn(&[warning.to_owned()])?;
+    }
     let current = stored.as_ref().map(Schedule::parse);
     let schedule = if off {
         if stored.is_some() {

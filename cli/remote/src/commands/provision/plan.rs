@@ -1,4 +1,4 @@
-//! What the machines report, and whether they can be one cluster (pure).
+//! The reports of the machines, and the check that they can be one cluster (pure).
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -25,9 +25,9 @@ pub struct Report {
     pub addresses: Vec<SocketAddr>,
     /// Its node, if it has one.
     pub node: Option<NodeReport>,
-    /// What keeps it from becoming a node.
+    /// The failed checks of `quorate doctor`.
     pub failures: Vec<Finding>,
-    /// What its user should know.
+    /// Its warnings.
     pub warnings: Vec<Finding>,
 }
 
@@ -47,7 +47,7 @@ pub struct NodeReport {
 /// A finding of `quorate doctor`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Finding {
-    /// What is wrong.
+    /// The description of the fault.
     pub message: String,
     /// Its remedy.
     pub fix: String,
