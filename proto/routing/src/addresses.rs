@@ -163,6 +163,12 @@ pub fn check_backend_address(
     services.into_iter().try_for_each(|service| check_service(user, service, snapshot))
 }
 
+/// Returns whether an address is local, or belongs to a node or to one of the cluster's ranges.
+#[must_use]
+pub fn is_in_cluster(address: IpAddr, snapshot: &Snapshot) -> bool {
+    !matches!(classify(address, snapshot), AddressClass::Outside)
+}
+
 /// Checks that the namespace `user` may use a Service as a backend.
 pub(crate) fn check_service(user: &str, service: &Object, snapshot: &Snapshot) -> Result<(), BackendAccessError> {
     let namespace = service.namespace().unwrap_or_default();

@@ -120,8 +120,18 @@ fn wildcards_and_delegated_hosts_are_validated_through_dns() {
     secret["stringData"]["bank.eu.shop.test"] = json!(servers.dns_entry().replace('*', "bank"));
     cluster.apply("n1", "dns", &secret.to_string());
 
-    request_certificate(&cluster, "shop", &["shop.test", "*.shop.test", "delegated.shop.test"]);
-    expect_certificate(&cluster, &servers, "shop", &["shop.test", "www.shop.test", "delegated.shop.test"]);
+    request_certificate(&cluster, "shop", &["shop.test", "*.shop.test", "www.shop.test", "a.delegated.shop.test"]);
+    expect_certificate(
+        &cluster,
+        &servers,
+        "shop",
+        &["shop.test", "www.shop.test", "delegated.shop.test", "a.delegated.shop.test"],
+    );
+    // Let's Encrypt refuses an order with a host that its wildcard covers. Pebble would issue both names.
+    let chain = fs::read_to_string(cluster.directory().join("chain.crt")).unwrap();
+    let leaf: String = chain.lines().skip(1).take_while(|line| !line.starts_with('-')).collect();
+    let leaf = String::from_utf8_lossy(&BASE64.decode(leaf.as_bytes()).unwrap()).into_owned();
+    assert!(leaf.contains("*.shop.test") && !leaf.contains("www.shop.test"), "{chain}");
     let zone = servers.zone_contents();
     assert!(zone.contains("SOA") && !zone.contains("TXT"), "{zone}");
     let expiry = r#"quorate_ingress_certificate_expiration_timestamp_seconds{namespace="default",secret="shop-tls"}"#;

@@ -4,14 +4,17 @@
 //! connects only to addresses that have passed the policy for registries.
 
 use std::{
-    env, io,
+    io,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
 use data_encoding::BASE64;
 use nix::sys::statvfs::statvfs;
-use quorate_http::dial::{self, AddressPolicy};
+use quorate_http::{
+    dial::{self, AddressPolicy},
+    proxy_environment::{self, ProxyEnvironment, Target},
+};
 use quorate_objects::{diagnosis::enumerate, source::Repository};
 use quorate_process::{Program, ProgramError, is_installed, one_line};
 use quorate_proto::address_scope::{LoopbackAccess, check_destination};
@@ -28,10 +31,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Maximum size of a line of Git's output, in bytes.
 const MAX_LINE: usize = 4096;
-
-/// The variables that name a proxy, and its exemptions.
-const PROXIES: [&str; 2] = ["HTTPS_PROXY", "https_proxy"];
-const EXEMPTIONS: [&str; 2] = ["NO_PROXY", "no_proxy"];
 
 const SETTINGS: [(&str, &str); 8] = [
     ("protocol.allow", "never"),
@@ -174,11 +173,10 @@ impl<'a> Remote<'a> {
     }
 
     fn git(&self) -> Program {
-        let proxies = PROXIES.into_iter().chain(EXEMPTIONS).filter_map(|name| Some((name, env::var_os(name)?)));
         let mut git = self
             .program("git")
             .max_output(MAX_LINE)
-            .envs(proxies)
+            .envs(proxy_environment::inherited())
             .envs([("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_TERMINAL_PROMPT", "0")])
             .env("GIT_DIR", self.sandbox.scratch().join("repository"))
             .env("GIT_CONFIG_COUNT", self.settings.len().to_string());
@@ -228,8 +226,9 @@ async fn resolve(address: &Address) -> Result<Vec<IpAddr>, GitError> {
         check_destination(target.ip(), LoopbackAccess::ForRegistries)
             .map_err(|denial| io::Error::new(io::ErrorKind::PermissionDenied, denial))
     };
+    let target = Target { host: &address.host, port: address.port, is_tls: true };
     let has_proxy =
-        address.transport == Transport::Https && PROXIES.into_iter().any(|name| env::var_os(name).is_some());
+        address.transport == Transport::Https && ProxyEnvironment::from_process().configured(target).is_some();
     match dial::resolve(&address.host, address.port, AddressPolicy::Checked(&check)).await {
         Ok(targets) => Ok(targets.iter().map(SocketAddr::ip).collect()),
         Err(error) if has_proxy && error.kind() != io::ErrorKind::PermissionDenied => Ok(Vec::new()),

@@ -5,10 +5,10 @@ use std::{io, pin::Pin, sync::Arc};
 use async_trait::async_trait;
 use quorate_apiserver::{Connection, Destination, Security, oidc::Dialer, tolerate_missing_close};
 use quorate_host::clock::SystemClock;
-use quorate_http::dial::{self, AddressPolicy};
+use quorate_http::proxy_environment::{ProxyEnvironment, Target};
 use quorate_mesh::connect_outbound;
 
-/// Connects from this machine, with its resolver.
+/// Connects from this machine, with its resolver and its proxy.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HostDialer;
 
@@ -18,7 +18,8 @@ impl Dialer for HostDialer {
         let Security::Verified(bundle) = &destination.security else {
             return Err(io::Error::other("a connection to the identity provider requires verified TLS"));
         };
-        let stream = dial::connect(&destination.host, destination.port, AddressPolicy::Any).await?;
+        let target = Target { host: &destination.host, port: destination.port, is_tls: true };
+        let stream = ProxyEnvironment::from_process().connect(target, &|_| false).await?;
         stream.set_nodelay(true)?;
         let (name, clock) = (destination.server_name.clone(), Arc::new(SystemClock::start()));
         Ok(tolerate_missing_close(connect_outbound(stream, name, Some(&bundle[..]), None, clock).await?))

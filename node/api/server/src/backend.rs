@@ -33,6 +33,7 @@ use quorate_proto::{
         problem::Problem,
     },
 };
+use url::Url;
 
 pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 pub use self::destination::{Connection, Destination, Security, tolerate_missing_close};
@@ -262,11 +263,20 @@ pub trait ClusterBackend: Send + Sync + 'static {
         forwarded: bool,
     ) -> Result<BoxStream<'static, Result<ImageResponse, ApiError>>, ApiError>;
 
-    /// Connects to a webhook, an aggregated API server or a pod.
+    /// Connects to a webhook, an aggregated API server or a pod. TLS to an outside server is tunnelled
+    /// through the machine's proxy.
     ///
     /// # Errors
     /// Fails if the server is unreachable, or its certificate is not trusted.
     async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>>;
+
+    /// Returns the proxy that takes the plain HTTP requests for an administrator's URL, if any.
+    ///
+    /// # Errors
+    /// Fails if the proxy's URL is invalid.
+    async fn http_proxy(&self, _url: &Url) -> io::Result<Option<Url>> {
+        Ok(None)
+    }
 
     /// Records a node's heartbeat. Only the leader holds heartbeats, in memory.
     ///

@@ -5,7 +5,7 @@
 //!
 //! Invariant: no error contains any part of the receiver's URL or token.
 
-use std::time::Duration;
+use std::{io, pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -15,13 +15,13 @@ use hyper::{
     Method, Request, StatusCode,
     header::{AUTHORIZATION, HOST, RETRY_AFTER, USER_AGENT},
 };
-use quorate_http::http1;
+use quorate_http::{forward_proxy, http1};
 use quorate_proto::error::chain;
 use thiserror::Error;
 use url::{Position, Url};
 
 use crate::{
-    backend::{ClusterBackend, Destination, Security},
+    backend::{ClusterBackend, Connection, Destination, Security},
     notification_settings::{Receiver, ReceiverError, has_user_info},
     percent_encoding::percent_decode,
 };
@@ -83,13 +83,18 @@ pub fn deliver<'a>(
 
 async fn exchange(backend: &dyn ClusterBackend, receiver: &Receiver, payload: Payload) -> Result<(), DeliveryError> {
     let url = receiver.parsed_url()?;
-    let request = request(receiver, &url, payload)?;
+    let mut request = request(receiver, &url, payload)?;
     let destination = destination(receiver, &url);
     // A certificate error names the host, which is the secret part of some services' URLs.
-    let connection = backend
-        .dial(&destination)
-        .await
-        .map_err(|error| DeliveryError::Connect(without_host(&chain(&error), &destination.host)))?;
+    let failed = |error: io::Error| DeliveryError::Connect(without_host(&chain(&error), &destination.host));
+    let proxy = if url.scheme() == "http" { backend.http_proxy(&url).await.map_err(failed)? } else { None };
+    let connection: Pin<Box<dyn Connection>> = match proxy {
+        Some(proxy) => {
+            forward_proxy::to_absolute_form(&mut request, &proxy)?;
+            Box::pin(forward_proxy::connect(&proxy).await.map_err(|error| failed(error.into()))?)
+        }
+        None => backend.dial(&destination).await.map_err(failed)?,
+    };
     let response = http1::send(connection, request).await.map_err(|error| DeliveryError::Exchange(chain(&error)))?;
     let status = response.status();
     if status.is_success() {

@@ -14,6 +14,7 @@ use futures_util::{
 };
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _, VolumeBackend};
+use quorate_http::{Url, proxy_environment::ProxyEnvironment};
 use quorate_objects::{identity::token::TokenKey, node_fault::NodeFault, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, StreamHeader};
 use quorate_proto::{
@@ -365,6 +366,10 @@ impl ClusterBackend for NodeClusterBackend {
 
     async fn dial(&self, destination: &Destination) -> io::Result<Pin<Box<dyn Connection>>> {
         self.connect(destination).await
+    }
+
+    async fn http_proxy(&self, url: &Url) -> io::Result<Option<Url>> {
+        Ok(ProxyEnvironment::from_process().select(url.into(), &|address| self.is_in_cluster(address)).await?)
     }
 
     async fn heartbeat(&self, node: NodeId, _incarnation: u64) -> Result<(), ApiError> {

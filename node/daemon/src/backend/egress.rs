@@ -10,10 +10,14 @@ use std::{
 };
 
 use quorate_apiserver::{Connection, Destination, Security, tolerate_missing_close};
-use quorate_http::dial::{self, AddressPolicy};
+use quorate_http::{
+    dial::{self, AddressPolicy},
+    proxy_environment::{IsInCluster, ProxyEnvironment, Target},
+};
 use quorate_mesh::{Credentials, connect_outbound};
 use quorate_objects::identity::FRONT_PROXY_NAME;
 use quorate_proto::address_scope::{LoopbackAccess, check_destination};
+use quorate_routing::addresses;
 use tokio::net::TcpStream;
 
 use super::cluster::NodeClusterBackend;
@@ -30,7 +34,7 @@ impl NodeClusterBackend {
                 return Err(io::Error::new(io::ErrorKind::HostUnreachable, because));
             }
         }
-        let stream = open_socket(destination).await?;
+        let stream = open_socket(destination, &|address| self.is_in_cluster(address)).await?;
         stream.set_nodelay(true)?;
         let (bundle, client) = match &destination.security {
             Security::None => return Ok(Box::pin(stream)),
@@ -42,19 +46,30 @@ impl NodeClusterBackend {
         Ok(tolerate_missing_close(connect_outbound(stream, name, bundle, client, clock).await?))
     }
 
+    pub(super) fn is_in_cluster(&self, address: IpAddr) -> bool {
+        addresses::is_in_cluster(address, &self.snapshots.borrow())
+    }
+
     fn front_proxy_credentials(&self) -> io::Result<Credentials> {
         let authority = self.sealer.authority(&self.snapshots.borrow()).map_err(io::Error::other)?;
         authority.issue_front_proxy(FRONT_PROXY_NAME, self.clock.wall(), &*self.random).map_err(io::Error::other)
     }
 }
 
-async fn open_socket(destination: &Destination) -> io::Result<TcpStream> {
+async fn open_socket(destination: &Destination, is_in_cluster: IsInCluster<'_>) -> io::Result<TcpStream> {
+    let target =
+        Target { host: &destination.host, port: destination.port, is_tls: destination.security != Security::None };
+    // Plain HTTP is not tunnelled: its sender asks for `http_proxy`, and addresses the request to that.
+    let proxies = if target.is_tls { ProxyEnvironment::from_process() } else { ProxyEnvironment::default() };
+    if !destination.is_chosen_by_tenant {
+        return proxies.connect(target, is_in_cluster).await;
+    }
     let check = |address: SocketAddr| {
         let checked = check_destination(address.ip(), LoopbackAccess::Denied);
         checked.map_err(|denial| io::Error::new(io::ErrorKind::PermissionDenied, denial))
     };
-    let policy = if destination.is_chosen_by_tenant { AddressPolicy::Checked(&check) } else { AddressPolicy::Any };
-    dial::connect(&destination.host, destination.port, policy).await
+    let allowed = dial::resolve(target.host, target.port, AddressPolicy::Checked(&check)).await?;
+    proxies.connect_checked(target, &allowed, is_in_cluster).await
 }
 
 /// Returns whether a host is the address of a pod or a Service, other than one on loopback.
@@ -87,9 +102,13 @@ mod tests {
                 security: Security::None,
                 is_chosen_by_tenant: false,
             };
-            open_socket(&destination).await.unwrap();
+            open_socket(&destination, &|_| false).await.unwrap();
             destination.is_chosen_by_tenant = true;
-            assert_eq!(open_socket(&destination).await.unwrap_err().kind(), io::ErrorKind::PermissionDenied, "{host}");
+            assert_eq!(
+                open_socket(&destination, &|_| false).await.unwrap_err().kind(),
+                io::ErrorKind::PermissionDenied,
+                "{host}"
+            );
         }
     }
 

@@ -1,7 +1,6 @@
 //! One run of a source: its socket, its process, and the report of a failure that the process cannot make itself.
 
 use std::{
-    env,
     fs::{self, Permissions},
     io,
     os::unix::fs::PermissionsExt as _,
@@ -10,6 +9,7 @@ use std::{
 
 use futures_util::StreamExt as _;
 use quorate_apiserver::{Caller, ObjectStore as _};
+use quorate_http::proxy_environment;
 use quorate_launcher::process::OWN_EXECUTABLE;
 use quorate_objects::{
     kinds::CONFIGMAPS,
@@ -29,9 +29,6 @@ use crate::server::{Services, delegated};
 
 /// The hidden command that performs a [`Job`].
 const COMMAND: &str = "run-source";
-
-/// The only variables that a run inherits.
-const PROXY_VARIABLES: [&str; 4] = ["HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"];
 
 /// A run has its own limits on silence. This total frees its place from a server that never finishes.
 const RUN_LIMIT: Duration = Duration::from_hours(12);
@@ -63,7 +60,7 @@ async fn run_process(services: &Services, grant: &Grant, settings: Settings) -> 
 
     let Delegation { namespace, source, .. } = grant.delegation.clone();
     let job = serde_json::to_string(&Job { namespace, name: source, settings, socket })?;
-    let proxies = PROXY_VARIABLES.into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+    let proxies = proxy_environment::inherited();
     let program = Program::new(OWN_EXECUTABLE).arg0("quorate").arg(COMMAND).isolate_env().envs(proxies);
     tokio::select! {
         error = delegated::serve(listener, services, grant) => Err(error),

@@ -36,7 +36,7 @@ pub use self::{
     dns::DnsError,
     dns_settings::{DnsDomain, DnsSettings, DnsSettingsError, EntryError},
     external_account::{ExternalAccount, ExternalAccountError},
-    forward_proxy::{ProxyError, ProxySettings},
+    forward_proxy::ProxySettings,
     http::{Client, Connector, HttpError},
     name_server::NameServerError,
 };

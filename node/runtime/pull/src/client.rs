@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, TryStreamExt as _, future::select_ok};
 use http_body_util::Full;
 use hyper::{
     HeaderMap, Method, Request, StatusCode,
-    header::{AUTHORIZATION, AsHeaderName, HOST, HeaderValue, LOCATION, PROXY_AUTHORIZATION, USER_AGENT},
+    header::{AUTHORIZATION, AsHeaderName, HOST, HeaderValue, LOCATION, USER_AGENT},
 };
 use quorate_http::{
     Stream,
@@ -140,6 +140,7 @@ impl Client {
             return Err(RequestError::InvalidUrl);
         }
         let proxy = self.proxies.select(&call.url);
+        let proxy = proxy.as_ref();
         let request = build_request(call, proxy)?;
 
         let connected = timeout(self.timeouts.connect, self.connect(call, proxy)).await;
@@ -215,23 +216,19 @@ fn port(url: &Url) -> u16 {
 fn build_request(call: &Call, proxy: Option<&Url>) -> Result<Request<Full<Bytes>>, RequestError> {
     let authority = &call.url[Position::BeforeHost..Position::AfterPort];
     let path = &call.url[Position::BeforePath..Position::AfterQuery];
-    let mut request = Request::builder().method(&call.method).header(HOST, authority).header(USER_AGENT, PRODUCT);
-    match proxy.filter(|_| call.url.scheme() == "http") {
-        Some(proxy) => {
-            request = request.uri(format!("http://{authority}{path}"));
-            if let Some(authorization) = forward_proxy::authorization(proxy) {
-                request = request.header(PROXY_AUTHORIZATION, authorization);
-            }
-        }
-        None => request = request.uri(path),
-    }
+    let mut request =
+        Request::builder().method(&call.method).uri(path).header(HOST, authority).header(USER_AGENT, PRODUCT);
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
     if let Some(credential) = call.credentials.iter().find(|credential| credential.origin == call.url.origin()) {
         request = request.header(AUTHORIZATION, &credential.header);
     }
-    request.body(Full::default()).map_err(|_| RequestError::InvalidUrl)
+    let mut request = request.body(Full::default()).map_err(|_| RequestError::InvalidUrl)?;
+    if let Some(proxy) = proxy.filter(|_| call.url.scheme() == "http") {
+        forward_proxy::to_absolute_form(&mut request, proxy).map_err(|_| RequestError::InvalidUrl)?;
+    }
+    Ok(request)
 }
 
 /// Returns the first connection that succeeds. The attempts overlap, so that an address family

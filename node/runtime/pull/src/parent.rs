@@ -3,6 +3,7 @@
 use std::{env, io, path::Path, process::Stdio, time::Duration};
 
 use futures_util::future::BoxFuture;
+use quorate_http::proxy_environment;
 use quorate_process::Program;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
@@ -13,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     excerpt::excerpt,
     protocol::{Cause, Failure, Progress, Report, Request},
-    proxy,
 };
 
 /// The hidden command that calls [`crate::serve`].
@@ -55,7 +55,7 @@ pub fn run<'a>(
 
 fn start(program: &Path) -> io::Result<Child> {
     let mut command = Program::new(program).arg0("quorate").arg(COMMAND).isolate_env();
-    for name in proxy::VARIABLES.as_flattened().iter().chain(&CERTIFICATE_VARIABLES) {
+    for name in proxy_environment::VARIABLES.as_flattened().iter().chain(&CERTIFICATE_VARIABLES) {
         command = command.envs(env::var_os(name).map(|value| (name, value)));
     }
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).share_process_group().spawn()

@@ -3,7 +3,7 @@
 //! Invariant: a login is sent only to the session's server and to the token server that it names. Of a
 //! response, an error quotes only the message of a registry's error document.
 
-use std::{env, time::Duration};
+use std::time::Duration;
 
 use data_encoding::{BASE64, HEXLOWER};
 use hyper::{
@@ -11,6 +11,7 @@ use hyper::{
     header::{ACCEPT, DATE, HeaderName, HeaderValue, RANGE, RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use parking_lot::Mutex;
+use quorate_http::proxy_environment::ProxyEnvironment;
 use quorate_image::{digest::Digest, manifest::MEDIA_TYPES};
 use quorate_proto::rpc::image::ImageName;
 use ring::digest::SHA512;
@@ -343,6 +344,6 @@ fn build_client(request: &Request, endpoint: &Endpoint, transport: Transport) ->
         // The token server and the targets of redirects can still use HTTPS.
         Transport::Http => Connector::verifying(Vec::new())?,
     };
-    let proxies = Proxies::read(|name| env::var(name).ok())?;
+    let proxies = Proxies::new(ProxyEnvironment::from_process())?;
     Ok(Client::new(tls, proxies, request.timeouts, endpoint.is_unrestricted))
 }

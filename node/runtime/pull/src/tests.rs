@@ -63,7 +63,7 @@ impl Node {
     /// Writes the program. `prefix` is a command that runs the rest of its line, such as `env A=1`.
     fn set_prefix(&self, prefix: &str) {
         let binary = env::current_exe().unwrap().display().to_string();
-        let unset = crate::proxy::VARIABLES.as_flattened().join(" ");
+        let unset = quorate_http::proxy_environment::VARIABLES.as_flattened().join(" ");
         // The test harness prints to the standard output, so the reports take another descriptor.
         let command = format!("exec {prefix} '{binary}' --ignored --exact tests::pull_process 3>&1 >/dev/null");
         fs::write(self.path("program"), format!("#!/bin/sh\nunset {unset}\n{command}\n")).unwrap();

@@ -1,18 +1,52 @@
 //! Forward proxies: their URLs, the exemptions in `NO_PROXY`, and the CONNECT tunnel.
 //!
-//! Invariant: no error quotes a proxy's URL, which can hold a password.
+//! Invariant: no error quotes a proxy's URL, which can hold a password, or the target, which is the
+//! secret part of some webhooks.
 
 use std::{io, net::IpAddr};
 
 use data_encoding::BASE64;
+use hyper::{
+    Request, Uri,
+    header::{HOST, HeaderValue, PROXY_AUTHORIZATION},
+};
 use ipnet::IpNet;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use thiserror::Error;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 use url::{Url, form_urlencoded};
 
 use crate::Stream;
 
 /// Maximum size of the proxy's response in bytes.
 const MAX_RESPONSE: usize = 16 << 10;
+
+/// The reason why a proxy cannot be used.
+#[derive(Debug, Error)]
+pub enum ProxyError {
+    /// The named variable or setting is malformed, or has another protocol.
+    #[error("the proxy in `{0}` must have the form http://HOST:PORT; correct it, or add the host to `NO_PROXY`")]
+    InvalidUrl(&'static str),
+    /// The proxy is unreachable or does not speak HTTP.
+    #[error("the connection to the proxy {0} failed")]
+    Connection(String, #[source] io::Error),
+    /// The proxy returned an error.
+    #[error("the proxy {proxy} refused a tunnel with status {status}; allow the host there, or add it to `NO_PROXY`")]
+    Refused {
+        /// The proxy's host and port.
+        proxy: String,
+        /// The HTTP status code.
+        status: u16,
+    },
+}
+
+impl From<ProxyError> for io::Error {
+    fn from(error: ProxyError) -> Self {
+        Self::other(error)
+    }
+}
 
 /// Parses the URL of a proxy. Without a scheme, it is one for plain HTTP.
 #[must_use]
@@ -24,8 +58,7 @@ pub fn parse_url(text: &str) -> Option<Url> {
 
 /// Returns whether the value of `NO_PROXY` covers a host name, or an address without brackets. An
 /// entry with a port applies only if that is `port`.
-#[must_use]
-pub fn is_exempt(exemptions: &str, host: &str, port: Option<u16>) -> bool {
+pub(crate) fn is_exempt(exemptions: &str, host: &str, port: Option<u16>) -> bool {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let own_port = port.map(|port| format!(":{port}"));
     exemptions.to_ascii_lowercase().split([',', ' ']).any(|entry| {
@@ -45,14 +78,54 @@ fn covers(entry: &str, host: &str) -> bool {
 }
 
 /// Returns the value of `Proxy-Authorization`, if the proxy's URL has a user.
-#[must_use]
-pub fn authorization(proxy: &Url) -> Option<String> {
+fn authorization(proxy: &Url) -> Option<String> {
     if proxy.username().is_empty() {
         return None;
     }
     let user = percent_decode(proxy.username());
     let password = percent_decode(proxy.password().unwrap_or_default());
     Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes())))
+}
+
+/// Addresses a plain HTTP request to a proxy (RFC 9112, section 3.2.2). Proxies usually allow tunnels
+/// only to port 443.
+///
+/// # Errors
+/// Fails if the request has no valid `Host` header.
+pub fn to_absolute_form<B>(request: &mut Request<B>, proxy: &Url) -> Result<(), hyper::http::Error> {
+    let host = request.headers().get(HOST).map_or(&[][..], HeaderValue::as_bytes);
+    let uri = Uri::builder().scheme("http").authority(host).path_and_query(request.uri().to_string()).build()?;
+    *request.uri_mut() = uri;
+    if let Some(authorization) = authorization(proxy) {
+        request.headers_mut().insert(PROXY_AUTHORIZATION, authorization.try_into()?);
+    }
+    Ok(())
+}
+
+/// Connects to a proxy with the scheme `http`.
+///
+/// # Errors
+/// Fails with an error that names the proxy.
+pub async fn connect(proxy: &Url) -> Result<TcpStream, ProxyError> {
+    TcpStream::connect(address(proxy)).await.map_err(|source| ProxyError::Connection(address(proxy), source))
+}
+
+/// Connects to a host name, or an address without brackets, through a proxy with the scheme `http`.
+///
+/// # Errors
+/// Fails if the proxy is unreachable or refuses.
+pub async fn open_tunnel(proxy: &Url, host: &str, port: u16) -> Result<TcpStream, ProxyError> {
+    let target = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+    let mut stream = connect(proxy).await?;
+    match request_tunnel(&mut stream, proxy, &target).await {
+        Ok(200..=299) => Ok(stream),
+        Ok(status) => Err(ProxyError::Refused { proxy: address(proxy), status }),
+        Err(source) => Err(ProxyError::Connection(address(proxy), source)),
+    }
+}
+
+fn address(proxy: &Url) -> String {
+    format!("{}:{}", proxy.host_str().unwrap_or_default(), proxy.port().unwrap_or(80))
 }
 
 /// Asks the proxy at the other end of `stream` for a tunnel to `target`, which is a host and a port.

@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeSet,
+    env,
     fs::{self, File},
     path::{Path, PathBuf},
 };
@@ -16,6 +17,7 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_fs::if_exists;
+use quorate_http::{Url, forward_proxy::ProxyError, proxy_environment::ProxyEnvironment};
 use quorate_launcher::package::{
     CHECKSUM_FILE, MAX_PACKAGE_SIZE, listed_files,
     signature::{self, SIGNATURE_FILE},
@@ -114,9 +116,12 @@ pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Re
     let is_list = [CHECKSUM_FILE, SIGNATURE_FILE].contains(&name);
     let max_size = if is_list { MAX_LIST_SIZE as u64 } else { MAX_PACKAGE_SIZE };
     let _progress = Progress::spinner(&format!("Downloading {name}"));
+    let what = format!("failed to download {name}");
+    let proxy = http_proxy(&url).await.map_err(|error| ApiError::new(Reason::Invalid, &what, error.to_string()))?;
     let mut received = 0;
     loop {
         let curl = Program::new("curl")
+            .envs(proxy.iter().map(|proxy| ("http_proxy", proxy.as_str())))
             .args(["--fail", "--silent", "--show-error", "--location", "--globoff", "--continue-at", "-"])
             .args(["--proto", protocols, "--max-filesize", &max_size.to_string()])
             .args(["--connect-timeout", STALL_SECONDS, "--speed-time", STALL_SECONDS, "--speed-limit", "1"])
@@ -128,10 +133,20 @@ pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Re
             Ok(file) if file.len() > received && file.len() <= max_size => received = file.len(),
             _ => {
                 let hint = if matches!(error, ProgramError::Missing { .. }) { "install curl" } else { RELEASE_HINT };
-                let what = format!("failed to download {name}");
                 return Err(ApiError::new(Reason::Invalid, what, error.plain_message()).hint(hint));
             }
         }
+    }
+}
+
+/// Returns the proxy for a plain HTTP URL that `curl` would miss, because it ignores `HTTP_PROXY` in upper case.
+async fn http_proxy(url: &str) -> Result<Option<Url>, ProxyError> {
+    match Url::parse(url) {
+        Ok(url) if url.scheme() == "http" && env::var_os("http_proxy").is_none() => {
+            ProxyEnvironment::from_process().select((&url).into(), &|_| false).await
+        }
+        // `curl` reports a malformed URL.
+        _ => Ok(None),
     }
 }
 

@@ -1,9 +1,10 @@
 //! Issuance of one certificate, and the Secrets of the two issuers in `kube-system`.
 
-use std::{collections::BTreeMap, env, io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use async_trait::async_trait;
 use data_encoding::BASE64;
+use quorate_http::proxy_environment::ProxyEnvironment;
 use quorate_ingress::{
     Io,
     acme::{
@@ -104,7 +105,11 @@ pub(super) fn settings_id(snapshot: &Snapshot, issuer: Issuer) -> String {
 /// Returns a client for the ACME server.
 pub(super) fn acme_client(leader: &LeaderTasks, settings: &NetworkSettings) -> Client {
     let connector = Arc::new(VerifiedConnector { clock: Arc::clone(&leader.clock) });
-    let proxy = ProxySettings::new(settings.acme_proxy.clone(), |name| env::var(name).ok());
+    let proxy = ProxySettings {
+        configured: settings.acme_proxy.clone(),
+        environment: ProxyEnvironment::from_process(),
+        snapshot: Snapshot::clone(&leader.objects.latest()),
+    };
     Client::new(connector, normalize_pem(settings.acme_ca.as_bytes()), proxy, Arc::clone(&leader.clock))
 }
 

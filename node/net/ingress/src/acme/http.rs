@@ -14,13 +14,16 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use parking_lot::Mutex;
 use quorate_http::{
     dial::{self, AddressPolicy},
+    forward_proxy::{self, ProxyError},
     http1::{self, FetchError, Limits},
+    proxy_environment::Target,
 };
 use quorate_proto::clock::{Clock, Timestamp};
 use thiserror::Error;
 use tokio::net::TcpStream;
+use url::Url;
 
-use super::forward_proxy::{ProxyError, ProxySettings, open_tunnel};
+use super::forward_proxy::ProxySettings;
 use crate::tls::Io;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +49,7 @@ pub enum HttpError {
     /// The URL is relative, or would expose an ACME request.
     #[error("{0} is not an HTTPS URL")]
     NotHttps(Uri),
-    /// The proxy opened no tunnel.
+    /// The proxy's URL is invalid.
     #[error(transparent)]
     Proxy(#[from] ProxyError),
     /// The connection or the TLS handshake failed.
@@ -136,9 +139,17 @@ impl Client {
         head.headers.insert(HOST, HeaderValue::from_str(&server).map_err(hyper::http::Error::from)?);
         head.headers.insert(USER_AGENT, HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION"))));
         head.uri = head.uri.path_and_query().cloned().map_or_else(Uri::default, Uri::from);
-        let request = Request::from_parts(head, Full::new(body));
+        let mut request = Request::from_parts(head, Full::new(body));
+
+        let host = uri.host().ok_or_else(|| HttpError::NotHttps(uri.clone()))?.trim_matches(['[', ']']);
+        let is_tls = uri.scheme_str() != Some("http");
+        let target = Target { host, port: uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }), is_tls };
+        let proxy = self.proxy.select(target).await?;
+        if let Some(proxy) = proxy.as_ref().filter(|_| !is_tls) {
+            forward_proxy::to_absolute_form(&mut request, proxy)?;
+        }
         let limits = Limits { timeout: REQUEST_TIMEOUT, max_body_bytes: MAX_RESPONSE };
-        let response = http1::fetch(self.connect(&uri, &server), request, limits).await;
+        let response = http1::fetch(self.connect(target, proxy.as_ref(), &server), request, limits).await;
         response.map_err(|error| match error {
             FetchError::Connect(error) => error,
             FetchError::Exchange(error) => HttpError::Response(server, error.into()),
@@ -147,19 +158,18 @@ impl Client {
         })
     }
 
-    async fn connect(&self, uri: &Uri, server: &str) -> Result<Box<dyn Io>, HttpError> {
+    async fn connect(&self, target: Target<'_>, proxy: Option<&Url>, server: &str) -> Result<Box<dyn Io>, HttpError> {
         let failed = |source: io::Error| HttpError::Connect(server.to_owned(), source);
-        let bracketed_host = uri.host().ok_or_else(|| HttpError::NotHttps(uri.clone()))?;
-        let host = bracketed_host.trim_matches(['[', ']']);
-        if uri.scheme_str() == Some("http") {
-            let stream = dial::connect(host, uri.port_u16().unwrap_or(80), AddressPolicy::Any).await.map_err(failed)?;
+        let Target { host, port, is_tls } = target;
+        let stream = match proxy {
+            Some(proxy) if is_tls => forward_proxy::open_tunnel(proxy, host, port).await.map_err(io::Error::from),
+            Some(proxy) => forward_proxy::connect(proxy).await.map_err(io::Error::from),
+            None => dial::connect(host, port, AddressPolicy::Any).await,
+        };
+        let stream = stream.map_err(failed)?;
+        if !is_tls {
             return Ok(Box::new(stream));
         }
-        let port = uri.port_u16().unwrap_or(443);
-        let stream = match self.proxy.select(host)? {
-            Some(proxy) => open_tunnel(&proxy, &format!("{bracketed_host}:{port}")).await?,
-            None => dial::connect(host, port, AddressPolicy::Any).await.map_err(failed)?,
-        };
         self.connector.secure(stream, host, &self.authorities).await.map_err(failed)
     }
 

@@ -72,7 +72,7 @@ impl AddressSource<'_> {
             Some(Resolved::Service { namespace, name, port }) => {
                 self.of_service(namespace, name, port, known).unwrap_or_default()
             }
-            Some(Resolved::Host(host)) => only(host.clone()),
+            Some(Resolved::Host(host)) => only(Address::AuthHost(host.clone())),
             None => Addresses::default(),
         };
         let active: BTreeSet<&Address> = addresses.active.iter().collect();
@@ -111,7 +111,7 @@ impl AddressSource<'_> {
                 ServicePort::Number(number) => *number,
                 ServicePort::Name(_) => port?.port,
             };
-            return Some(only(external(name.trim_end_matches('.').to_owned(), number)));
+            return Some(only(Address::External(external(name.trim_end_matches('.').to_owned(), number))));
         }
         let endpoints = &port?.endpoints;
         let standings: Vec<Option<Standing>> = endpoints.iter().map(|entry| self.standing(namespace, entry)).collect();
@@ -181,6 +181,6 @@ enum Standing {
     OnLostNode,
 }
 
-fn only(host: ExternalHost) -> Addresses {
-    Addresses { active: vec![Address::External(host)], ..Addresses::default() }
+fn only(address: Address) -> Addresses {
+    Addresses { active: vec![address], ..Addresses::default() }
 }

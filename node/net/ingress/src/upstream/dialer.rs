@@ -3,9 +3,10 @@
 use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use quorate_http::proxy_environment::{ProxyEnvironment, Target};
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::clock::Clock;
-use quorate_routing::ingress::BackendProtocol;
+use quorate_routing::{addresses::is_in_cluster, ingress::BackendProtocol};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio_util::task::TaskTracker;
@@ -21,13 +22,15 @@ pub(crate) enum Address {
     /// A pod that the Service selects.
     Pod(SocketAddr),
     External(ExternalHost),
+    /// The host of an `auth-url`. Unlike the traffic of a Service, its requests use the machine's proxy.
+    AuthHost(ExternalHost),
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Pod(address) => write!(formatter, "{address}"),
-            Self::External(ExternalHost { name, port, .. }) => write!(formatter, "{name}:{port}"),
+            Self::External(host) | Self::AuthHost(host) => write!(formatter, "{}:{}", host.name, host.port),
         }
     }
 }
@@ -52,6 +55,14 @@ impl Dialer {
                 let snapshot = self.snapshot.load_full();
                 let addresses = host.resolve(&snapshot).await?;
                 (TcpStream::connect(addresses.as_slice()).await?, host.name.clone())
+            }
+            Address::AuthHost(host) => {
+                let snapshot = self.snapshot.load_full();
+                let allowed = host.resolve(&snapshot).await?;
+                let target = Target { host: &host.name, port: host.port, is_tls: protocol.tls };
+                let is_in_cluster = |address| is_in_cluster(address, &snapshot);
+                let stream = ProxyEnvironment::from_process().connect_checked(target, &allowed, &is_in_cluster).await?;
+                (stream, host.name.clone())
             }
         };
         configure_socket(&SockRef::from(&stream))?;
