@@ -63,6 +63,12 @@ pub enum ReceiverFormat {
     Slack,
     /// Problems as text for an ntfy topic
     Ntfy,
+    /// Problems as an Adaptive Card for a workflow of Microsoft Teams
+    Teams,
+    /// Problems as text for a Discord webhook
+    Discord,
+    /// Problems as text from a Telegram bot
+    Telegram,
     /// A periodic GET for as long as the cluster has a quorum
     Heartbeat,
 }

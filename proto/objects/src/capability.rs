@@ -21,6 +21,8 @@ const V0_5: Release = Release::new(0, 5, 0);
 pub enum Capability {
     /// Takes part in the rotation of the CA, and does not trust its bridge certificates as roots.
     CaRotation,
+    /// Notifies Teams, Discord and Telegram in their own formats.
+    ChatFormats,
     /// Copies the data of a release, keeps the images of a namespace apart, and rolls back a release that crashes.
     ComposeReleases,
     /// Honours the annotations and container options with which Compose projects behave as under Docker.
@@ -54,6 +56,8 @@ pub enum Capability {
     NodeRoles,
     /// Sends notifications as the leader.
     Notifications,
+    /// Knows the setting `oidc-client-secret`, and does not disable single sign-on because of it.
+    OidcClientSecret,
     /// Answers the TCP exchange of the self-test, and reports host paths that have become read-only.
     OutcomeChecks,
     /// Keeps Secrets in clear text after `quorate ca decrypt`.
@@ -138,7 +142,9 @@ impl Capability {
             | Self::PlaceholderNodes
             | Self::SelfTest
             | Self::VerifiedBackups => V0_4,
-            Self::ComposeReleases
+            Self::ChatFormats
+            | Self::ComposeReleases
+            | Self::OidcClientSecret
             | Self::OutcomeChecks
             | Self::ProjectRestore
             | Self::SignedUpgrades

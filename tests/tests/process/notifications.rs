@@ -73,13 +73,19 @@ impl Receiver {
 
     /// Adds a receiver that is named after its format, and has a path of that name.
     fn add_to(&self, cluster: &LoopbackCluster, format: &str) {
-        let url = format!("http://{}/{format}/{SECRET}", self.address);
+        let method = if format == "telegram" { "/sendMessage?chat_id=-1" } else { "" };
+        let url = format!("http://{}/{format}/{SECRET}{method}", self.address);
         let line = format!("notify set {format} --format {format} --url {url} --token-file - --interval 5s");
         let _ = cluster.run_with_stdin("n1", &line, &format!("token-{SECRET}\r\n")).expect_success();
     }
 
     fn requests(&self, format: &str) -> Vec<Received> {
-        let path = format!(" /{format}/{SECRET} ");
+        let rest = match format {
+            "discord" => "?wait=true",
+            "telegram" => "/sendMessage?chat_id=-1",
+            _ => "",
+        };
+        let path = format!(" /{format}/{SECRET}{rest} ");
         self.received.lock().iter().filter(|request| request.head.contains(&path)).cloned().collect()
     }
 
@@ -176,7 +182,7 @@ fn receivers_are_set_tested_and_removed() {
     rejected.assert_error_hint_optional(1, &["a receiver must be a JSON object"]);
     assert!(!rejected.stderr.contains(SECRET), "{rejected}");
 
-    let formats = ["json", "slack", "ntfy", "heartbeat"];
+    let formats = ["json", "slack", "ntfy", "teams", "discord", "telegram", "heartbeat"];
     for format in formats {
         receiver.add_to(&cluster, format);
     }
@@ -187,7 +193,9 @@ fn receivers_are_set_tested_and_removed() {
         assert!(head.contains(&format!("authorization: Bearer token-{SECRET}\r\n")), "{head}");
         assert_eq!(head.starts_with("GET "), format == "heartbeat", "{head}");
     }
-    assert!(receiver.requests("slack")[0].body.contains("test notification"));
+    for format in ["slack", "teams", "discord", "telegram"] {
+        assert!(receiver.requests(format)[0].body.contains("test notification"));
+    }
     assert!(receiver.requests("ntfy")[0].head.contains("title: Cluster "));
     let table = cluster.run_on("n1", "notify show").expect_success();
     assert!(table.lines().count() == 1 + formats.len() && !table.contains(SECRET), "{table}");
@@ -208,4 +216,31 @@ fn receivers_are_set_tested_and_removed() {
         assert_eq!(removed, format!("Receiver {format} is removed\n"));
     }
     cluster.wait_for_output("n1", "get secrets -n kube-system", |list| !list.contains("quorate-notification-state"));
+}
+
+#[test]
+fn only_outside_receivers_are_notified_through_the_proxy() {
+    let (proxy, local) = (Receiver::start(), Receiver::start());
+    let url = format!("http://ada:{SECRET}@{}", proxy.address);
+    let variables = [("HTTPS_PROXY", url.as_str()), ("HTTP_PROXY", url.as_str()), ("NO_PROXY", "corp.test")];
+    let mut cluster = LoopbackCluster::new();
+    cluster.set_environment(variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+    cluster.start("n1", None);
+    cluster.wait_until_ready("n1", "n1");
+    local.add_to(&cluster, "json");
+    let _ = cluster.run_on("n1", "notify set plain --format heartbeat --url http://ping.test/a?b").expect_success();
+    let _ = cluster.run_on("n1", "notify test").expect_success();
+    assert!(!local.requests("json").is_empty());
+    let head = proxy.received.lock()[0].head.clone();
+    assert!(head.starts_with("GET http://ping.test/a?b ") && head.contains("proxy-authorization: Basic "), "{head}");
+
+    let _ = cluster.run_on("n1", &format!("notify set tls --format json --url https://{SECRET}.test")).expect_success();
+    // This proxy closes each tunnel at once.
+    cluster.run_on("n1", "notify test tls").assert_error(1, &["failed to connect"]);
+    let connect = format!("CONNECT {SECRET}.test:443 ");
+    assert!(proxy.received.lock().iter().any(|request| request.head.starts_with(&connect)));
+    proxy.is_down.store(true, Ordering::SeqCst);
+    let refused = cluster.run_on("n1", "notify test tls");
+    refused.assert_error(1, &["refused a tunnel with status 503", "NO_PROXY"]);
+    assert!(!refused.stderr.contains(SECRET), "{refused}");
 }

@@ -79,6 +79,9 @@ fn build_receiver(arguments: &SetReceiver, stdin: &mut dyn Read) -> Result<Recei
         ReceiverFormat::Json => Format::Json,
         ReceiverFormat::Slack => Format::Slack,
         ReceiverFormat::Ntfy => Format::Ntfy,
+        ReceiverFormat::Teams => Format::Teams,
+        ReceiverFormat::Discord => Format::Discord,
+        ReceiverFormat::Telegram => Format::Telegram,
         ReceiverFormat::Heartbeat => Format::Heartbeat,
     };
     let url = read_setting(arguments.url_file.as_deref(), stdin)?.or_else(|| arguments.url.clone());

@@ -43,6 +43,12 @@ pub enum Format {
     Slack,
     /// Problems as a message to an ntfy topic.
     Ntfy,
+    /// Problems as an Adaptive Card for a workflow of Microsoft Teams.
+    Teams,
+    /// Problems as text for a Discord webhook.
+    Discord,
+    /// Problems as text from a Telegram bot.
+    Telegram,
     /// No problems, but a periodic GET for as long as the cluster has a quorum.
     Heartbeat,
 }
@@ -55,6 +61,9 @@ impl Format {
             Self::Json => "json",
             Self::Slack => "slack",
             Self::Ntfy => "ntfy",
+            Self::Teams => "teams",
+            Self::Discord => "discord",
+            Self::Telegram => "telegram",
             Self::Heartbeat => "heartbeat",
         }
     }
@@ -96,8 +105,8 @@ pub enum ReceiverError {
     Count,
     /// The value is not the JSON of a receiver.
     #[error(
-        "a receiver must be a JSON object with `url` and `format` (json, slack, ntfy or heartbeat), and optionally \
-         `token`, `ca`, `site` and `intervalSeconds`"
+        "a receiver must be a JSON object with `url` and `format` (json, slack, ntfy, teams, discord, telegram or \
+         heartbeat), and optionally `token`, `ca`, `site` and `intervalSeconds`"
     )]
     Syntax,
     /// The URL is malformed.
@@ -106,6 +115,11 @@ pub enum ReceiverError {
     /// The URL of an ntfy server has no path.
     #[error("an ntfy URL must end in the topic")]
     Topic,
+    /// The URL of a Telegram bot lacks the method or the chat.
+    #[error(
+        "a Telegram URL must have the form https://api.telegram.org/botTOKEN/sendMessage?chat_id=CHAT, without `parse_mode`"
+    )]
+    TelegramUrl,
     /// The token is malformed.
     #[error("the token must have 1 to {MAX_TOKEN_SIZE} ASCII characters and no spaces")]
     Token,
@@ -160,6 +174,13 @@ impl Receiver {
         if self.format == Format::Ntfy && url.path() == "/" {
             return Err(ReceiverError::Topic);
         }
+        if self.format == Format::Telegram {
+            let names_chat = url.path().ends_with("/sendMessage") && has_parameter(&url, "chat_id");
+            // With `parse_mode`, Telegram would read a cause as markup.
+            if !names_chat || has_parameter(&url, "parse_mode") {
+                return Err(ReceiverError::TelegramUrl);
+            }
+        }
         if let Some(token) = &self.token {
             if !(1..=MAX_TOKEN_SIZE).contains(&token.len()) || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(ReceiverError::Token);
@@ -209,9 +230,17 @@ impl Receiver {
         if self.url.len() > MAX_URL_SIZE || self.url.contains(char::is_whitespace) {
             return Err(ReceiverError::Url);
         }
-        let url = Url::parse(&self.url).map_err(|_| ReceiverError::Url)?;
+        let mut url = Url::parse(&self.url).map_err(|_| ReceiverError::Url)?;
+        // Otherwise Discord reports a success before it has saved the message.
+        if self.format == Format::Discord && !has_parameter(&url, "wait") {
+            url.query_pairs_mut().append_pair("wait", "true");
+        }
         if matches!(url.scheme(), "https" | "http") { Ok(url) } else { Err(ReceiverError::Url) }
     }
+}
+
+fn has_parameter(url: &Url, wanted: &str) -> bool {
+    url.query_pairs().any(|(name, value)| name == wanted && !value.is_empty())
 }
 
 pub(crate) fn has_user_info(url: &Url) -> bool {
@@ -292,8 +321,13 @@ mod tests {
 
     #[test]
     fn invalid_settings_are_rejected_without_quoting_them() {
+        let telegram = |rest: &str| json!({"format": "telegram", "url": format!("https://t.test/bot1:s3cret{rest}")});
         for (changes, expected) in [
             (json!({}), None),
+            (telegram("/sendMessage?chat_id=-1"), None),
+            (telegram("/sendMessage?chat_id="), Some(ReceiverError::TelegramUrl)),
+            (telegram("?chat_id=-1"), Some(ReceiverError::TelegramUrl)),
+            (telegram("/sendMessage?chat_id=-1&parse_mode=HTML"), Some(ReceiverError::TelegramUrl)),
             (json!({"url": "http://ada:s3cret@[::1]:8080/topic?a=b", "format": "ntfy"}), None),
             (json!({"token": "s3cret", "ca": CERTIFICATE, "site": "Zürich", "intervalSeconds": 5}), None),
             (json!({"format": "s3cret"}), Some(ReceiverError::Syntax)),

@@ -10,7 +10,12 @@ import { button, dropdown } from "../ui/widgets.js";
 /** The first field of a recovery file, as in `cli/commands/src/volume/recovery_file.rs`. */
 const RECOVERY_FORMAT = "Quorate recovery file 1";
 
-const RECEIVER_FORMATS = [["ntfy", "An ntfy topic"], ["slack", "A Slack-compatible webhook"], ["json", "A webhook for JSON"], ["heartbeat", "A heartbeat monitor"]];
+const RECEIVER_FORMATS = [
+  ["ntfy", "An ntfy topic"], ["slack", "A Slack-compatible webhook"], ["teams", "A Microsoft Teams workflow"], ["discord", "A Discord webhook"],
+  ["telegram", "A Telegram bot"], ["json", "A webhook for JSON"], ["heartbeat", "A heartbeat monitor"],
+];
+
+const TELEGRAM_URL = "https://api.telegram.org/botTOKEN/sendMessage?chat_id=CHAT";
 
 /** Both settings are Secrets of the system's namespace. */
 const maySetUp = () => may({ verb: "create", group: "", resource: "secrets", namespace: "kube-system" });
@@ -73,7 +78,7 @@ function setUpAlerts() {
     isIncomplete: () => !receiver.url.trim(),
     body: () => [
       h("label.field", null, "Receiver", dropdown("Receiver", RECEIVER_FORMATS, receiver.format, (value) => (receiver.format = value))),
-      field("URL", receiver, "url"),
+      field("URL", receiver, "url", "input", { placeholder: receiver.format === "telegram" ? TELEGRAM_URL : "" }),
       h("p", null, `It replaces the receiver named ${receiver.format}, if there is one.`),
     ],
     async run(signal, print) {

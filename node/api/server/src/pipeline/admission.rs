@@ -11,6 +11,7 @@ mod backup;
 pub(crate) mod claims;
 pub(crate) mod isolation;
 pub(crate) mod networking;
+mod newer_settings;
 pub(crate) mod node_capacity;
 pub(crate) mod older_members;
 pub(crate) mod placeholder_node;

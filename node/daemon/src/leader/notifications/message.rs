@@ -24,6 +24,16 @@ use super::tracker::{Report, truncate};
 const MAX_SLACK_SIZE: usize = 1500;
 /// The same for ntfy, which turns a message of more than 4,096 bytes into an attachment.
 const MAX_NTFY_SIZE: usize = 3800;
+/// Maximum size of a whole text in bytes, of which a character has at least one.
+const MAX_DISCORD_SIZE: usize = 2000;
+const MAX_TELEGRAM_SIZE: usize = 4096;
+/// The same for Teams. Its limit of 28 KB includes the card's JSON around each line.
+const MAX_TEAMS_SIZE: usize = 4096;
+/// The room in such a text for the line that counts the omitted problems, and for a code fence.
+const RESERVED_SIZE: usize = 100;
+
+/// Discord's message flag that turns off the previews of links.
+const SUPPRESS_EMBEDS: u32 = 1 << 2;
 
 /// Number of digits of the cluster's ID that name a site by default.
 const SHORT_ID_LEN: usize = 8;
@@ -51,6 +61,11 @@ pub(super) fn render(receiver: &Receiver, Sender { cluster, commits }: &Sender, 
     let title = format!("{site}: {}", summary(content));
     let summary = RunningCommit::summarize(commits);
     let footer = if commits.is_empty() { String::new() } else { format!("\nCommits: {summary}") };
+    let text = |size: usize, escape: fn(&str) -> String| {
+        let title = escape(&title);
+        let room = size.saturating_sub(title.len() + footer.len() + RESERVED_SIZE);
+        format!("{title}\n{}{footer}", lines(content, room, escape))
+    };
     match receiver.format {
         Format::Heartbeat => {
             let mut headers = vec![("quorate-site", encode_header(&site))];
@@ -74,13 +89,24 @@ pub(super) fn render(receiver: &Receiver, Sender { cluster, commits }: &Sender, 
                 "cluster": cluster, "site": site, "title": title, "test": is_test,
                 "new": new, "resolved": resolved, "dropped": report.dropped, "commits": commits,
             });
-            Payload { headers: vec![("content-type", JSON.to_owned())], body: Some(body.to_string()) }
+            json_payload(&body)
         }
         Format::Slack => {
             let lines = lines(content, MAX_SLACK_SIZE.saturating_sub(footer.len()), escape_slack);
             let text = format!("{}\n{lines}{footer}", escape_slack(&title));
             let body = json!({"text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false});
-            Payload { headers: vec![("content-type", JSON.to_owned())], body: Some(body.to_string()) }
+            json_payload(&body)
+        }
+        Format::Teams => json_payload(&teams_card(&text(MAX_TEAMS_SIZE, escape_teams))),
+        Format::Discord => {
+            // Discord has no plain text, but interprets nothing in a code block.
+            let block = format!("```\n{}\n```", text(MAX_DISCORD_SIZE, escape_discord));
+            json_payload(&json!({"content": block, "allowed_mentions": {"parse": []}, "flags": SUPPRESS_EMBEDS}))
+        }
+        Format::Telegram => {
+            let text = text(MAX_TELEGRAM_SIZE, escape_telegram);
+            // The chat is a parameter of the URL.
+            json_payload(&json!({"text": text, "link_preview_options": {"is_disabled": true}}))
         }
         Format::Ntfy => {
             let priority = if has_new_error(content) { "high" } else { "default" };
@@ -93,6 +119,22 @@ pub(super) fn render(receiver: &Receiver, Sender { cluster, commits }: &Sender, 
             Payload { headers, body: Some(format!("{lines}{footer}")) }
         }
     }
+}
+
+fn json_payload(body: &Value) -> Payload {
+    Payload { headers: vec![("content-type", JSON.to_owned())], body: Some(body.to_string()) }
+}
+
+/// Wraps a text in an Adaptive Card, because a workflow answers 202 to any other message and drops it.
+fn teams_card(text: &str) -> Value {
+    // Unlike a `TextBlock`, a `TextRun` has no Markdown.
+    let block = |line: &str| json!({"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": line}]});
+    let card = json!({
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.2",
+        "msteams": {"width": "Full"}, "body": text.lines().map(block).collect::<Vec<_>>(),
+    });
+    let attachment = json!({"contentType": "application/vnd.microsoft.card.adaptive", "content": card});
+    json!({"type": "message", "attachments": [attachment]})
 }
 
 const fn is_open(record: &Record) -> bool {
@@ -186,6 +228,21 @@ fn escape_slack(text: &str) -> String {
     escaped.replace('@', "@\u{200b}").replace("](", "]\u{200b}(")
 }
 
+/// Disarms `<at>`, which a workflow turns into a mention, and functions such as `{{DATE(…)}}`.
+fn escape_teams(text: &str) -> String {
+    single_line(text).replace('<', "<\u{200b}").replace('{', "{\u{200b}")
+}
+
+/// Replaces the backticks, which could end the code block.
+fn escape_discord(text: &str) -> String {
+    single_line(text).replace('`', "'")
+}
+
+/// Disarms `@name`, which is a mention even in plain text.
+fn escape_telegram(text: &str) -> String {
+    single_line(text).replace('@', "@\u{200b}")
+}
+
 /// Encodes a header value as in RFC 2047, unless it is plain ASCII that does not look encoded.
 fn encode_header(text: &str) -> String {
     if text.is_ascii() && !text.contains("=?") {
@@ -224,7 +281,15 @@ mod tests {
     fn every_format_names_the_site_and_its_commit() {
         let commit = RunningCommit { namespace: "shop".to_owned(), name: "web".to_owned(), commit: "1a".repeat(20) };
         let sender = Sender { cluster: ClusterId(7), commits: vec![commit] };
-        for format in [Format::Json, Format::Slack, Format::Ntfy, Format::Heartbeat] {
+        for format in [
+            Format::Json,
+            Format::Slack,
+            Format::Ntfy,
+            Format::Teams,
+            Format::Discord,
+            Format::Telegram,
+            Format::Heartbeat,
+        ] {
             let receiver = Receiver { site: Some("Berlin".to_owned()), ..Receiver::new(format, String::new()) };
             let request = format!("{:?}", render(&receiver, &sender, Content::Test));
             assert!(request.contains("Berlin") && request.contains("1a1a1a1"), "{request}");
@@ -273,6 +338,38 @@ mod tests {
             for text in [slack, ntfy] {
                 let shown = text.matches("ERROR").count();
                 assert!(shown > 0 && text.contains(&format!("\n{} more are not shown", 200 - shown)), "{text}");
+            }
+        }
+    }
+
+    fn json_body(format: Format, site: &str, records: Vec<Record>) -> Value {
+        serde_json::from_str(&rendered(format, Some(site), records).body.unwrap()).unwrap()
+    }
+
+    #[test]
+    fn cause_stays_text_in_teams_discord_and_telegram() {
+        let body = |format| json_body(format, "Shop", vec![record("```\n@all <at>", None)]);
+        let line = |cause: &str| format!("ERROR Pod shop/web (CrashLoop): {cause} (hint: read its logs)");
+        let run = json!([{"type": "TextRun", "text": line("``` @all <\u{200b}at>")}]);
+        assert_eq!(body(Format::Teams)["attachments"][0]["content"]["body"][1]["inlines"], run);
+        let discord = body(Format::Discord);
+        assert_eq!(discord["content"], format!("```\nShop: 1 new problem\n{}\n```", line("''' @all <at>")));
+        assert_eq!(discord["allowed_mentions"], json!({"parse": []}));
+        assert_eq!(body(Format::Telegram)["text"], format!("Shop: 1 new problem\n{}", line("``` @\u{200b}all <at>")));
+    }
+
+    #[test]
+    fn long_messages_fit_teams_discord_and_telegram() {
+        for length in (0..400).step_by(7) {
+            let body = |format| json_body(format, &"@".repeat(63), vec![record(&"@\"<".repeat(length), None); 200]);
+            for (text, limit) in [
+                (body(Format::Teams).to_string(), 28_000),
+                (body(Format::Discord)["content"].as_str().unwrap().to_owned(), 2000),
+                (body(Format::Telegram)["text"].as_str().unwrap().to_owned(), 4096),
+            ] {
+                let shown = text.matches("ERROR").count();
+                assert!(text.len() <= limit, "{text}");
+                assert!(shown > 0 && text.contains(&format!("{} more are not shown", 200 - shown)), "{text}");
             }
         }
     }

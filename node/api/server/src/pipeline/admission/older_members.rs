@@ -27,7 +27,7 @@ use quorate_proto::error::{ApiError, Reason};
 use quorate_routing::endpoints::has_sctp_port;
 use quorate_storage::replicated_volume;
 
-use super::storage;
+use super::{newer_settings, storage};
 use crate::errors::ErrorSubject;
 
 /// Rejects an object with a setting that an older node could ignore. `before` is the existing object, if
@@ -38,6 +38,7 @@ pub(crate) fn check(
     after: &Object,
     snapshot: &Snapshot,
 ) -> Result<(), ApiError> {
+    newer_settings::check(subject, before, after, snapshot)?;
     let Some(Ignored { node, setting }) = find_ignored(before, after, snapshot) else { return Ok(()) };
     let because = format!("node {node} runs a release before 0.3, which would ignore {setting}");
     Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"))
