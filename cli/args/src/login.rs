@@ -13,6 +13,9 @@ pub struct LoginArgs {
     /// Trust the cluster whose CA has this fingerprint; needed for the first login
     #[arg(long, value_name = "FINGERPRINT", value_parser = pin)]
     pub ca_pin: Option<[u8; 32]>,
+    /// Log in with a browser on this machine, instead of confirming a code on any device
+    #[arg(long)]
+    pub browser: bool,
     /// Print the command with which others log in to this cluster, instead of logging in
     #[arg(long, conflicts_with_all = ["nodes", "ca_pin"])]
     pub print_command: bool,

@@ -6,6 +6,7 @@
 //!
 //! Invariant: this crate and its dependencies build on macOS, and without RocksDB.
 
+mod browser;
 pub mod commands;
 mod context_client;
 mod dispatch;

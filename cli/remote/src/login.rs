@@ -7,6 +7,7 @@
 //! of its file. Providers that rotate it end the session when they see one twice.
 
 mod dialer;
+pub(crate) mod flows;
 pub(crate) mod token_file;
 
 use std::{
@@ -18,7 +19,10 @@ use async_trait::async_trait;
 use quorate_apiserver::oidc::{Provider, ProviderError};
 use quorate_client::{
     config::{Config, Context},
-    transport::{TokenSource, bearer},
+    transport::{
+        TokenSource,
+        bearer::{self, LoginDescription},
+    },
 };
 use quorate_host::clock::SystemClock;
 use quorate_mesh::{ClusterAuthorities, ClusterTrust, UserIdentity};
@@ -118,9 +122,9 @@ impl Login {
 
     /// Revokes the refresh token of `saved` at the provider.
     pub(crate) async fn revoke(&self, saved: &SavedLogin) -> Result<(), RefreshTokenError> {
-        let (refresh_token, settings) = self.prepare_refresh_token(saved).await?;
-        let provider = provider(&settings);
-        let metadata = provider.discover(&settings.issuer).await?;
+        let (refresh_token, description) = self.prepare_refresh_token(saved).await?;
+        let provider = provider(&description);
+        let metadata = provider.discover(&description.settings.issuer).await?;
         Ok(provider.revoke(&metadata, refresh_token).await?)
     }
 
@@ -136,13 +140,13 @@ impl Login {
     }
 
     async fn renew(&self, saved: &SavedLogin) -> Result<SavedLogin, RefreshTokenError> {
-        let (refresh_token, settings) = self.prepare_refresh_token(saved).await?;
-        self.save_cluster_ca(&settings).map_err(RefreshTokenError::Cluster)?;
-        let provider = provider(&settings);
-        let metadata = provider.discover(&settings.issuer).await?;
+        let (refresh_token, description) = self.prepare_refresh_token(saved).await?;
+        self.save_cluster_ca(&description.settings).map_err(RefreshTokenError::Cluster)?;
+        let provider = provider(&description);
+        let metadata = provider.discover(&description.settings.issuer).await?;
         let mut tokens = provider.refresh(&metadata, refresh_token).await?;
         tokens.refresh_token.get_or_insert_with(|| refresh_token.clone());
-        Ok(SavedLogin::new(self.cluster.clone(), &settings, tokens, now()))
+        Ok(SavedLogin::new(self.cluster.clone(), &description.settings, tokens, now()))
     }
 
     /// Returns the refresh token, and the current settings of the provider that may receive it. The
@@ -150,13 +154,14 @@ impl Login {
     async fn prepare_refresh_token<'a>(
         &self,
         saved: &'a SavedLogin,
-    ) -> Result<(&'a BearerToken, LoginSettings), RefreshTokenError> {
+    ) -> Result<(&'a BearerToken, LoginDescription), RefreshTokenError> {
         let refresh_token = saved.refresh_token.as_ref().ok_or(RefreshTokenError::Missing)?;
-        let settings = bearer::describe_login(&self.nodes, &self.trust).await.map_err(RefreshTokenError::Cluster)?;
+        let description = bearer::describe_login(&self.nodes, &self.trust).await.map_err(RefreshTokenError::Cluster)?;
+        let settings = &description.settings;
         if settings.issuer != saved.issuer || settings.client_id != saved.client_id {
             return Err(RefreshTokenError::ProviderChanged);
         }
-        Ok((refresh_token, settings))
+        Ok((refresh_token, description))
     }
 
     /// Makes the context follow a rotation of the cluster's CA, so that it stops trusting the old one.
@@ -185,8 +190,13 @@ impl TokenSource for Login {
 }
 
 /// Returns the client of the provider that a cluster uses.
-pub(crate) fn provider(settings: &LoginSettings) -> Provider<'_> {
-    Provider { dialer: &HostDialer, ca: &settings.provider_ca, client_id: &settings.client_id }
+pub(crate) fn provider(LoginDescription { settings, client_secret }: &LoginDescription) -> Provider<'_> {
+    Provider {
+        dialer: &HostDialer,
+        ca: &settings.provider_ca,
+        client_id: &settings.client_id,
+        client_secret: client_secret.as_ref(),
+    }
 }
 
 /// Parses the CA certificates that a node has sent.

@@ -29,7 +29,7 @@ pub const NAME: &str = "quorate-security";
 const KEYS: &str = "pod-security-enforce, pod-security-warn, pod-security-exempt-namespaces, api-tls-secrets, \
     audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, oidc-issuer-url, oidc-client-id, oidc-ca, \
     oidc-username-claim, oidc-username-prefix, oidc-groups-claim, oidc-groups-prefix, oidc-required-claim, \
-    oidc-extra-scopes";
+    oidc-extra-scopes, oidc-client-secret";
 
 /// The parsed settings.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

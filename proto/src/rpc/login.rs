@@ -24,7 +24,7 @@ impl fmt::Debug for BearerToken {
 pub enum BearerHeader {
     /// Authenticates the [`super::Request`] that follows. The stream continues as any client's does.
     Request(BearerToken),
-    /// Asks how to log in. Response: [`LoginResponse::Settings`].
+    /// Asks how to log in. Response: [`LoginResponse::Settings`] or [`LoginResponse::SettingsWithSecret`].
     DescribeLogin,
     /// Asks whom an ID token identifies. Response: [`LoginResponse::User`].
     WhoAmI(BearerToken),
@@ -44,6 +44,14 @@ pub enum LoginResponse {
         /// The user's groups.
         #[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")]
         groups: Vec<String>,
+    },
+    /// Replaces [`Self::Settings`] if the provider demands a client secret. Releases before 0.5 can
+    /// neither decode this nor log in with such a provider.
+    SettingsWithSecret {
+        /// The way to log in.
+        settings: LoginSettings,
+        /// The secret of a native app, which is not confidential (RFC 8252, section 8.5).
+        client_secret: BearerToken,
     },
 }
 

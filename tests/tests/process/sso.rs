@@ -7,7 +7,7 @@ mod curl;
 mod glewlwyd;
 mod person;
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
+use std::{fs, net::TcpStream, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
 use quorate_tests::{
     e2e::{
@@ -37,12 +37,12 @@ fn openssl(directory: &Path, line: &str) {
     let _ = CommandOutput::capture(command.current_dir(directory).args(line.split(' ')), b"").expect_success();
 }
 
-/// Writes `tls.key` and `tls.crt` for 127.0.0.1, and returns the certificate.
+/// Writes `tls.key` and `tls.crt` for 127.0.0.1 and `id.test`, and returns the certificate.
 fn generate_certificate(directory: &Path) -> String {
     openssl(
         directory,
         "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=provider \
-         -addext subjectAltName=IP:127.0.0.1 -days 2 -keyout tls.key -out tls.crt",
+         -addext subjectAltName=IP:127.0.0.1,DNS:id.test -days 2 -keyout tls.key -out tls.crt",
     );
     fs::read_to_string(directory.join("tls.crt")).unwrap()
 }
@@ -278,4 +278,59 @@ fn concurrent_commands_use_each_refresh_token_once() {
     assert_eq!(bob.run("logout").expect_success(), "Logged out of context \"default\".\n");
     assert_eq!(grants(), "login refresh refresh revoked");
     bob.run(LIST).assert_error(1, &["the login of context `default` is missing", "run `quorate login`"]);
+}
+
+#[test]
+fn browser_login_ignores_requests_without_its_state() {
+    let (cluster, provider) = member_and_provider();
+    let line = format!("{} --browser", login_line(&cluster, &["n1"]));
+    let printed =
+        cluster.run_on("n1", &format!("--endpoint {} login --print-command --browser", cluster.address("n1")));
+    assert_eq!(printed.expect_success(), format!("quorate {line}\n"));
+
+    let mut ada = Person::new();
+    // Keeps a developer's own browser closed.
+    let opener = ada.home().join("xdg-open");
+    std::os::unix::fs::symlink("/bin/true", opener).unwrap();
+    ada.launch.environment = vec![("PATH".to_owned(), ada.home().display().to_string())];
+    let login = ada.start(&line);
+    let address = login.wait_for_line("Waiting for its redirect to http://");
+    let _idle = TcpStream::connect(&address).unwrap();
+    let browser = Curl::new("");
+    for path in ["/favicon.ico", "/?code=forged&state=guessed"] {
+        assert_eq!(browser.send("GET", &format!("http://{address}{path}"), &Value::Null).status, 400);
+    }
+    let redirect = provider.authorize(&login.wait_for_line(&format!("  {}/auth?", provider.issuer())));
+    assert_eq!(browser.send("GET", &redirect, &Value::Null).status, 200, "{redirect}");
+    assert!(login.finish().expect_success().starts_with("Logged in as ada@example.test\n"));
+    assert_eq!(ada.run(LIST).expect_success(), LISTED);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn provider_behind_a_proxy_receives_the_client_secret() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = generate_certificate(directory.path());
+    fs::write(directory.path().join("outside"), "").unwrap();
+    let script = include_str!("sso/strict_provider.py");
+    let provider = Background::start(Command::new("python3").current_dir(directory.path()).args(["-c", script]));
+    let proxy = ("HTTPS_PROXY".to_owned(), provider.wait_for_line("proxy "));
+    let mut cluster = LoopbackCluster::new();
+    cluster.set_environment(vec![proxy.clone()]);
+    cluster.start("n1", None);
+    enable_single_sign_on(&cluster, &provider.wait_for_line("issuer "), &ca);
+
+    let mut bob = Person::new();
+    let clock = adjustable_clock(&mut bob);
+    bob.launch.environment.push(proxy);
+    let login = login_line(&cluster, &["n1"]);
+    bob.run(&login).assert_error(1, &["invalid_client", "`oidc-client-secret`"]);
+    let patch = json!({"data": {"oidc-client-secret": "s3cret"}});
+    let patched = cluster.run_on("n1", &format!("patch configmap quorate-security -n kube-system -p {patch}"));
+    assert!(patched.stderr.contains("anyone who reaches a node can read"), "{patched}");
+    let _ = bob.run(&login).expect_success();
+    clock.set(PAST_EXPIRY).unwrap();
+    assert_eq!(bob.run(LIST).expect_success(), LISTED);
+    let _ = bob.run("logout").expect_success();
+    assert!(provider.output().stdout.ends_with("login\nrefresh\nrevoked\n"), "{}", provider.output());
 }

@@ -29,6 +29,14 @@ pub struct AuthenticatedUser {
     pub groups: Vec<String>,
 }
 
+/// The way to log in to a cluster.
+pub struct LoginDescription {
+    /// The provider and the client.
+    pub settings: LoginSettings,
+    /// The value of `oidc-client-secret`.
+    pub client_secret: Option<BearerToken>,
+}
+
 /// Connects to the node at `host:port`.
 pub(super) async fn connect(node: &str, trust: &ClusterTrust) -> Result<Client, ApiError> {
     let connected = Client::connect_as_bearer(&[node.to_owned()], trust, Arc::new(SystemClock::start())).await;
@@ -57,11 +65,14 @@ pub(super) async fn connect(node: &str, trust: &ClusterTrust) -> Result<Client, 
 pub fn describe_login<'a>(
     nodes: &'a [String],
     trust: &'a ClusterTrust,
-) -> BoxFuture<'a, Result<LoginSettings, ApiError>> {
+) -> BoxFuture<'a, Result<LoginDescription, ApiError>> {
     Box::pin(async move {
         let header = BearerHeader::DescribeLogin;
         match ask(nodes, trust, &header).await? {
-            LoginResponse::Settings(settings) => Ok(settings),
+            LoginResponse::Settings(settings) => Ok(LoginDescription { settings, client_secret: None }),
+            LoginResponse::SettingsWithSecret { settings, client_secret } => {
+                Ok(LoginDescription { settings, client_secret: Some(client_secret) })
+            }
             response => Err(unexpected(&header, &response)),
         }
     })

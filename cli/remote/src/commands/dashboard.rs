@@ -9,13 +9,12 @@ mod pasted_compose;
 mod project;
 mod runner;
 
-use std::{convert::Infallible, env, io, net::Ipv4Addr, path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use quorate_args::{Global, dashboard::DashboardArgs};
 use quorate_client::{client::Client, error::CliError, output::Console, transport};
 use quorate_dashboard::{Dashboard, Gateway, Upstream};
 use quorate_host::clock::SystemRandom;
-use quorate_process::Program;
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{Request, Response},
@@ -24,6 +23,7 @@ use tokio::{net::TcpListener, sync::watch};
 
 use self::{connector::TlsConnector, runner::CliRunner};
 use super::kubeconfig::{self, HttpsAccess};
+use crate::browser::open_browser;
 
 /// The summary line of every error of this command.
 const OPEN_FAILED: &str = "failed to open the dashboard";
@@ -111,15 +111,4 @@ async fn print_links(
         console.out.flush()?;
     }
     Ok(())
-}
-
-/// Starts the desktop's browser. Without a desktop, `xdg-open` would start a text browser, which
-/// cannot run the pages.
-fn open_browser(link: &str) -> io::Result<()> {
-    let is_macos = cfg!(target_os = "macos");
-    if !is_macos && ["DISPLAY", "WAYLAND_DISPLAY", "BROWSER"].iter().all(|name| env::var_os(name).is_none()) {
-        return Err(io::Error::other("there is no desktop; forward the port with `ssh -L`, then open the link"));
-    }
-    let browser = Program::new(if is_macos { "open" } else { "xdg-open" }).arg(link).foreground();
-    browser.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn_detached().map(drop)
 }

@@ -6,7 +6,6 @@
 
 use std::{path::Path, sync::Arc};
 
-use quorate_apiserver::oidc::{MAX_TOKEN_SIZE, ProviderError, Tokens};
 use quorate_args::{Global, login::LoginArgs, socket_url};
 use quorate_client::{
     config::{Config, Context},
@@ -14,23 +13,21 @@ use quorate_client::{
     output::Console,
     transport::bearer::{self, AuthenticatedUser},
 };
-use quorate_host::clock::SystemRandom;
 use quorate_mesh::ClusterTrust;
 use quorate_objects::identity::AUTHENTICATED;
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
-    rpc::login::LoginSettings,
 };
 use serde_json::json;
 
 use super::kubeconfig::{self, EXEC_API_VERSION, HttpsAccess};
 use crate::login::{
     self, Login, RefreshTokenError,
+    flows::{self, LOGIN_FAILED},
     token_file::{SavedLogin, TokenFile},
 };
 
-const LOGIN_FAILED: &str = "failed to log in";
 const LOGOUT_FAILED: &str = "failed to log out";
 
 /// Maximum number of addresses in the command that an administrator hands out.
@@ -51,17 +48,19 @@ pub(crate) async fn run(
     arguments: LoginArgs,
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
+    let use_browser = arguments.browser;
     if arguments.print_command {
-        return Box::pin(print_command(global, path, socket, console)).await;
+        return Box::pin(print_command(global, path, socket, use_browser, console)).await;
     }
     let config = Config::read(path).map_err(|error| error.to_api_error(LOGIN_FAILED))?;
     let Target { nodes, trust } = target(global, &config, arguments)?;
-    let settings = bearer::describe_login(&nodes, &trust).await?;
-    let cluster = login::cluster_authorities(&settings)?.cluster.to_string();
+    let description = bearer::describe_login(&nodes, &trust).await?;
+    let cluster = login::cluster_authorities(&description.settings)?.cluster.to_string();
     // Report a conflict before the user has confirmed anything.
     context_to_replace(&config, global.context(), &cluster)?;
 
-    let tokens = Box::pin(device_flow(&settings, console)).await?;
+    let tokens = Box::pin(flows::obtain_tokens(&description, use_browser, console)).await?;
+    let settings = description.settings;
     let saved = SavedLogin::new(cluster.clone(), &settings, tokens, login::now());
     let user = bearer::who_am_i(&nodes, &trust, &saved.id_token)
         .await
@@ -127,26 +126,6 @@ fn save_context(config: &mut Config, named: Option<&str>, mut context: Context) 
     config.add_current(name.as_deref(), context, LOGIN_FAILED)
 }
 
-/// Shows the user the provider's code, and waits for the tokens.
-async fn device_flow(settings: &LoginSettings, console: &mut Console<'_>) -> Result<Tokens, CliError> {
-    let failed = |error: ProviderError| error.to_api_error(LOGIN_FAILED);
-    let provider = login::provider(settings);
-    let metadata = provider.discover(&settings.issuer).await.map_err(failed)?;
-    let authorization = provider.authorize_device(&metadata, &settings.extra_scopes, &SystemRandom).await;
-    let authorization = authorization.map_err(failed)?;
-    writeln!(console.err, "To log in, open this page on any device:")?;
-    writeln!(console.err, "\n  {}\n", authorization.verification_uri)?;
-    writeln!(console.err, "and enter or confirm the code {}", authorization.user_code)?;
-    console.err.flush()?;
-    let tokens = provider.wait_for_approval(&metadata, &authorization).await.map_err(failed)?;
-    if tokens.id_token.0.len() > MAX_TOKEN_SIZE {
-        let because = format!("the ID token is {} bytes, the limit is {MAX_TOKEN_SIZE}", tokens.id_token.0.len());
-        let hint = "have the identity provider put fewer groups into the token";
-        return Err(ApiError::new(Reason::TooLarge, LOGIN_FAILED, because).hint(hint).into());
-    }
-    Ok(tokens)
-}
-
 fn print_user(user: &AuthenticatedUser, context: &str, console: &mut Console<'_>) -> Result<(), CliError> {
     let groups = user.groups.iter().filter(|group| *group != AUTHENTICATED);
     let groups: Vec<_> = groups.map(String::as_str).collect();
@@ -156,17 +135,24 @@ fn print_user(user: &AuthenticatedUser, context: &str, console: &mut Console<'_>
     Ok(())
 }
 
-async fn print_command(global: &Global, path: &Path, socket: &Path, console: &mut Console<'_>) -> Result<(), CliError> {
+async fn print_command(
+    global: &Global,
+    path: &Path,
+    socket: &Path,
+    use_browser: bool,
+    console: &mut Console<'_>,
+) -> Result<(), CliError> {
     let what = "failed to print the login command";
     let HttpsAccess { context, nodes, .. } = kubeconfig::https_access(global, path, socket, what).await?;
     // Asking as a newcomer would proves that the command works, and yields the current CA.
-    let settings = bearer::describe_login(&nodes, &login::cluster_trust(&context)?).await;
-    let settings = settings.map_err(|error| ApiError { what: what.to_owned(), ..error })?;
+    let description = bearer::describe_login(&nodes, &login::cluster_trust(&context)?).await;
+    let settings = description.map_err(|error| ApiError { what: what.to_owned(), ..error })?.settings;
     let pin = login::cluster_authorities(&settings)?.fingerprint;
     // A shell would read the brackets of an IPv6 address as a pattern.
     let quote = |node: &String| if node.contains('[') { format!("'{node}'") } else { node.clone() };
     let nodes: Vec<_> = nodes.iter().take(MAX_PRINTED_NODES).map(quote).collect();
-    Ok(writeln!(console.out, "quorate login {} --ca-pin {pin}", nodes.join(" "))?)
+    let flag = if use_browser { " --browser" } else { "" };
+    Ok(writeln!(console.out, "quorate login {} --ca-pin {pin}{flag}", nodes.join(" "))?)
 }
 
 /// Deletes the selected context's tokens, and revokes its refresh token. The context remains, so

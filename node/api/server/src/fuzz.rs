@@ -14,7 +14,7 @@ use crate::{
     cel::{self, Budget, Program},
     notification_settings::Receiver,
     offline,
-    oidc::{Metadata, claims, keys::parse_key_set},
+    oidc::{Metadata, claims, code_flow::parse_redirect, keys::parse_key_set},
 };
 
 /// Parses a receiver of notifications. One that is accepted must be accepted again after it is stored.
@@ -89,8 +89,8 @@ pub fn schema_seeds() -> Vec<Vec<u8>> {
     vec![json!([list, [{"k": "2027-01-15"}]]).to_string().into()]
 }
 
-/// Reads the input as an ID token, as the claims of a correctly signed one, as a key set and as a
-/// discovery document.
+/// Reads the input as an ID token, as the claims of a correctly signed one, as a key set, as a
+/// discovery document and as the query of a redirect.
 pub fn verify_id_token(bytes: &[u8]) {
     let Ok(signer) = Ed25519KeyPair::from_seed_unchecked(&[7; 32]) else { return };
     let public = json!({"kty": "OKP", "crv": "Ed25519", "x": BASE64URL_NOPAD.encode(signer.public_key().as_ref())});
@@ -122,6 +122,9 @@ pub fn verify_id_token(bytes: &[u8]) {
     for algorithm in ["RS256", "PS512", "ES256", "ES384", "EdDSA"] {
         let token = format!("{}.{}", message(algorithm, br#"{"iss":"i"}"#), BASE64URL_NOPAD.encode(&[1; 64]));
         assert!(claims::verify(&token, &rules, &keys, wall).is_err());
+    }
+    if let Some(Err(error)) = parse_redirect(&format!("state=s&{}", String::from_utf8_lossy(bytes)), "s") {
+        assert!(!error.to_string().contains(char::is_control), "{error:?}");
     }
     if let Ok(metadata) = Metadata::parse(bytes, "i") {
         assert_eq!(metadata.issuer, "i");

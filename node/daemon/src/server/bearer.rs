@@ -49,7 +49,7 @@ async fn serve_stream(services: &Services, address: SocketAddr, mut stream: Stre
             stream.mark_authenticated(&user.user().username);
             return services.serve_request(user, Some(address), Box::new(stream.send), Box::new(stream.receive)).await;
         }
-        BearerHeader::DescribeLogin => services.api.login_settings().map(LoginResponse::Settings),
+        BearerHeader::DescribeLogin => services.api.login_settings(),
         BearerHeader::WhoAmI(token) => access.authenticate_id_token(&token.0, source).await.map(|caller| {
             let UserInfo { username, groups, .. } = UserInfo::clone(&caller.user());
             LoginResponse::User { name: username, groups }

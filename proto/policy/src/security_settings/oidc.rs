@@ -7,12 +7,14 @@ use quorate_objects::{
     identity::{SYSTEM_PREFIX, to_pem},
     settings::{SettingError, invalid},
 };
+use quorate_proto::rpc::login::BearerToken;
 use url::Url;
 
 use super::unknown_key;
 
 const ISSUER_URL: &str = "oidc-issuer-url";
 const CLIENT_ID: &str = "oidc-client-id";
+const CLIENT_SECRET: &str = "oidc-client-secret";
 const CA: &str = "oidc-ca";
 const USERNAME_CLAIM: &str = "oidc-username-claim";
 const USERNAME_PREFIX: &str = "oidc-username-prefix";
@@ -21,9 +23,10 @@ const GROUPS_PREFIX: &str = "oidc-groups-prefix";
 const REQUIRED_CLAIM: &str = "oidc-required-claim";
 const EXTRA_SCOPES: &str = "oidc-extra-scopes";
 
-const KEYS: [&str; 9] = [
+const KEYS: [&str; 10] = [
     ISSUER_URL,
     CLIENT_ID,
+    CLIENT_SECRET,
     CA,
     USERNAME_CLAIM,
     USERNAME_PREFIX,
@@ -51,6 +54,8 @@ pub struct OidcSettings {
     pub ca: String,
     /// The scopes that a login requests in addition to `openid`.
     pub extra_scopes: Vec<String>,
+    /// The secret that some providers demand even of a native app. Clients without credentials receive it.
+    pub client_secret: Option<BearerToken>,
 }
 
 /// The rules that map the claims of an ID token to a user.
@@ -111,6 +116,7 @@ impl OidcSettings {
         match key {
             ISSUER_URL => rules.issuer = issuer(value)?,
             CLIENT_ID => rules.client_id = line(value)?,
+            CLIENT_SECRET => self.client_secret = Some(secret(value)?),
             CA => self.ca = certificates(value)?,
             USERNAME_CLAIM => rules.username_claim = line(value)?,
             USERNAME_PREFIX => rules.username_prefix = prefix(value)?,
@@ -147,6 +153,11 @@ fn line(text: &str) -> Result<String, SettingError> {
         return Err(invalid("one line of text", &text.escape_default().to_string()));
     }
     Ok(text.to_owned())
+}
+
+/// Like [`line()`], but the error does not quote the value.
+fn secret(text: &str) -> Result<BearerToken, SettingError> {
+    line(text).map(BearerToken).map_err(|_| invalid("one line of at most 1024 bytes", "(hidden)"))
 }
 
 /// Validates the issuer. It is kept as written, because tokens must match it exactly.
@@ -281,6 +292,7 @@ mod tests {
             (json!({CLIENT_ID: ""}), "oidc-client-id is required when `oidc-issuer-url` is set"),
             (json!({CLIENT_ID: "a\nb"}), "oidc-client-id must be one line of text"),
             (json!({CLIENT_ID: "a".repeat(1025)}), "oidc-client-id must be at most 1024 bytes long"),
+            (json!({CLIENT_SECRET: "a\nb"}), "must be one line of at most 1024 bytes, not `(hidden)`"),
             (json!({GROUPS_PREFIX: "sso:"}), "oidc-groups-claim is required when `oidc-groups-prefix` is set"),
             (json!({USERNAME_PREFIX: "system:"}), "does not start with the reserved `system:`"),
             (json!({REQUIRED_CLAIM: "hd"}), "oidc-required-claim must be one `CLAIM=VALUE` per line"),

@@ -30,8 +30,9 @@ fn login_encoding_is_stable() {
         "login-response",
         &[
             ("error", LoginResponse::Error(ApiError::new(Reason::Unauthorized, "what", "because"))),
-            ("settings", LoginResponse::Settings(settings)),
+            ("settings", LoginResponse::Settings(settings.clone())),
             ("user", LoginResponse::User { name: "ada".to_owned(), groups: vec!["shop".to_owned()] }),
+            ("settings-with-secret", LoginResponse::SettingsWithSecret { settings, client_secret: token() }),
         ],
     );
     golden.close();

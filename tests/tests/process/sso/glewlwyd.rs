@@ -71,6 +71,13 @@ impl Glewlwyd {
         assert!(reply.location.contains("prompt=deviceComplete"), "{reply:?}");
     }
 
+    /// Logs in as `ada@example.test` with the query of an authorization request. Returns the redirect.
+    pub(super) fn authorize(&self, query: &str) -> String {
+        let ada = self.sign_in("ada");
+        ada.call("PUT", &format!("auth/grant/{CLIENT_ID}"), &json!({"scope": "openid"}));
+        ada.send("GET", &format!("oidc/auth?{query}&g_continue"), &Value::Null).location
+    }
+
     /// Replaces the signing key with one for ES256. The old key is withdrawn at once.
     pub(super) fn rotate_key(&self) {
         let admin = self.sign_in("admin");
@@ -96,7 +103,8 @@ impl Glewlwyd {
         admin.call("POST", "mod/plugin/", &self.plugin("rsa", "RSA"));
         let client = json!({
             "client_id": CLIENT_ID, "name": "Quorate", "confidential": false, "enabled": true, "scope": [],
-            "authorization_type": ["device_authorization", "refresh_token"],
+            "authorization_type": ["device_authorization", "refresh_token", "code"],
+            "redirect_uri": ["http://localhost:8000", "http://localhost:18000"],
         });
         admin.call("POST", "client/", &client);
         let ada = json!({
@@ -125,6 +133,7 @@ impl Glewlwyd {
             "code-duration": 600,
             "allow-non-oidc": true,
             "auth-type-code-enabled": true,
+            "pkce-allowed": true,
             "auth-type-refresh-enabled": true,
             "auth-type-device-enabled": true,
             "device-authorization-expiration": 600,

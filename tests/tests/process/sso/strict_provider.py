@@ -3,6 +3,9 @@
 It requires PKCE, issues an ID token on refresh, and accepts each refresh token once. It approves a
 login at once, unless the file `deny` exists. It prints its issuer, and then each grant.
 
+If the file `outside` exists at its start, it demands a client secret, calls itself `id.test`, and acts
+as the proxy that leads there.
+
 Its tokens have the shape of Keycloak's. It saves the last ones in files that are named after their type.
 """
 
@@ -39,6 +42,12 @@ class Handler(http.server.BaseHTTPRequestHandler):
     challenge = ""
     refresh_token = ""
 
+    def do_CONNECT(self) -> None:
+        self.send_response(200 if self.path == "id.test:443" else 403)
+        self.end_headers()
+        with context.wrap_socket(self.connection, server_side=True) as tunnel:
+            Handler(tunnel, self.client_address, self.server)
+
     def do_GET(self) -> None:
         if self.path == "/keys":
             public = openssl("pkey -in sign.key -pubout -outform DER")[-32:]
@@ -54,7 +63,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         form = dict(urllib.parse.parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
-        if self.path == "/device":
+        if is_outside and form.get("client_secret") != "s3cret":
+            self.reply({"error": "invalid_client"})
+        elif self.path == "/device":
             Handler.challenge = form["code_challenge"]
             # The code tries to clear the terminal.
             code = {"device_code": "device", "user_code": "AB\x1b[2JCD"}
@@ -99,7 +110,12 @@ openssl("genpkey -algorithm ED25519 -out sign.key")
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 context.load_cert_chain("tls.crt", "tls.key")
 server = http.server.HTTPServer(("127.0.0.1", 0), Handler)
-server.socket = context.wrap_socket(server.socket, server_side=True)
-issuer = f"https://127.0.0.1:{server.server_port}"
+is_outside = pathlib.Path("outside").exists()
+if is_outside:
+    issuer = "https://id.test"
+    print("proxy", f"127.0.0.1:{server.server_port}", flush=True)
+else:
+    server.socket = context.wrap_socket(server.socket, server_side=True)
+    issuer = f"https://127.0.0.1:{server.server_port}"
 print("issuer", issuer, flush=True)
 server.serve_forever()

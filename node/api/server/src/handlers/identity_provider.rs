@@ -10,7 +10,7 @@ use quorate_policy::security_settings::{OidcSettings, SecuritySettings};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Outcome},
-    rpc::login::LoginSettings,
+    rpc::login::{LoginResponse, LoginSettings},
 };
 use thiserror::Error;
 
@@ -63,21 +63,25 @@ impl Api {
     ///
     /// # Errors
     /// Returns `NotFound` if the cluster has no identity provider.
-    pub fn login_settings(&self) -> Result<LoginSettings, ApiError> {
+    pub fn login_settings(&self) -> Result<LoginResponse, ApiError> {
         let snapshot = self.shared.objects.latest();
-        let OidcSettings { rules, ca, extra_scopes } = settings(&snapshot)?;
-        Ok(LoginSettings {
+        let OidcSettings { rules, ca, extra_scopes, client_secret } = settings(&snapshot)?;
+        let settings = LoginSettings {
             cluster_ca: identity::root_ca(&snapshot).unwrap_or_default(),
             issuer: rules.issuer,
             client_id: rules.client_id,
             provider_ca: ca,
             extra_scopes,
+        };
+        Ok(match client_secret {
+            Some(client_secret) => LoginResponse::SettingsWithSecret { settings, client_secret },
+            None => LoginResponse::Settings(settings),
         })
     }
 
     /// Returns whether a browser can log in through this node.
     pub(crate) fn offers_device_login(&self) -> bool {
-        self.shared.known_provider().is_ok_and(|(_, metadata)| metadata.device_authorization_endpoint.is_some())
+        self.shared.known_provider().is_ok_and(|(_, metadata)| metadata.has_device_flow())
     }
 
     /// Starts a login for the browser at `visitor`.
@@ -131,7 +135,12 @@ impl Shared {
     }
 
     fn provider<'a>(&'a self, settings: &'a OidcSettings) -> Provider<'a> {
-        Provider { dialer: self, ca: &settings.ca, client_id: &settings.rules.client_id }
+        Provider {
+            dialer: self,
+            ca: &settings.ca,
+            client_id: &settings.rules.client_id,
+            client_secret: settings.client_secret.as_ref(),
+        }
     }
 
     /// Returns the settings, and the endpoints that a member has stored.

@@ -1,7 +1,7 @@
 //! The device authorization grant (RFC 8628), and the refresh and revocation of its tokens.
 //!
-//! The client is public: it has no secret. It uses PKCE whenever the provider supports it, because
-//! a provider does not announce whether it requires it.
+//! The client uses PKCE whenever the provider supports it, because a provider does not announce whether
+//! it requires it.
 
 use std::time::Duration;
 
@@ -18,10 +18,13 @@ use super::{
     Metadata, Provider, ProviderError,
     jwt::Jwt,
     printable,
-    provider::{Answer, endpoint, parse_url},
+    provider::{Answer, endpoint},
 };
 
 const DEVICE_CODE_GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
+
+/// Google announces PKCE, but documents it only for the authorization code grant.
+const GOOGLE_ISSUER: &str = "https://accounts.google.com";
 
 /// Seconds between polls if the provider names no interval, and the increase for each `slow_down`.
 const DEFAULT_INTERVAL_SECONDS: u64 = 5;
@@ -96,7 +99,9 @@ impl Tokens {
 struct AuthorizationResponse {
     device_code: BearerToken,
     user_code: String,
-    verification_uri: String,
+    verification_uri: Option<String>,
+    /// Google's name for `verification_uri`. It is no alias, because a provider may send both.
+    verification_url: Option<String>,
     verification_uri_complete: Option<String>,
     expires_in: u64,
     interval: Option<u64>,
@@ -128,7 +133,8 @@ impl Provider<'_> {
         Box::pin(async move {
             let url = endpoint("device_authorization_endpoint", metadata.device_authorization_endpoint.as_deref())?;
             let scope = format!("openid {}", extra_scopes.join(" "));
-            let code_verifier = metadata.supports_pkce().then(|| new_verifier(random));
+            let uses_pkce = metadata.supports_pkce() && metadata.issuer != GOOGLE_ISSUER;
+            let code_verifier = uses_pkce.then(|| new_verifier(random));
             let challenge = code_verifier.as_ref().map(challenge_of);
             let mut fields = vec![("scope", scope.trim_end())];
             if let Some(challenge) = &challenge {
@@ -137,7 +143,8 @@ impl Provider<'_> {
             let response: AuthorizationResponse = decode("device authorization", self.post(url, &fields).await?)?;
 
             let page = response.verification_uri_complete.filter(|page| !page.is_empty());
-            let page = parse_url("verification_uri", &page.unwrap_or(response.verification_uri))?;
+            let page = page.or(response.verification_uri).or(response.verification_url);
+            let page = endpoint("verification_uri", page.as_deref())?;
             Ok(DeviceAuthorization {
                 user_code: printable(&response.user_code),
                 verification_uri: page.into(),
@@ -223,7 +230,11 @@ impl Provider<'_> {
         })
     }
 
-    async fn request_tokens(&self, metadata: &Metadata, fields: &[(&str, &str)]) -> Result<Tokens, ProviderError> {
+    pub(super) async fn request_tokens(
+        &self,
+        metadata: &Metadata,
+        fields: &[(&str, &str)],
+    ) -> Result<Tokens, ProviderError> {
         let url = endpoint("token_endpoint", metadata.token_endpoint.as_deref())?;
         let response: TokenResponse = decode("token response", self.post(url, fields).await?)?;
         let id_token = response.id_token.filter(|token| !token.0.is_empty()).ok_or(ProviderError::NoIdToken)?;
@@ -231,21 +242,26 @@ impl Provider<'_> {
     }
 
     async fn post(&self, url: Url, fields: &[(&str, &str)]) -> Result<Answer, ProviderError> {
-        self.send(Method::POST, url, encode_form(self.client_id, fields)).await
+        self.send(Method::POST, url, self.encode_form(fields)).await
+    }
+
+    fn encode_form(&self, fields: &[(&str, &str)]) -> String {
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        form.append_pair("client_id", self.client_id);
+        if let Some(secret) = self.client_secret {
+            form.append_pair("client_secret", &secret.0);
+        }
+        form.extend_pairs(fields).finish()
     }
 }
 
-fn encode_form(client_id: &str, fields: &[(&str, &str)]) -> String {
-    form_urlencoded::Serializer::new(String::new()).append_pair("client_id", client_id).extend_pairs(fields).finish()
-}
-
-fn new_verifier(random: &dyn Random) -> BearerToken {
+pub(super) fn new_verifier(random: &dyn Random) -> BearerToken {
     let mut bytes = [0; VERIFIER_SIZE];
     random.fill(&mut bytes);
     BearerToken(BASE64URL_NOPAD.encode(&bytes))
 }
 
-fn challenge_of(verifier: &BearerToken) -> String {
+pub(super) fn challenge_of(verifier: &BearerToken) -> String {
     BASE64URL_NOPAD.encode(digest(&SHA256, verifier.0.as_bytes()).as_ref())
 }
 
@@ -258,15 +274,7 @@ fn decode<T: DeserializeOwned>(what: &'static str, answer: Answer) -> Result<T, 
 fn success_body(answer: Answer) -> Result<Vec<u8>, ProviderError> {
     let refusal = serde_json::from_slice::<ErrorResponse>(&answer.body).ok().filter(|_| !answer.is_server_error());
     let Some(ErrorResponse { error, error_description }) = refusal else { return answer.into_success() };
-    Err(match error.as_str() {
-        "access_denied" | "authorization_declined" => ProviderError::Denied,
-        "expired_token" => ProviderError::Expired,
-        "invalid_grant" => ProviderError::InvalidGrant,
-        _ => {
-            let detail = error_description.map(|text| format!(": {}", printable(&text))).unwrap_or_default();
-            ProviderError::Refused { code: printable(&error), detail }
-        }
-    })
+    Err(ProviderError::from_oauth(&error, error_description.as_deref()))
 }
 
 #[cfg(test)]

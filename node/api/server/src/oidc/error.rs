@@ -79,6 +79,9 @@ impl From<TokenError> for ApiError {
             TokenError::AuthorizedParty(_) | TokenError::NoAuthorizedParty => {
                 "request the token as the client in `oidc-client-id`, or run `quorate login`"
             }
+            TokenError::EmailNotVerified => {
+                "the provider must send `email_verified: true`, for which Authentik needs a scope mapping"
+            }
             TokenError::NotYetValid => "compare the clocks of the identity provider and the nodes",
             TokenError::TooLarge { .. } => "have the identity provider put fewer groups into the token",
             TokenError::NoUsername(_) => "an administrator can request its scope with `oidc-extra-scopes`",
@@ -149,6 +152,19 @@ impl ProviderError {
         Self::Invalid { what, because: printable(&because.to_string()) }
     }
 
+    /// Converts the fields `error` and `error_description` of a response.
+    pub(super) fn from_oauth(code: &str, description: Option<&str>) -> Self {
+        match code {
+            "access_denied" | "authorization_declined" => Self::Denied,
+            "expired_token" => Self::Expired,
+            "invalid_grant" => Self::InvalidGrant,
+            _ => {
+                let detail = description.map(|text| format!(": {}", printable(text))).unwrap_or_default();
+                Self::Refused { code: printable(code), detail }
+            }
+        }
+    }
+
     /// Returns whether the same request may succeed later.
     #[must_use]
     pub const fn is_transient(&self) -> bool {
@@ -167,7 +183,10 @@ impl ProviderError {
             Self::Refused { code, .. } if code == "invalid_scope" => {
                 "the provider must allow the client the scope `openid` and those in `oidc-extra-scopes`"
             }
-            _ => "`oidc-client-id` must name a public client that may use the device flow and the scope `openid`",
+            _ => {
+                "`oidc-client-id` must name a public client that may use the scope `openid`, and the device flow or \
+                 that of `quorate login --browser`; Google also needs `oidc-client-secret`"
+            }
         };
         let reason = if self.is_transient() { Reason::Unavailable } else { Reason::Unauthorized };
         ApiError::new(reason, what, self.to_string()).hint(hint)

@@ -14,7 +14,7 @@ use hyper::{
     header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT},
 };
 use quorate_http::http1::{self, FetchError, Limits};
-use quorate_proto::error::chain;
+use quorate_proto::{error::chain, rpc::login::BearerToken};
 use serde::{Deserialize, Serialize};
 use url::{Position, Url};
 
@@ -50,6 +50,8 @@ pub struct Provider<'a> {
     pub ca: &'a str,
     /// The client ID.
     pub client_id: &'a str,
+    /// The secret, if the provider demands one even of a public client.
+    pub client_secret: Option<&'a BearerToken>,
 }
 
 /// The parts of a provider's discovery document that are used.
@@ -58,6 +60,7 @@ pub struct Provider<'a> {
 pub struct Metadata {
     pub(crate) issuer: String,
     pub(crate) jwks_uri: Option<String>,
+    pub(crate) authorization_endpoint: Option<String>,
     pub(crate) token_endpoint: Option<String>,
     pub(crate) device_authorization_endpoint: Option<String>,
     pub(crate) revocation_endpoint: Option<String>,
@@ -79,11 +82,23 @@ impl Metadata {
             methods.truncate(1);
         }
         let Self { jwks_uri, token_endpoint, device_authorization_endpoint, revocation_endpoint, .. } = &metadata;
-        let urls = [jwks_uri, token_endpoint, device_authorization_endpoint, revocation_endpoint];
+        let urls = [
+            jwks_uri,
+            &metadata.authorization_endpoint,
+            token_endpoint,
+            device_authorization_endpoint,
+            revocation_endpoint,
+        ];
         if urls.into_iter().flatten().any(|url| url.len() > MAX_URL_SIZE) {
             return Err(ProviderError::invalid(WHAT, &format!("a URL exceeds the limit of {MAX_URL_SIZE} bytes")));
         }
         Ok(metadata)
+    }
+
+    /// Returns whether the provider has the device flow. Its policy may still block it.
+    #[must_use]
+    pub const fn has_device_flow(&self) -> bool {
+        self.device_authorization_endpoint.is_some()
     }
 
     /// Returns whether the provider supports PKCE (RFC 7636) with SHA-256.
@@ -174,7 +189,7 @@ pub(super) fn endpoint(name: &'static str, url: Option<&str>) -> Result<Url, Pro
 }
 
 /// Parses an HTTPS URL. Its text is then printable ASCII, and safe as the target of a link.
-pub(super) fn parse_url(name: &'static str, text: &str) -> Result<Url, ProviderError> {
+fn parse_url(name: &'static str, text: &str) -> Result<Url, ProviderError> {
     let url = Url::parse(text).ok().filter(|url| url.scheme() == "https" && url.as_str().len() <= MAX_URL_SIZE);
     url.ok_or_else(|| {
         ProviderError::invalid(name, &format!("it must be an HTTPS URL of at most {MAX_URL_SIZE} bytes, not `{text}`"))

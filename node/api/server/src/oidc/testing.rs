@@ -150,7 +150,7 @@ impl ScriptedProvider {
     }
 
     pub(crate) fn client(&self) -> Provider<'_> {
-        Provider { dialer: self, ca: "", client_id: "quorate" }
+        Provider { dialer: self, ca: "", client_id: "quorate", client_secret: None }
     }
 
     pub(crate) fn received(&self) -> Vec<Received> {

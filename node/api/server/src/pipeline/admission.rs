@@ -159,7 +159,12 @@ fn kind_warnings(
     if security_settings::is_config_map(after) {
         let ignored = feature_gate::member_without(snapshot, Capability::SecuritySettings)
             .map(|member| format!("member {member} ignores these settings until it is upgraded to release 0.3"));
-        return ignored.into_iter().chain(pod_security::default_warnings(after, snapshot)).collect();
+        let has_secret =
+            security_settings::SecuritySettings::parse(after).0.oidc.is_some_and(|oidc| oidc.client_secret.is_some());
+        let public = has_secret.then(|| {
+            "anyone who reaches a node can read `oidc-client-secret`; use it only for a native app's client".to_owned()
+        });
+        return ignored.into_iter().chain(public).chain(pod_security::default_warnings(after, snapshot)).collect();
     }
     if kind == &CONFIGMAPS && after.name() == security_settings::NAME {
         // Without this, a forgotten `-n` leaves the cluster unprotected in silence.

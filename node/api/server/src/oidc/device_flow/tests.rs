@@ -108,3 +108,23 @@ fn expiry_follows_the_lifetime_on_the_local_clock() {
     assert_eq!(expiry(json!({})), an_hour_ahead.as_second() + 600);
     assert_eq!(expiry(json!({"iat": null})), wall().as_second() + 600);
 }
+
+#[tokio::test(start_paused = true)]
+async fn googles_dialect_logs_in() {
+    let script = ScriptedProvider::new([
+        started(&json!({"verification_uri": null, "verification_url": "https://id.test/device"})),
+        refusal(428, "authorization_pending"),
+        refusal(403, "slow_down"),
+        (200, json!({"id_token": "id"})),
+    ]);
+    let secret = BearerToken("s&1".to_owned());
+    let client = Provider { client_secret: Some(&secret), ..script.client() };
+    let methods = Some(vec!["S256".to_owned()]);
+    let metadata =
+        Metadata { issuer: GOOGLE_ISSUER.to_owned(), code_challenge_methods_supported: methods, ..metadata() };
+    let authorization = client.authorize_device(&metadata, &[], &ConstantRandom(0)).await.unwrap();
+    assert_eq!(authorization.verification_uri, "https://id.test/device");
+    client.wait_for_approval(&metadata, &authorization).await.unwrap();
+    let poll = script.received().remove(3).body;
+    assert!(poll.contains("&client_secret=s%261&") && !poll.contains("code_verifier"), "{poll}");
+}
