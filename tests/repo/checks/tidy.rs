@@ -37,7 +37,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("node/sys/fs", &[]),
     ("node/sys/process", &[]),
     ("node/sys/http", &[]),
-    ("node/sys/tar", &[]),
+    ("node/sys/tar", &["node/sys/fs"]),
     ("node/plugins", &["proto", "node/sys/offload", "node/sys/http"]),
     (
         "node/storage/volume",

@@ -47,7 +47,10 @@ mod tests {
     #[test]
     fn only_what_stops_every_pod_is_a_failure() {
         let level = |unmet| requirement(Check { group: "runtime", outcome: Err(unmet) }).level;
-        assert_eq!([Unmet::SeLinux, Unmet::AppArmorParser].map(level), [Level::Failure, Level::Warning]);
+        assert_eq!(
+            [Unmet::OldKernel("4.9".to_owned()), Unmet::SeLinux, Unmet::AppArmorParser].map(level),
+            [Level::Failure, Level::Warning, Level::Warning]
+        );
         let finding =
             features(Ok(RuntimeFeatures { user_namespaces: false, image_volumes: true, pod_resources: true }));
         assert_eq!(finding.level, Level::Note);

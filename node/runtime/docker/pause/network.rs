@@ -39,8 +39,10 @@ const LOOPBACK: u32 = 1;
 const HOST_VETH_NAME: &str = "quorate_%d";
 
 /// The sysctls that Docker sets in its networks. A kernel may lack some of them.
-const DEFAULT_SYSCTLS: [(&str, &str); 3] = [
+const DEFAULT_SYSCTLS: [(&str, &str); 4] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
+    // In a system container, the kernel refuses the second range, whose end is not mapped.
+    ("net.ipv4.ping_group_range", "0 65535"),
     ("net.ipv4.ping_group_range", "0 2147483647"),
     ("net.ipv6.conf.all.disable_ipv6", "1"),
 ];
@@ -164,8 +166,8 @@ fn set_sysctls(sysctls: &[(String, String)]) -> io::Result<()> {
     remount(c"/proc/sys", 0)?;
     for (name, value) in DEFAULT_SYSCTLS {
         match fs::write(path(name), value) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidInput) => {}
+            written => written?,
         }
     }
     for (name, value) in sysctls {

@@ -46,9 +46,6 @@ impl Config {
     /// # Errors
     /// If a setting is invalid, or the host cannot enforce it.
     pub fn new(container: &Container, host: &Host) -> Result<Self, ConfigError> {
-        if host.is_selinux_enforcing {
-            return Err(ConfigError::SeLinuxEnforcing);
-        }
         check_absolute("root", &container.root)?;
         check_absolute("cgroup path", &container.cgroup_path)?;
         if !(-1000..=1000).contains(&container.oom_score) {
@@ -80,7 +77,7 @@ impl Config {
             "namespaces": namespace::documents(&container.namespaces, has_cgroup_namespace)?,
             "sysctl": container.sysctls,
             "cgroupsPath": normalize("cgroup path", &container.cgroup_path)?,
-            "resources": resources::document(&container.resources, host.has_swap_accounting)?,
+            "resources": resources::document(&container.resources, host)?,
             "rootfsPropagation": mounts.root_propagation,
         });
         linux["resources"]["devices"] = json!(devices.rules);

@@ -25,9 +25,6 @@ pub enum ConfigError {
     /// The kernel does not know the AppArmor profile.
     #[error("Cannot enforce AppArmor: profile {0:?} is not loaded on this node")]
     AppArmorNotLoaded(String),
-    /// Containers get no SELinux label, so they would run in the daemon's domain.
-    #[error("the native runtime does not support SELinux in enforcing mode: use the Docker runtime on this node")]
-    SeLinuxEnforcing,
     /// The kernel cannot make submounts read-only.
     #[error("cannot mount {0:?} recursively read-only: this needs Linux 5.12; use `recursiveReadOnly: IfPossible`")]
     RecursiveReadOnlyUnsupported(String),

@@ -55,7 +55,6 @@ pub(crate) fn host() -> Host {
         has_swap_accounting: true,
         min_oom_score: -1000,
         apparmor_profiles: None,
-        is_selinux_enforcing: false,
         devices: Vec::new(),
     }
 }

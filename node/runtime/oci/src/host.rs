@@ -21,8 +21,6 @@ pub struct Host {
     pub min_oom_score: i32,
     /// The names of the loaded AppArmor profiles, or `None` without AppArmor.
     pub apparmor_profiles: Option<BTreeSet<String>>,
-    /// Whether SELinux is in enforcing mode.
-    pub is_selinux_enforcing: bool,
     /// The device files below `/dev`. Only privileged containers use them.
     pub devices: Vec<DeviceNode>,
 }

@@ -36,6 +36,6 @@ pub use host::{Architecture, CgroupVersion, Host, KernelVersion};
 pub use mount::{Mount, MountAccess, MountRestrictions, MountSource, Propagation};
 pub use namespace::{Namespace, Namespaces, UserNamespace};
 pub use process::{Exec, ExecProcess, Process, Ulimit, check_variable_value};
-pub use resources::{CpuQuota, Resources};
+pub use resources::{CpuQuota, Resources, cpu_weight};
 pub use seccomp::{LocalhostProfile, Seccomp};
 pub use user::{AccountFile, Accounts, Memberships, User, UserError, UserRequest};

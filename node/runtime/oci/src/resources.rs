@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, num::NonZeroU32};
 use quorate_objects::pod::huge_pages::cgroup_size_name;
 use serde_json::{Value, json};
 
-use crate::error::ConfigError;
+use crate::{
+    error::ConfigError,
+    host::{CgroupVersion, Host},
+};
 
 /// The range of `cpu.shares`.
 const MIN_SHARES: u64 = 2;
@@ -35,11 +38,26 @@ pub struct CpuQuota {
     pub period_micros: u64,
 }
 
-pub(crate) fn document(resources: &Resources, has_swap_accounting: bool) -> Result<Value, ConfigError> {
+/// Converts `cpu.shares` of cgroup v1 to `cpu.weight` of v2, as current crun and runc do.
+///
+/// On logarithmic scales, the curve is the parabola through the minimums (2 and 1), the defaults (1024 and 100)
+/// and the maximums (262,144 and 10,000).
+#[must_use]
+pub fn cpu_weight(shares: u64) -> u64 {
+    let log = (shares.clamp(MIN_SHARES, MAX_SHARES) as f64).log2();
+    let exponent = (log - 1.0) * (log + 126.0) / 612.0;
+    10_f64.powf(exponent).ceil() as u64
+}
+
+pub(crate) fn document(resources: &Resources, host: &Host) -> Result<Value, ConfigError> {
     let mut document = json!({});
     if let Some(shares) = resources.cpu_shares {
         // The kernel clamps the value too, but runc then fails because it reads back another one.
         document["cpu"]["shares"] = json!(shares.clamp(MIN_SHARES, MAX_SHARES));
+        // Older runtimes convert linearly. This overrides their result, so that it matches that of a resize.
+        if host.cgroup_version == CgroupVersion::V2 {
+            document["unified"]["cpu.weight"] = json!(cpu_weight(shares).to_string());
+        }
     }
     if let Some(limit) = resources.cpu_quota {
         check_positive("CPU quota", limit.quota_micros)?;
@@ -49,7 +67,7 @@ pub(crate) fn document(resources: &Resources, has_swap_accounting: bool) -> Resu
     if let Some(bytes) = resources.memory {
         check_positive("memory limit", bytes)?;
         document["memory"]["limit"] = json!(bytes);
-        if has_swap_accounting {
+        if host.has_swap_accounting {
             // This field is the sum of memory and swap.
             document["memory"]["swap"] = json!(bytes);
         }
@@ -71,4 +89,18 @@ fn check_positive(setting: &'static str, amount: i64) -> Result<(), ConfigError>
         return Err(ConfigError::invalid(setting, &amount.to_string(), "must be positive"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn more_shares_never_lower_the_weight_that_any_runtime_gave() {
+        assert_eq!([0, 2, 1024, MAX_SHARES, u64::MAX].map(cpu_weight), [1, 1, 100, 10_000, 10_000]);
+        for shares in MIN_SHARES..MAX_SHARES {
+            let linear = 1 + (shares - MIN_SHARES) * 9999 / (MAX_SHARES - MIN_SHARES);
+            assert!(cpu_weight(shares + 1) >= cpu_weight(shares).max(linear), "{shares}");
+        }
+    }
 }

@@ -12,6 +12,7 @@ pub mod null_device;
 pub mod submounts;
 #[cfg(target_os = "linux")]
 pub mod tree;
+pub mod user_namespace;
 
 pub use self::{
     listing::{list_names, list_paths},

@@ -28,6 +28,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use self::overlay::mount_options;
 use self::tree::Tree;
 use crate::{
     error::UnpackError,

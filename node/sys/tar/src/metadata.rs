@@ -185,6 +185,10 @@ fn is_stored(name: &[u8], file_type: FileType) -> bool {
     if name.starts_with(OVERLAY_PREFIX) {
         return false; // These would redirect lookups, or hide lower layers.
     }
+    if quorate_fs::user_namespace::is_nested() && (name.starts_with(b"trusted.") || name.starts_with(b"user.overlay."))
+    {
+        return false; // The kernel refuses the former there, and overlayfs interprets the latter.
+    }
     if name == b"security.selinux" {
         return false; // The host's policy labels the store, not the machine that built the image.
     }

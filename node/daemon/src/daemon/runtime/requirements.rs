@@ -97,7 +97,7 @@ pub enum Unmet {
         error: io::Error,
     },
     /// SELinux is enforcing.
-    #[error("SELinux is enforcing, and the native runtime does not label containers")]
+    #[error("SELinux is enforcing, but does not confine containers, because the native runtime gives them no labels")]
     SeLinux,
     /// The registry settings are invalid, for this reason.
     #[error("{0}")]
@@ -119,7 +119,7 @@ impl Unmet {
     /// Returns whether a machine cannot become a native node.
     #[must_use]
     pub const fn is_fatal(&self) -> bool {
-        !matches!(self, Self::AppArmorParser | Self::Handler { .. })
+        !matches!(self, Self::SeLinux | Self::AppArmorParser | Self::Handler { .. })
     }
 
     /// Returns what the operator should do.
@@ -133,12 +133,13 @@ impl Unmet {
                 let parameters: Vec<_> = missing.iter().map(|name| format!("cgroup_enable={name}")).collect();
                 let parameters = parameters.join(" ");
                 return format!(
-                    "add {parameters} to the kernel command line and reboot; in a container, delegate them"
+                    "add {parameters} to the kernel command line and reboot: on Raspberry Pi OS, append it to the \
+                     one line in /boot/firmware/cmdline.txt; in a container, delegate the controllers"
                 );
             }
             Self::Overlay { error, .. } if error.kind() == io::ErrorKind::PermissionDenied => "run it as root",
             Self::Overlay { .. } => "choose a --data-dir on ext4, XFS or Btrfs, and load the kernel module overlay",
-            Self::SeLinux => "use Docker, or make SELinux permissive",
+            Self::SeLinux => "if you need labels, use Docker with \"selinux-enabled\": true",
             Self::Registries(_) => "correct the file; see docs/reference/settings.md",
             Self::AppArmorParser => "install the package apparmor, then restart the daemon",
             Self::Handler { .. } => "install the program, or change --runtime-handler",
@@ -150,7 +151,7 @@ impl Unmet {
 /// The result of checking one requirement.
 #[derive(Debug)]
 pub struct Check {
-    /// The group of the requirement: `runtime` or `cgroups`.
+    /// The group of the requirement: `runtime`, `selinux` or `cgroups`.
     pub group: &'static str,
     /// What was found.
     pub outcome: Result<String, Unmet>,
@@ -167,10 +168,11 @@ pub fn inspect(settings: &RuntimeSettings, data: &Path) -> Vec<Check> {
         missing_handlers.map(|(name, program)| Unmet::Handler { name: name.clone(), program: program.clone() });
     let registries = PullConfig::check_settings(&settings.registries);
     // These are worth a line only if they are unmet.
-    let unmet = [selinux().err(), apparmor().err(), registries.err().map(|error| Unmet::Registries(error.to_string()))];
+    let unmet = [apparmor().err(), registries.err().map(|error| Unmet::Registries(error.to_string()))];
     outcomes.extend(unmet.into_iter().flatten().chain(missing_handlers).map(Err));
 
     let mut checks: Vec<_> = outcomes.into_iter().map(|outcome| Check { group: "runtime", outcome }).collect();
+    checks.extend(selinux().err().map(|unmet| Check { group: "selinux", outcome: Err(unmet) }));
     checks.push(Check { group: "cgroups", outcome: machine_cgroups(&NATIVE_V1_CONTROLLERS) });
     checks
 }
@@ -191,7 +193,7 @@ pub fn optional_features(settings: &RuntimeSettings, data: &Path) -> io::Result<
 }
 
 /// Creates a directory on the file system that holds or will hold the absolute `path`.
-fn temporary_directory(path: &Path) -> io::Result<tempfile::TempDir> {
+pub(super) fn temporary_directory(path: &Path) -> io::Result<tempfile::TempDir> {
     let existing = path.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("/"));
     tempfile::Builder::new().prefix(".quorate-check").tempdir_in(existing)
 }
@@ -199,7 +201,9 @@ fn temporary_directory(path: &Path) -> io::Result<tempfile::TempDir> {
 /// Checks what no container can start without, and returns the OCI runtimes.
 pub(super) fn require(settings: &RuntimeSettings, data: &Path) -> Result<OciRuntimes, Unmet> {
     kernel()?;
-    selinux()?;
+    if let Err(unmet) = selinux() {
+        tracing::warn!("{unmet}");
+    }
     machine_cgroups(&NATIVE_V1_CONTROLLERS)?;
     let programs = oci_runtime::select(settings)?;
     match overlay(data) {
@@ -282,6 +286,7 @@ fn mount_test_overlay(data: &Path) -> io::Result<()> {
     // Without `volatile`, unmounting would sync the whole disk.
     let options =
         format!("lowerdir={},upperdir={},workdir={},volatile", lower.display(), upper.display(), work.display());
+    let options = options + maintenance::overlay_options();
     mount(Some("overlay"), &root, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
     // The kernel falls back to a read-only mount if it cannot use the work directory.
     let written = fs::write(root.join("file"), "");

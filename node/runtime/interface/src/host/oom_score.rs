@@ -1,7 +1,7 @@
 //! The lowest OOM score that containers can have on this host.
 //!
-//! Lowering a score requires `CAP_SYS_RESOURCE`. If the engine lacks it, because it is rootless or
-//! runs in a container, a container with a lower score fails to start. The engine runs on this
+//! Lowering a score requires `CAP_SYS_RESOURCE` in the initial user namespace. If the engine lacks it, because it
+//! is rootless or runs in a container, a container with a lower score fails to start. The engine runs on this
 //! machine under the same restrictions, so the agent checks its own capabilities. containerd has
 //! the same rule as `restrict_oom_score_adj`.
 //!
@@ -18,6 +18,7 @@ const LOWEST: i64 = -1000;
 /// Returns the lowest score that a container may have.
 pub fn floor() -> i64 {
     match (fs::read_to_string("/proc/self/status"), fs::read_to_string("/proc/self/oom_score_adj")) {
+        (_, Ok(own)) if quorate_fs::user_namespace::is_nested() => own.trim().parse().unwrap_or(0),
         (Ok(status), Ok(own)) => parse_floor(&status, &own),
         (status, own) => {
             let error: Option<io::Error> = status.err().or(own.err());

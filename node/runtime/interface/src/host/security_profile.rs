@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use quorate_fs::if_exists;
+use quorate_fs::{if_exists, user_namespace};
 
 use crate::RuntimeError;
 
@@ -35,5 +35,9 @@ pub fn loaded_apparmor() -> Result<Option<String>, RuntimeError> {
     if !Path::new(PARSER).exists() {
         return Ok(None);
     }
-    if_exists(fs::read_to_string(LOADED)).map_err(|error| RuntimeError::host(format!("failed to read {LOADED}"), error))
+    match if_exists(fs::read_to_string(LOADED)) {
+        // A system container without an AppArmor namespace of its own can load no profile.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && user_namespace::is_nested() => Ok(None),
+        read => read.map_err(|error| RuntimeError::host(format!("failed to read {LOADED}"), error)),
+    }
 }

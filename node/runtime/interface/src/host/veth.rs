@@ -25,12 +25,8 @@ pub const INTERFACE: &str = "eth0";
 const HOST_VETH_NAME: &str = "quorate_%d";
 
 /// The defaults of a pod's network below `/proc/sys/net`, in order. A kernel may lack some of them.
-const DEFAULT_SYSCTLS: [(&str, &str); 4] = [
-    ("ipv4/ip_unprivileged_port_start", "0"),
-    ("ipv4/ping_group_range", "0 2147483647"),
-    ("ipv6/conf/all/disable_ipv6", "1"),
-    ("ipv6/conf/lo/disable_ipv6", "0"),
-];
+const DEFAULT_SYSCTLS: [(&str, &str); 3] =
+    [("ipv4/ip_unprivileged_port_start", "0"), ("ipv6/conf/all/disable_ipv6", "1"), ("ipv6/conf/lo/disable_ipv6", "0")];
 
 /// Connects an empty network namespace to the bridge. `address` is the one that it will get.
 pub async fn add_pair(bridge: &str, mtu: u16, namespace: &File, address: Ipv4Addr) -> io::Result<()> {
@@ -52,6 +48,7 @@ pub async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> 
     for (name, value) in DEFAULT_SYSCTLS {
         if_exists(fs::write(format!("/proc/sys/net/{name}"), value))?;
     }
+    allow_ping()?;
     let (loopback, interface) = (if_nametoindex("lo")?, if_nametoindex(INTERFACE)?);
     let requests = async |netlink: rtnetlink::Handle| {
         for index in [loopback, interface] {
@@ -62,6 +59,18 @@ pub async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> 
         netlink.route().add(route.build()).execute().await
     };
     with_netlink(|netlink| async { requests(netlink).await.map_err(io::Error::other) }).await
+}
+
+/// Lets every group ping without `CAP_NET_RAW`. The kernel refuses a range with an unmapped end, and a system
+/// container usually has 65,536 groups. With fewer, only that convenience is lost.
+fn allow_ping() -> io::Result<()> {
+    for groups in ["0 2147483647", "0 65535"] {
+        match if_exists(fs::write("/proc/sys/net/ipv4/ping_group_range", groups)) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            written => return written.map(drop),
+        }
+    }
+    Ok(())
 }
 
 /// Derives a local MAC address, so that ARP entries for an earlier pod with this address stay valid.

@@ -25,9 +25,6 @@ use quorate_runtime::{CPU_PERIOD, FreezerState, Limits, RuntimeError, host::free
 use super::error::Context as _;
 
 const ROOT: &str = "/sys/fs/cgroup";
-/// The range of `cpu.shares`.
-const MIN_SHARES: i64 = 2;
-const MAX_SHARES: i64 = 262_144;
 
 /// The controllers of v2 that containers use. `memory` is first: the kernel refuses it for a cgroup
 /// with processes, whereas `cpu` would turn that cgroup into a threaded domain.
@@ -77,7 +74,10 @@ impl Cgroups {
             .filter(|mount| mount.mount_point.starts_with(ROOT) && mount.mount_point.join("cgroup.procs").exists())
             .collect();
         let is_subtree = visible.iter().any(|mount| mount.root != "/");
-        let mount_points = visible.into_iter().map(|mount| mount.mount_point).collect();
+        let mut mount_points: Vec<_> = visible.into_iter().map(|mount| mount.mount_point).collect();
+        // A system container may have several mounts on top of each other.
+        mount_points.sort();
+        mount_points.dedup();
         Ok(Self { version: CgroupVersion::V1, mount_points, is_subtree, parent: relative.into() })
     }
 
@@ -223,14 +223,10 @@ impl Cgroups {
     /// Writes the limits that are set, and leaves the others as they are.
     pub(super) fn set_limits(&self, id: &str, limits: &Limits) -> io::Result<()> {
         let (cpu, memory) = (self.directory("cpu", id), self.directory("memory", id));
-        let shares = Some(limits.cpu_shares).filter(|shares| *shares > 0);
-        if let Some(shares) = shares.map(|shares| shares.clamp(MIN_SHARES, MAX_SHARES)) {
+        if let Ok(shares @ 1..) = u64::try_from(limits.cpu_shares) {
             match self.version {
                 CgroupVersion::V1 => write(&cpu, "cpu.shares", shares)?,
-                // The linear mapping to the range 1 to 10000 that OCI runtimes apply at creation.
-                CgroupVersion::V2 => {
-                    write(&cpu, "cpu.weight", 1 + (shares - MIN_SHARES) * 9999 / (MAX_SHARES - MIN_SHARES))?;
-                }
+                CgroupVersion::V2 => write(&cpu, "cpu.weight", quorate_oci::cpu_weight(shares))?,
             }
         }
         match (limits.cpu_quota, self.version) {

@@ -175,7 +175,6 @@ pub(super) fn host(cgroups: &Cgroups, with_devices: bool) -> Result<Host, Runtim
     };
     let release = kernel_release()?;
     let status = Process::myself().and_then(|process| process.status()).context("read the daemon's capabilities")?;
-    let enforce = if_exists(fs::read_to_string("/sys/fs/selinux/enforce")).context("read the mode of SELinux")?;
     Ok(Host {
         architecture,
         kernel: KernelVersion::parse(&release).ok_or_else(|| unsupported(&format!("the kernel {release}")))?,
@@ -184,7 +183,6 @@ pub(super) fn host(cgroups: &Cgroups, with_devices: bool) -> Result<Host, Runtim
         has_swap_accounting: cgroups.has_swap_accounting(),
         min_oom_score: i32::try_from(oom_score::floor()).unwrap_or_default(),
         apparmor_profiles: apparmor_profiles()?,
-        is_selinux_enforcing: enforce.is_some_and(|mode| mode.trim() == "1"),
         devices: if with_devices { device::all()? } else { Vec::new() },
     })
 }

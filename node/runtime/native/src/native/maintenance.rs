@@ -17,6 +17,7 @@ use quorate_runtime::{
     host::{blocking, log_links, netns},
 };
 use quorate_tar::layer;
+pub use quorate_tar::layer::mount_options as overlay_options;
 use tokio::time::{sleep, timeout};
 
 use super::{Config, Native, cgroup::Cgroups, error::Context as _, machine};

@@ -18,7 +18,7 @@ use nix::{
     unistd::chdir,
 };
 use quorate_image::store::LowerDirectories;
-use quorate_tar::{handle_path, root::Root};
+use quorate_tar::{handle_path, layer, root::Root};
 use rustix::{fs::OFlags, io::Errno};
 
 /// The directory in a bundle with the files that the container has written.
@@ -124,10 +124,11 @@ fn option_value(path: &Path) -> io::Result<&str> {
 
 /// Only relative names fit into the options, so a thread with `base` as its working directory mounts.
 fn mount_overlay(base: &Path, target: &Path, flags: MsFlags, options: &str) -> io::Result<()> {
+    let options = format!("{options}{}", layer::mount_options());
     let mount = || {
         unshare(CloneFlags::CLONE_FS)?;
         chdir(base)?;
-        nix::mount::mount(Some("overlay"), target, Some("overlay"), flags, Some(options))
+        nix::mount::mount(Some("overlay"), target, Some("overlay"), flags, Some(options.as_str()))
     };
     thread::scope(|scope| {
         let mounted = thread::Builder::new().name("overlay".to_owned()).spawn_scoped(scope, mount)?.join();

@@ -47,7 +47,7 @@ impl Containers {
         Ok(Some(IdMapping { first_host_id, program: self.install_monitor()? }))
     }
 
-    /// SELinux options are ignored, as by Docker without SELinux. No container starts if it is enforcing.
+    /// SELinux options are ignored, as by Docker without SELinux.
     pub(super) fn start_sandbox(&self, spec: &SandboxSpec) -> Result<Arc<Entry>, RuntimeError> {
         if spec.user_namespace && spec.host_network {
             return Err(RuntimeError::Rejected(quorate_oci::ConfigError::HostNamespaceWithUserNamespace.to_string()));

@@ -49,7 +49,6 @@ fn column<'a>(list: &'a Value, field: &str) -> Vec<&'a str> {
 #[test]
 fn requests_that_cannot_be_honoured_are_refused() {
     let cases: &[(Change, &str)] = &[
-        (|_, host| host.is_selinux_enforcing = true, "SELinux"),
         (|container, _| container.process.args.clear(), "no command"),
         (|container, _| container.process.args.push("a\0b".to_owned()), "NUL"),
         (|container, _| container.process.env.push(("A=B".to_owned(), String::new())), "environment variable"),

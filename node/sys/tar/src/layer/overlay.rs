@@ -2,6 +2,7 @@
 
 use std::os::fd::OwnedFd;
 
+use quorate_fs::user_namespace;
 use rustix::{
     fs::{self, FileType, Mode, Stat, XattrFlags},
     io::Errno,
@@ -12,7 +13,16 @@ use crate::error::{EntryError, failed_to};
 /// The prefix of the names that are markers, and never files of the image.
 pub(super) const WHITEOUT_PREFIX: &[u8] = b".wh.";
 
-const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
+/// Only the initial user namespace can read and write `trusted.*` attributes.
+fn opaque_attribute() -> &'static str {
+    if user_namespace::is_nested() { "user.overlay.opaque" } else { "trusted.overlay.opaque" }
+}
+
+/// Returns what must be appended to the options of an overlay mount, so that it honours the layers' markers.
+#[must_use]
+pub fn mount_options() -> &'static str {
+    if user_namespace::is_nested() { ",userxattr" } else { "" }
+}
 
 /// What the last component of an entry's name asks for.
 pub(super) enum Role<'a> {
@@ -44,13 +54,13 @@ pub(super) fn is_whiteout(status: &Stat) -> bool {
 }
 
 pub(super) fn set_opaque(directory: &OwnedFd) -> Result<(), EntryError> {
-    fs::fsetxattr(directory, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())
+    fs::fsetxattr(directory, opaque_attribute(), b"y", XattrFlags::empty())
         .map_err(failed_to("mark a directory as opaque"))
 }
 
 pub(super) fn is_opaque(directory: &OwnedFd) -> Result<bool, EntryError> {
     let mut value = [0; 1];
-    match fs::fgetxattr(directory, OPAQUE_ATTRIBUTE, &mut value) {
+    match fs::fgetxattr(directory, opaque_attribute(), &mut value) {
         Ok(_) => Ok(value == *b"y"),
         Err(Errno::NODATA | Errno::NOTSUP) => Ok(false),
         Err(errno) => Err(failed_to("read whether a directory is opaque")(errno)),

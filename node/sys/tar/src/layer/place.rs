@@ -64,6 +64,10 @@ fn create(
             let file_type = link(tree, parent, name, target)?;
             metadata.apply(&extract::find_created(parent, name, file_type)?, file_type, OPTIONS)?;
         }
+        // The kernel refuses to create a device there. Docker leaves it out too.
+        Kind::Device { number, .. } if *number != 0 && quorate_fs::user_namespace::is_nested() => {
+            tree::remove(parent, name)?;
+        }
         _ => {
             tree::remove(parent, name)?;
             return extract::create(parent, name, entry, reader, OPTIONS);
