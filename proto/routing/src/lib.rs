@@ -21,3 +21,4 @@ pub mod namespace_limits;
 pub mod network_policy;
 pub mod network_settings;
 pub mod node_address;
+pub mod port_hold;

@@ -92,6 +92,16 @@ pub(crate) fn stop_proxies(data_dir: &Path) {
     }
 }
 
+/// Like [`stop_proxies`], but keeps the record of the ports that belong to the machine's own programs.
+pub(crate) fn stop_until_boot(data_dir: &Path) {
+    let path = data_dir.join(DIRECTORY);
+    if Directory::has_socket(&path)
+        && let Err(error) = Directory::open(&path).and_then(|directory| directory.stop_proxies())
+    {
+        tracing::warn!(%error, "failed to stop the Ingress proxy");
+    }
+}
+
 impl Task for Supervisor {
     /// Longer than [`CATCH_UP_TIMEOUT`].
     const STALL_TIMEOUT: Duration = Duration::from_mins(3);

@@ -6,6 +6,7 @@
 //!
 //! Invariant: the routes change only to a state that a daemon has committed whole.
 
+mod host_ports;
 mod listeners;
 #[cfg(test)]
 mod tests;
@@ -139,7 +140,7 @@ impl Controller {
             keep_alive_seconds: quorate_routing::network_settings::MAX_KEEP_ALIVE_SECONDS.into(),
         };
         let opened = Directory::open(&directory)?;
-        let proxy = Proxy::new(dialer, max_connections, Spool::new(directory), &*random);
+        let proxy = Proxy::new(dialer, max_connections, Spool::new(directory.clone()), &*random);
         Ok(Self {
             directory: opened,
             last_contact: clock.now(),
@@ -148,7 +149,7 @@ impl Controller {
             router: Router::default(),
             is_paused: false,
             has_skipped: false,
-            listeners: Listeners::default(),
+            listeners: Listeners::new(directory),
             control: None,
             greeting: Greeting::default(),
         })

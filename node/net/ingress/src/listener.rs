@@ -71,6 +71,17 @@ type ConnectionError = Box<dyn Error + Send + Sync>;
 
 /// Listens on a port of all IPv4 addresses, and of all IPv6 addresses if the kernel supports them.
 pub(crate) fn bind(port: u16) -> io::Result<TcpListener> {
+    let socket = bind_socket(port)?;
+    socket.listen(BACKLOG)?;
+    TcpListener::from_std(socket.into())
+}
+
+/// Returns whether another socket listens on a port. The test does not keep a server from binding it meanwhile.
+pub(crate) fn is_in_use(port: u16) -> bool {
+    bind_socket(port).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
+}
+
+fn bind_socket(port: u16) -> io::Result<Socket> {
     let (socket, address) = match Socket::new(Domain::IPV6, Type::STREAM, None) {
         Ok(socket) => {
             socket.set_only_v6(false)?;
@@ -84,8 +95,7 @@ pub(crate) fn bind(port: u16) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    TcpListener::from_std(socket.into())
+    Ok(socket)
 }
 
 /// Serves the connections of all ports.

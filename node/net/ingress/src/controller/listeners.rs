@@ -4,19 +4,21 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io, net,
     os::fd::{AsFd as _, BorrowedFd, OwnedFd},
+    path::PathBuf,
     sync::Arc,
 };
 
 use tokio::{net::TcpListener, task::JoinHandle};
 
+use super::host_ports::HostPorts;
 use crate::{
     listener::{self, Server},
     process::BlockedPort,
     router::Port,
 };
 
-#[derive(Default)]
 pub(super) struct Listeners {
+    host_ports: HostPorts,
     open: BTreeMap<Port, OpenPort>,
     /// The ports whose last bind failed, with the error.
     failed: BTreeMap<Port, io::Error>,
@@ -29,6 +31,10 @@ struct OpenPort {
 }
 
 impl Listeners {
+    pub(super) const fn new(directory: PathBuf) -> Self {
+        Self { host_ports: HostPorts::new(directory), open: BTreeMap::new(), failed: BTreeMap::new() }
+    }
+
     /// Listens on exactly the `wanted` ports. A socket in `inherited` is used in place of a new one.
     pub(super) async fn reconcile(
         &mut self,
@@ -49,7 +55,11 @@ impl Listeners {
             }
             let has_port = |socket: &net::TcpListener| socket.local_addr().is_ok_and(|own| own.port() == port.number);
             let socket = inherited.iter().position(has_port).map(|index| inherited.swap_remove(index));
-            match OpenPort::new(*port, socket, server) {
+            let available = match socket {
+                Some(_) => Ok(()),
+                None => self.host_ports.check(port.number, server.proxy.dialer.clock.now()),
+            };
+            match available.and_then(|()| OpenPort::new(*port, socket, server)) {
                 Ok(open) => {
                     tracing::info!(port = port.number, tls = port.is_tls, "the Ingress proxy is listening");
                     self.failed.remove(port);

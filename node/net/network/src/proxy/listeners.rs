@@ -15,6 +15,8 @@ use std::{
 
 use parking_lot::Mutex;
 use quorate_objects::ports::Protocol;
+use quorate_proto::clock::Instant;
+use quorate_routing::port_hold::PortHold;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::{
@@ -42,6 +44,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Listeners {
     dialler: Arc<Dialler>,
     bound: Mutex<BTreeMap<ListenAddr, Listener>>,
+    /// The desired ports that another program has, or had a moment ago.
+    holds: Mutex<BTreeMap<ListenAddr, PortHold>>,
+    created: tokio::time::Instant,
 }
 
 /// A port and its accept task. Dropping the guard stops the task, and the port is released once the
@@ -55,7 +60,7 @@ struct Listener {
 impl Listeners {
     /// Creates an empty set.
     pub(crate) fn new(dialler: Arc<Dialler>) -> Self {
-        Self { dialler, bound: Mutex::default() }
+        Self { dialler, bound: Mutex::default(), holds: Mutex::default(), created: tokio::time::Instant::now() }
     }
 
     /// Opens and closes the bound ports to match the latest table. Returns the ports that failed,
@@ -80,13 +85,23 @@ impl Listeners {
         shutdown: &CancellationToken,
     ) -> BTreeMap<ListenAddr, io::Error> {
         let (mut bound, mut failed) = (self.bound.lock(), BTreeMap::new());
+        let now = Instant(self.created.elapsed());
+        let mut holds = self.holds.lock();
+        holds.retain(|listen, _| desired.ports.contains_key(listen) && !bound.contains_key(listen));
         for listen in desired.ports.keys().copied() {
             let Entry::Vacant(free) = bound.entry(listen) else { continue };
-            match start(&self.dialler, listen, tasks, shutdown) {
+            let share_port = shares_port(&self.dialler, listen);
+            let is_in_use =
+                || BoundPort::bind(listen, share_port).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+            let available = holds.get_mut(&listen).map_or(Ok(()), |hold| hold.check(is_in_use(), now));
+            match available.and_then(|()| start(&self.dialler, listen, tasks, shutdown)) {
                 Ok(listener) => {
                     free.insert(listener);
                 }
                 Err(error) => {
+                    if error.kind() == io::ErrorKind::AddrInUse {
+                        holds.entry(listen).or_insert(PortHold::new(false, now));
+                    }
                     failed.insert(listen, error);
                 }
             }
@@ -164,15 +179,18 @@ const fn is_node_fault(error: io::ErrorKind, is_service_address: bool) -> bool {
     }
 }
 
+/// Returns whether the node may listen on the same port on its own addresses.
+fn shares_port(dialler: &Dialler, listen: ListenAddr) -> bool {
+    dialler.config.services.is_service_address(listen.address.ip())
+}
+
 fn start(
     dialler: &Arc<Dialler>,
     listen: ListenAddr,
     tasks: &TaskTracker,
     shutdown: &CancellationToken,
 ) -> io::Result<Listener> {
-    // The node may listen on the same port on its own addresses.
-    let share_port = dialler.config.services.is_service_address(listen.address.ip());
-    let port = Arc::new(BoundPort::bind(listen, share_port)?);
+    let port = Arc::new(BoundPort::bind(listen, shares_port(dialler, listen))?);
     let stop = shutdown.child_token();
     let (dialler, guard) = (Arc::clone(dialler), stop.clone().drop_guard());
     let task = match listen.protocol {
