@@ -27,12 +27,12 @@ use quorate_routing::{
     network_policy::PolicyTable,
 };
 
-pub(crate) use self::backend::KernelPlan;
 pub use self::{
     backend::KernelBackend,
     frontends::DaemonListeners,
     setup::{pod_mtu, probe},
 };
+pub(crate) use self::{backend::KernelPlan, setup::sample_ruleset};
 use crate::{
     service_table::{ServiceConfig, ServiceTable, Sources},
     topology::NodeInfo,

@@ -13,13 +13,16 @@ pub enum NetworkError {
     #[error("the `nft` program is missing; install the package `nftables`")]
     NftMissing,
     /// The kernel cannot filter packets between the pods of one node.
-    #[error("the kernel lacks bridge netfilter; load it with `modprobe br_netfilter`")]
+    #[error(
+        "the kernel lacks bridge netfilter; load it with `modprobe br_netfilter`, on RHEL after installing the \
+         package kernel-modules-extra, or on the host if this is a container"
+    )]
     BridgeNetfilterMissing,
     /// The cluster has IPv6 ranges, but this machine has no IPv6.
     #[error("the cluster is dual-stack, but IPv6 is disabled; set the sysctl net.ipv6.conf.default.disable_ipv6 to 0")]
     Ipv6Disabled,
     /// The TUN device cannot be opened.
-    #[error("failed to open a TUN device; load the driver with `modprobe tun`")]
+    #[error("failed to open a TUN device; load the driver with `modprobe tun`, and give a container /dev/net/tun")]
     Tun(#[source] io::Error),
     /// A program that manages rules failed.
     #[error(transparent)]
@@ -51,7 +54,7 @@ impl NetworkError {
     }
 
     /// Returns a function that wraps the error of an operation.
-    pub(crate) fn kernel(what: &'static str) -> impl Fn(io::Error) -> Self {
+    pub fn kernel(what: &'static str) -> impl Fn(io::Error) -> Self {
         move |source| Self::Kernel { what, source }
     }
 }

@@ -19,7 +19,7 @@ mod undo;
 
 pub(crate) use self::{
     check::{BRIDGE_NETFILTER, Topology},
-    repair::load_bridge_netfilter,
+    repair::{load_bridge_netfilter, set_up},
 };
 pub use self::{
     check::{HostConfig, Violation},

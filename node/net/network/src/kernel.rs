@@ -14,6 +14,7 @@ pub(crate) mod netlink;
 pub(crate) mod netns;
 mod nfnetlink;
 pub(crate) mod nft;
+mod nft_redirect;
 pub(crate) mod nft_socket;
 pub(crate) mod sysctl;
 pub(crate) mod tun;

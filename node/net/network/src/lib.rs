@@ -16,6 +16,7 @@ pub mod fuzz;
 mod health_check;
 pub mod host;
 mod kernel;
+mod link_role;
 mod metrics;
 mod pod_network;
 pub mod proxy;
@@ -23,6 +24,7 @@ mod reconciler;
 mod ruleset;
 mod service_table;
 mod topology;
+pub mod trial;
 mod tunnel;
 
 pub use data_plane::{DaemonListeners, Desired, KernelBackend, pod_mtu, probe};
@@ -30,6 +32,7 @@ pub use error::{CommandError, NetworkError};
 #[cfg(any(test, feature = "fuzz"))]
 pub use floating::fuzz::{advertisement_seeds, decode_advertisement};
 pub use kernel::{events::NetworkChanges, iptables::ApiRedirect, local_route, tun::TunDevice};
+pub use link_role::LinkRole;
 pub use metrics::register_metrics;
 pub use pod_network::PodNetwork;
 pub use reconciler::{DataPlane, Plan};

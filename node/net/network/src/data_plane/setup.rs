@@ -35,12 +35,12 @@ pub fn probe(network: &PodNetwork) -> BoxFuture<'_, Result<TunDevice, NetworkErr
     Box::pin(probe_kernel(network))
 }
 
-async fn probe_kernel(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
-    let address = SocketAddrV4::new(network.redirect_address, 1);
+/// Returns the script of a ruleset with one Service, which uses the features of nftables that a node needs.
+pub(crate) fn sample_ruleset(network: &PodNetwork, address: SocketAddrV4, endpoint: SocketAddrV4) -> String {
     let frontend = |protocol, affinity| {
         (
             ListenAddr { protocol, address: address.into() },
-            Frontend { endpoints: [address.into()].into(), affinity, ..Frontend::default() },
+            Frontend { endpoints: [endpoint.into()].into(), affinity, ..Frontend::default() },
         )
     };
     let affinity = Some(Affinity { seconds: 1, is_hashed: true });
@@ -56,10 +56,15 @@ async fn probe_kernel(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
         guard: &ruleset::HostGuard::default(),
         replication_peers: &BTreeSet::new(),
     });
+    ruleset::script(&sample, None)
+}
+
+async fn probe_kernel(network: &PodNetwork) -> Result<TunDevice, NetworkError> {
     if network.dual_stack.is_enabled() && !sysctl::has_ipv6() {
         return Err(NetworkError::Ipv6Disabled);
     }
-    nft::check(&ruleset::script(&sample, None)).await?;
+    let address = SocketAddrV4::new(network.redirect_address, 1);
+    nft::check(&sample_ruleset(network, address, address)).await?;
     if let Err(error) = host::load_bridge_netfilter().await.map_err(NetworkError::from) {
         tracing::debug!(%error, "failed to load bridge netfilter");
         return Err(if error.is_transient() { error } else { NetworkError::BridgeNetfilterMissing });

@@ -22,7 +22,7 @@ pub(crate) use self::settings::BRIDGE_NETFILTER;
 pub(super) use self::{
     forwarding::{ForwardingRules, ForwardingState},
     links::KnownBridge,
-    routes::{cluster_ranges, sample_addresses},
+    routes::{cluster_ranges, contested_address, sample_addresses},
     settings::{IPV4_FORWARDING, IPV6_FORWARDING, forwarding_setting},
 };
 use super::requirement::Requirement;
@@ -66,8 +66,8 @@ pub(super) struct HostState {
     pub(super) links: Vec<Link>,
     /// Default routes, Quorate's routes, and those within the cluster's ranges.
     pub(super) routes: Vec<Route>,
-    /// The interface that the kernel selects for each of the [`sample_addresses`].
-    pub(super) lookups: BTreeMap<Ipv4Addr, Option<u32>>,
+    /// The interface that the kernel selects for each of the [`sample_addresses`], and each [`contested_address`].
+    pub(super) lookups: BTreeMap<IpAddr, Option<u32>>,
 }
 
 impl HostState {

@@ -8,7 +8,7 @@ use std::{future::pending, io, sync::Arc, time::Duration};
 use tokio::{sync::Mutex, task::JoinSet, time::sleep};
 
 use crate::{
-    error::{CommandError, NetworkError},
+    error::NetworkError,
     kernel::{
         firewalld,
         iptables::{self, IptablesRules},
@@ -72,24 +72,14 @@ impl HostFirewall {
 async fn sync(rules: &Mutex<Option<IptablesRules>>, network: &PodNetwork) -> Result<bool, NetworkError> {
     let mut rules = rules.lock().await;
     // An earlier run of the daemon may have relayed. The ruleset replaces its route and its redirects.
-    let is_first_sync = rules.is_none();
-    if is_first_sync {
+    if rules.is_none() {
         local_route::remove_pod_route(network.range).await?;
+        iptables::if_installed(iptables::remove_redirects().await)?;
     }
-    let sync_iptables = async {
-        if is_first_sync {
-            iptables::remove_redirects().await?;
-        }
-        rules.get_or_insert_default().allow_forwarded_traffic(network).await
-    };
-    match sync_iptables.await {
-        // Without iptables, no such rule drops pod traffic. A partial installation, such as one without
-        // `ip6tables`, is an error.
-        Err(error @ CommandError::Run { program: "iptables", .. }) if error.is_program_missing() => {
-            *rules = Some(IptablesRules::default());
-        }
-        synced => synced?,
-    }
+    let rules = rules.get_or_insert_default();
+    let allowed = iptables::if_installed(rules.allow_forwarded_traffic(network).await);
+    // The two firewalls are independent, so a module that iptables lacks does not hold up the other.
     firewalld::trust(network.pod_ranges()).await?;
-    Ok(rules.as_mut().is_some_and(IptablesRules::take_has_written))
+    allowed?;
+    Ok(rules.take_has_written())
 }

@@ -4,7 +4,7 @@
 //! cause one more check, which finds nothing. The ruleset is too large to compare, so any transaction on
 //! it that is not the node's own replaces it.
 
-use std::{io, mem, path::PathBuf, sync::Arc, time::Duration};
+use std::{mem, path::PathBuf, sync::Arc, time::Duration};
 
 use quorate_proto::error::chain;
 use tokio::time::{Instant, sleep_until};
@@ -87,7 +87,7 @@ impl HostReconciler {
         }
         let now = Instant::now();
         Self {
-            repairer: Repairer::new(config, tunnel, originals),
+            repairer: Repairer::new(config, tunnel, Some(originals)),
             changes: NetworkChanges::subscribe(),
             firewall: HostFirewall::default(),
             _nat_hooks: nat_hooks,
@@ -183,8 +183,8 @@ impl HostReconciler {
         let converged = self.repairer.converge(&topology).await;
         let now = Instant::now();
         self.resume_at = self.resume_at.max(now + ((now - started) * PAUSE_FACTOR).min(MAX_PAUSE));
-        let pass = converged.map_err(NetworkError::kernel("list the links and routes"))?;
-        for violation in pass.repaired {
+        let mut pass = converged.map_err(NetworkError::kernel("list the links and routes"))?;
+        for violation in mem::take(&mut pass.repaired) {
             // Every new pod needs this repair.
             if !matches!(violation.repair, Some(Repair::EnableHairpin { .. })) {
                 self.record_violation_repaired(violation);
@@ -197,9 +197,7 @@ impl HostReconciler {
             }
         }
         self.must_retry = pass.remaining.iter().any(|violation| violation.repair.is_some());
-        if let Some(violation) = pass.remaining.iter().find(|violation| violation.requirement.row().is_essential) {
-            return Err(NetworkError::kernel("set up the host")(io::Error::other(violation.message.clone())));
-        }
+        pass.check_essential()?;
         self.checked = Some(topology);
         Ok(())
     }

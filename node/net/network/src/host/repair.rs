@@ -3,33 +3,38 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    net::IpAddr,
     path::PathBuf,
     sync::Arc,
 };
 
 use ipnet::IpNet;
 use quorate_objects::dual_stack::Family;
-use quorate_proto::error::chain;
+use quorate_proto::{error::chain, ids::NodeId};
 use tokio::task::spawn_blocking;
 
 use super::{
     check::{
         BRIDGE_NETFILTER, Check, ForwardingRules, ForwardingState, HostConfig, HostState, KnownBridge, Repair,
-        Topology, Violation, cluster_ranges, forwarding_setting, sample_addresses,
+        Topology, Violation, cluster_ranges, contested_address, forwarding_setting, sample_addresses,
     },
     originals,
     requirement::Requirement,
 };
 use crate::{
-    error::CommandError,
+    error::{CommandError, NetworkError},
     kernel::{command, local_route, netlink::Netlink, nft, sysctl, tun::TunDevice},
     pod_network::PodNetwork,
+    ruleset::FORWARDING_TABLE,
     topology::{Mode, gateway},
     tunnel::Tunnel,
 };
 
 /// Maximum number of checks in one pass. The longest chain of repairs that enable each other has four.
 const MAX_ROUNDS: usize = 8;
+
+/// Maximum number of other programs' routes that are looked up. Any further one counts as taking effect.
+const MAX_LOOKUPS: usize = 64;
 
 /// The result of one pass.
 #[derive(Debug, Default)]
@@ -38,13 +43,25 @@ pub(super) struct Pass {
     pub(super) remaining: Vec<Violation>,
 }
 
+impl Pass {
+    /// Fails if a requirement remains unmet without which the node cannot run pods.
+    pub(super) fn check_essential(&self) -> Result<(), NetworkError> {
+        match self.remaining.iter().find(|violation| violation.requirement.row().is_essential) {
+            Some(violation) => {
+                Err(NetworkError::kernel("set up the host")(io::Error::other(violation.message.clone())))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
 /// Repairs the settings, links, addresses and routes of one node.
 pub(super) struct Repairer {
     pub(super) config: HostConfig,
     /// `None` if the node relays.
     tunnel: Option<Arc<Tunnel>>,
-    /// The file with the original values of settings.
-    originals: PathBuf,
+    /// The file with the original values of settings. `None` in a namespace that is about to vanish.
+    originals: Option<PathBuf>,
     bridge: Option<KnownBridge>,
     forwarding: ForwardingState,
     /// Whether the container runtime has had enough time to create the bridge.
@@ -52,11 +69,12 @@ pub(super) struct Repairer {
 }
 
 impl Repairer {
-    pub(super) fn new(config: HostConfig, tunnel: Option<Arc<Tunnel>>, originals: PathBuf) -> Self {
+    pub(super) fn new(config: HostConfig, tunnel: Option<Arc<Tunnel>>, originals: Option<PathBuf>) -> Self {
         let mut forwarding = ForwardingState::default();
-        match originals::forwarding_enabled_by_node(&originals) {
-            Ok(families) => forwarding.enabled_by_node = families,
-            Err(error) => tracing::warn!(%error, "failed to read the record of the original kernel settings"),
+        match originals.as_deref().map(originals::forwarding_enabled_by_node) {
+            Some(Ok(families)) => forwarding.enabled_by_node = families,
+            Some(Err(error)) => tracing::warn!(%error, "failed to read the record of the original kernel settings"),
+            None => {}
         }
         let mut repairer = Self { config, tunnel, originals, bridge: None, forwarding, is_bridge_overdue: false };
         repairer.read_forwarding_facts();
@@ -71,7 +89,7 @@ impl Repairer {
 
     /// Notices if another program has added or removed rules for forwarded traffic.
     fn observe_forwarding_rules(&mut self) {
-        let count = nft::count_forwarding_rules();
+        let count = nft::count_inet_rules(FORWARDING_TABLE);
         let written = self.forwarding.installed.take();
         self.forwarding.installed = match count {
             0 => Some(ForwardingRules::default()),
@@ -167,7 +185,8 @@ impl Repairer {
         if is_essential && family.is_none() {
             return sysctl::write(setting, value);
         }
-        let (file, name) = (self.originals.clone(), setting.to_owned());
+        let Some(file) = self.originals.clone() else { return sysctl::write(setting, value) };
+        let name = setting.to_owned();
         match spawn_blocking(move || originals::change(&file, &name, value)).await? {
             // A full disk must not cut off the pods.
             Err(error) if is_essential => {
@@ -178,6 +197,14 @@ impl Repairer {
             changed => changed,
         }
     }
+}
+
+/// Makes an empty network namespace meet the requirements, once.
+pub(crate) async fn set_up(config: HostConfig) -> Result<(), NetworkError> {
+    let mut repairer = Repairer::new(config, None, None);
+    repairer.is_bridge_overdue = true;
+    let topology = Topology { node: NodeId(0), nodes: Vec::new(), addresses: Vec::new(), local_pods: BTreeSet::new() };
+    repairer.converge(&topology).await.map_err(NetworkError::kernel("list the links and routes"))?.check_essential()
 }
 
 /// Loads the module `br_netfilter`, unless the kernel has it.
@@ -202,7 +229,9 @@ pub(super) async fn observe(netlink: &Netlink, network: &PodNetwork) -> io::Resu
     let links = netlink.links().await?;
     let routes = netlink.routes(is_relevant).await?;
     let mut lookups = BTreeMap::new();
-    for address in sample_addresses(network) {
+    let contested = routes.iter().filter_map(|route| contested_address(route, network)).take(MAX_LOOKUPS);
+    let addresses: BTreeSet<IpAddr> = sample_addresses(network).into_iter().chain(contested).collect();
+    for address in addresses {
         lookups.insert(address, netlink.look_up(address).await);
     }
     Ok(HostState { links, routes, lookups })

@@ -25,6 +25,8 @@ pub enum Requirement {
     DirectRoutes,
     /// No other route takes the cluster's addresses.
     ExclusiveRanges,
+    /// Pods have an address family in which the machine reaches the outside.
+    Egress,
     /// The packets of pods fit through the uplink.
     UplinkMtu,
     /// Quorate's nftables tables are as it wrote them.
@@ -45,7 +47,7 @@ pub(super) struct Row {
 impl Requirement {
     /// All requirements, in the order in which they are undone. Rules guard forwarding and
     /// `route_localnet`, so the settings come first.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Ipv4Forwarding,
         Self::Ipv6Forwarding,
         Self::RouteLocalnet,
@@ -57,6 +59,7 @@ impl Requirement {
         Self::PodRoutes,
         Self::DirectRoutes,
         Self::ExclusiveRanges,
+        Self::Egress,
         Self::UplinkMtu,
         Self::Ruleset,
         Self::Firewall,
@@ -100,9 +103,15 @@ impl Requirement {
             Self::DirectRoutes => {
                 degrading("direct-routes", "check that node's address and the prefix length of both machines")
             }
-            Self::ExclusiveRanges => {
-                degrading("exclusive-ranges", "remove that route or rule, or exclude the cluster's ranges from it")
-            }
+            Self::ExclusiveRanges => degrading(
+                "exclusive-ranges",
+                "remove that route, or exclude the range from a VPN's table: `ip rule add to RANGE lookup main priority 1`",
+            ),
+            Self::Egress => degrading(
+                "egress",
+                "give the machine an IPv4 default route, or create the cluster with --ipv6-pod-range and \
+                 --ipv6-service-range",
+            ),
             Self::UplinkMtu => degrading("uplink-mtu", "raise the MTU, or restart the daemon and replace the pods"),
             Self::Ruleset => essential("ruleset", "check that `nft` works and that no program keeps flushing it"),
             Self::Firewall => {

@@ -9,6 +9,7 @@ use crate::{
     error::NetworkError,
     kernel::{firewalld, iptables, local_route, netlink::Netlink, nft},
     pod_network::PodNetwork,
+    ruleset::FORWARDING_TABLE,
     topology::TUN_DEVICE,
 };
 
@@ -59,11 +60,11 @@ async fn undo(
         }
         Requirement::Ipv4Forwarding | Requirement::Ipv6Forwarding => Ok(()),
         Requirement::ForwardingRules if extent < Extent::Node => Ok(()),
-        Requirement::ForwardingRules => nft::remove_forwarding_table().await,
+        Requirement::ForwardingRules => Ok(nft::remove_inet_table(FORWARDING_TABLE).await?),
         // Other programs may have come to depend on the module.
         Requirement::BridgeNetfilter => Ok(()),
         // The node only reports these.
-        Requirement::ExclusiveRanges | Requirement::UplinkMtu => Ok(()),
+        Requirement::ExclusiveRanges | Requirement::Egress | Requirement::UplinkMtu => Ok(()),
         Requirement::Bridge if extent < Extent::Machine => Ok(()),
         Requirement::Bridge => remove_link(&network.bridge).await,
         Requirement::Tunnel => remove_link(TUN_DEVICE).await,
@@ -82,14 +83,11 @@ async fn undo(
         // These have the same protocol number as the other routes to pods.
         Requirement::DirectRoutes => Ok(()),
         Requirement::Ruleset => nft::remove_tables().await,
+        Requirement::Firewall if extent < Extent::Node => Ok(()),
         Requirement::Firewall => {
             let distrusted = firewalld::distrust(network.pod_ranges()).await;
-            let removed = if extent >= Extent::Node { iptables::remove().await } else { Ok(()) };
-            match removed {
-                // Without iptables, the node has installed no rules with it.
-                Err(error) if !error.is_program_missing() => Err(error.into()),
-                _ => distrusted,
-            }
+            iptables::if_installed(iptables::remove().await)?;
+            distrusted
         }
     }
 }

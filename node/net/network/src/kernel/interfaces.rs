@@ -13,11 +13,10 @@ use nix::{
     sys::socket::{AddressFamily, LinkAddr, MsgFlags, SockFlag, SockType, SockaddrStorage, bind, sendto, socket},
 };
 
+use crate::link_role::LinkRole;
+
 /// The EtherType of ARP, and the header of a request for an IPv4 address on Ethernet (RFC 826).
 const ARP_REQUEST: [u8; 10] = [0x08, 0x06, 0, 1, 0x08, 0x00, 6, 4, 0, 1];
-
-/// Name prefixes of interfaces that lead to containers.
-const CONTAINER_INTERFACES: [&str; 3] = ["docker", "quorate", "veth"];
 
 /// An Ethernet address.
 pub(crate) type Mac = [u8; 6];
@@ -92,7 +91,7 @@ pub(crate) fn hardware_addresses() -> io::Result<Vec<Mac>> {
 }
 
 fn leads_to_containers(name: &str) -> bool {
-    CONTAINER_INTERFACES.iter().any(|prefix| name.starts_with(prefix))
+    LinkRole::of(name) == LinkRole::Containers
 }
 
 fn ip(address: SockaddrStorage) -> Option<IpAddr> {

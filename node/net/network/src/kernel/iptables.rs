@@ -1,5 +1,5 @@
 //! iptables rules that let pod traffic pass the firewall, and that redirect connections to the proxy.
-//! Like the Docker Engine, the node uses the `iptables` programs.
+//! Like the Docker Engine, the node uses the `iptables` programs. Without them, it redirects with nftables.
 //!
 //! iptables normalises rules in its own way, so drift is detected by comparing the current listing
 //! with the one taken after installation.
@@ -12,7 +12,11 @@ use std::{collections::BTreeMap, mem, net::SocketAddrV4};
 use ipnet::{IpNet, Ipv4Net};
 use quorate_objects::dual_stack::Family;
 
-use super::command::run;
+use super::{
+    command::run,
+    nft,
+    nft_redirect::{self, API_TABLE, PODS_TABLE, Redirect},
+};
 use crate::{
     error::CommandError,
     pod_network::PodNetwork,
@@ -65,6 +69,8 @@ pub(crate) struct IptablesRules {
     /// The rules of each chain, as iptables listed them after installation.
     installed: BTreeMap<(Table, &'static str), Vec<String>>,
     has_written: bool,
+    /// The redirection in nftables, on a machine without iptables.
+    fallback: Option<Redirect>,
 }
 
 impl IptablesRules {
@@ -75,7 +81,20 @@ impl IptablesRules {
 
     /// Syncs the rules that redirect connections for remote pods to the proxy.
     pub(crate) async fn sync_redirect(&mut self, network: &PodNetwork, to: SocketAddrV4) -> Result<(), CommandError> {
-        self.sync_chain(NAT, CHAIN, |current| render_nat(current, network, to)).await
+        let synced = self.sync_chain(NAT, CHAIN, |current| render_nat(current, network, to)).await;
+        let local = format!("ip daddr {} ip daddr != {}", network.range, network.node_range);
+        let arriving = format!("iifname {} {local}", network.bridge);
+        self.fall_back(synced, Redirect { table: PODS_TABLE, arriving, local, to }).await
+    }
+
+    /// Installs a redirection with nftables if the attempt with iptables has not found the program.
+    async fn fall_back(&mut self, attempt: Result<(), CommandError>, redirect: Redirect) -> Result<(), CommandError> {
+        match attempt {
+            Err(error) if error.is_program_missing() => redirect.sync(&mut self.fallback).await,
+            Err(error) => Err(error),
+            // A table from before iptables was installed may lead to a port that is closed by now.
+            Ok(()) => nft::remove_inet_table(redirect.table).await,
+        }
     }
 
     /// Syncs the rules that let the pods of a relaying node reach Services and the outside.
@@ -171,7 +190,7 @@ impl ApiRedirect {
     /// Installs the rules, or reinstalls them if they have changed.
     ///
     /// # Errors
-    /// Fails if `iptables` is missing or rejects the rules.
+    /// Fails if both `iptables` and `nft` are missing, or the rules are rejected.
     pub async fn sync(&mut self, from: SocketAddrV4, to: SocketAddrV4) -> Result<(), CommandError> {
         let port = ["--dport", &from.port().to_string()].join(" ");
         let captured = format!("-d {} -p tcp {port} -j {API_CHAIN}", from.ip());
@@ -187,12 +206,24 @@ impl ApiRedirect {
                 render_jump_deletions(current)
             )
         };
-        self.rules.sync_chain(NAT, API_CHAIN, render).await
+        let synced = self.rules.sync_chain(NAT, API_CHAIN, render).await;
+        let local = format!("ip daddr {} tcp dport {}", from.ip(), from.port());
+        self.rules.fall_back(synced, Redirect { table: API_TABLE, arriving: local.clone(), local, to }).await
+    }
+}
+
+/// Treats a machine without iptables as one on which no such rule drops pod traffic. A partial installation, such
+/// as one without `ip6tables`, stays an error.
+pub(crate) fn if_installed(result: Result<(), CommandError>) -> Result<(), CommandError> {
+    match result {
+        Err(error @ CommandError::Run { program: "iptables", .. }) if error.is_program_missing() => Ok(()),
+        result => result,
     }
 }
 
 /// Removes Quorate's rules, if present.
 pub(crate) async fn remove() -> Result<(), CommandError> {
+    nft_redirect::remove().await?;
     remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, API_CHAIN), (NAT, EGRESS_CHAIN), (FILTER, EGRESS_CHAIN)])
         .await?;
     for (table, chain) in [(RAW, CHAIN), (IPV6_FILTER, CHAIN), (IPV6_FILTER, EGRESS_CHAIN), (IPV6_NAT, EGRESS_CHAIN)] {
@@ -205,6 +236,7 @@ pub(crate) async fn remove() -> Result<(), CommandError> {
 
 /// Removes the rules that redirect connections to the proxy, if present.
 pub(crate) async fn remove_redirects() -> Result<(), CommandError> {
+    nft_redirect::remove().await?;
     remove_chains(&[(NAT, CHAIN), (NAT, API_CHAIN)]).await
 }
 
@@ -221,6 +253,7 @@ async fn remove_chains(chains: &[(Table, &str)]) -> Result<(), CommandError> {
 /// Removes the rules if a different node left them, because they would redirect connections to this
 /// node's own pods.
 pub(crate) async fn remove_stale(own: Ipv4Net) -> Result<(), CommandError> {
+    nft::remove_inet_table(PODS_TABLE).await?;
     if are_stale(&list_rules(NAT, CHAIN).await?, own) {
         remove_chains(&[(NAT, CHAIN), (FILTER, CHAIN), (NAT, EGRESS_CHAIN), (FILTER, EGRESS_CHAIN)]).await
     } else {

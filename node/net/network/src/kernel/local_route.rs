@@ -39,6 +39,8 @@ const NO_ROUTE: i32 = -3;
 const NO_RULE: i32 = -2;
 /// `EEXIST`: the route or rule to add already exists.
 const EXISTS: i32 = -17;
+/// `EOPNOTSUPP` and `EAFNOSUPPORT`: the kernel has no routing rules at all, or none for IPv4.
+const NO_POLICY_ROUTING: [i32; 2] = [-95, -97];
 
 /// Checks that the range can be made local without shadowing an existing route. Changes nothing.
 ///
@@ -64,7 +66,8 @@ pub fn add(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
     })
 }
 
-/// Checks for routes that conflict with the range. A default route does not.
+/// Checks for routes that conflict with the range. A default route does not, and neither do the two halves
+/// with which a VPN overrides it.
 async fn check_conflicts(handle: &Handle, range: IpNet) -> Result<(), RouteError> {
     let every = match range {
         IpNet::V4(_) => RouteMessageBuilder::<Ipv4Addr>::new().build(),
@@ -73,7 +76,7 @@ async fn check_conflicts(handle: &Handle, range: IpNet) -> Result<(), RouteError
     let mut routes = handle.route().get(every).execute();
     let failed = |source| RouteError::Kernel { what: "list", range, source };
     while let Some(route) = routes.try_next().await.map_err(failed)? {
-        if let Some(existing) = conflicting_network(range, &route).filter(|existing| existing.prefix_len() > 0) {
+        if let Some(existing) = conflicting_network(range, &route).filter(|existing| existing.prefix_len() > 1) {
             return Err(RouteError::Overlap { range, existing, how: describe_route(&route) });
         }
     }
@@ -96,8 +99,13 @@ pub fn remove(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
 pub(crate) async fn add_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "add", range: range.into(), source };
     let netlink = connect()?;
-    ignore_errno(EXISTS, netlink.handle.route().add(fallback_route(range)).execute().await).map_err(failed)?;
-    ignore_errno(EXISTS, fallback_rule(&netlink.handle).execute().await).map_err(failed)
+    let added = fallback_rule(&netlink.handle).execute().await;
+    if lacks_policy_routing(&added) {
+        // The route would land in the table `main`. Only a machine without a default route needs it.
+        return Ok(());
+    }
+    ignore_errno(EXISTS, added).map_err(failed)?;
+    ignore_errno(EXISTS, netlink.handle.route().add(fallback_route(range)).execute().await).map_err(failed)
 }
 
 /// Removes the route and the rule that [`add_pod_route`] created. Idempotent.
@@ -105,8 +113,16 @@ pub(crate) async fn remove_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "remove", range: range.into(), source };
     let netlink = connect()?;
     let rule = fallback_rule(&netlink.handle).message_mut().clone();
-    ignore_errno(NO_RULE, netlink.handle.rule().del(rule).execute().await).map_err(failed)?;
+    let removed = netlink.handle.rule().del(rule).execute().await;
+    if lacks_policy_routing(&removed) {
+        return Ok(());
+    }
+    ignore_errno(NO_RULE, removed).map_err(failed)?;
     ignore_errno(NO_ROUTE, netlink.handle.route().del(fallback_route(range)).execute().await).map_err(failed)
+}
+
+fn lacks_policy_routing(result: &Result<(), Error>) -> bool {
+    matches!(result, Err(Error::NetlinkError(message)) if NO_POLICY_ROUTING.contains(&message.raw_code()))
 }
 
 /// Treats the netlink error `code` as success, because it means that the desired state already

@@ -11,8 +11,8 @@ use rtnetlink::packet_core::NLM_F_DUMP;
 
 use super::{command, nfnetlink};
 use crate::{
-    error::NetworkError,
-    ruleset::{FORWARDING_TABLE, HANDOVER_TABLE, TABLE, TRANSLATE_CHAIN, keyword},
+    error::{CommandError, NetworkError},
+    ruleset::{HANDOVER_TABLE, TABLE, TRANSLATE_CHAIN, keyword},
 };
 
 /// Applies a script as one transaction.
@@ -35,9 +35,9 @@ pub(crate) fn is_installed(family: Family) -> bool {
     rules.inspect_err(|error| tracing::warn!(%error, "failed to list the nftables rules")).is_ok_and(|count| count > 0)
 }
 
-/// Returns the number of rules in the table for forwarded traffic.
-pub(crate) fn count_forwarding_rules() -> usize {
-    let rules = count_rules(NetfilterProtoFamily::Inet, vec![RuleAttribute::Table(FORWARDING_TABLE.to_owned())]);
+/// Returns the number of rules in a table of the family `inet`.
+pub(crate) fn count_inet_rules(table: &str) -> usize {
+    let rules = count_rules(NetfilterProtoFamily::Inet, vec![RuleAttribute::Table(table.to_owned())]);
     // A relaying node's kernel may lack nftables.
     rules.inspect_err(|error| tracing::debug!(%error, "failed to list the nftables rules")).unwrap_or(0)
 }
@@ -47,12 +47,12 @@ fn count_rules(family: NetfilterProtoFamily, attributes: Vec<RuleAttribute>) -> 
     nfnetlink::request(&nfnetlink::connect()?, family, list, NLM_F_DUMP, drop)
 }
 
-/// Removes the table for forwarded traffic. Idempotent.
-pub(crate) async fn remove_forwarding_table() -> Result<(), NetworkError> {
-    if count_forwarding_rules() == 0 {
+/// Removes a table of the family `inet`, if it has rules. Idempotent.
+pub(crate) async fn remove_inet_table(table: &str) -> Result<(), CommandError> {
+    if count_inet_rules(table) == 0 {
         return Ok(());
     }
-    apply(&format!("delete table inet {FORWARDING_TABLE}\n")).await
+    command::run("nft", &["delete", "table", "inet", table], "").await.map(drop)
 }
 
 /// Removes the tables of the kernel data plane. Idempotent.

@@ -18,9 +18,10 @@ use tokio::{net::TcpStream, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    error::{CommandError, RouteError},
+    error::{CommandError, NetworkError, RouteError},
     kernel::{
         events::NetworkChanges,
+        firewalld,
         iptables::{self, IptablesRules},
         local_route,
     },
@@ -46,6 +47,9 @@ pub enum RedirectError {
     /// A program that manages the rules failed.
     #[error(transparent)]
     Command(#[from] CommandError),
+    /// The exceptions in a firewall could not be installed.
+    #[error(transparent)]
+    Firewall(NetworkError),
     /// The route from host processes to pods could not be set up.
     #[error(transparent)]
     Route(#[from] RouteError),
@@ -83,7 +87,7 @@ pub(crate) async fn run(
             local_route::add_pod_route(network.range).await?;
             // This comes last because remote pods are reachable without it if the firewall accepts
             // all traffic.
-            rules.allow_relayed_traffic(&network).await.map_err(RedirectError::Command)
+            allow_traffic(&mut rules, &network).await.map_err(RedirectError::Firewall)
         };
         let Some(result) = shutdown.run_until_cancelled(sync_rules).await else { return };
         report_status(&report, result.err().map(|error| chain(&error)));
@@ -91,6 +95,13 @@ pub(crate) async fn run(
             return;
         }
     }
+}
+
+/// Installs the exceptions for pods in the machine's firewalls.
+async fn allow_traffic(rules: &mut IptablesRules, network: &PodNetwork) -> Result<(), NetworkError> {
+    let allowed = iptables::if_installed(rules.allow_relayed_traffic(network).await);
+    firewalld::trust(network.pod_ranges()).await?;
+    Ok(allowed?)
 }
 
 /// Lets pods reach Services and the outside while the cluster has a single node. Such a node tunnels
@@ -103,7 +114,7 @@ async fn allow_traffic_until(
 ) -> bool {
     let mut second_node = pin!(second_node);
     loop {
-        if let Err(error) = rules.allow_relayed_traffic(network).await {
+        if let Err(error) = allow_traffic(rules, network).await {
             tracing::debug!(error = %chain(&error), "failed to update iptables rules, leaving them unchanged");
         }
         tokio::select! {

@@ -26,8 +26,18 @@ pub(in crate::host) fn cluster_ranges(network: &PodNetwork) -> Vec<IpNet> {
 
 /// Returns the address of a local pod and one from the end of the pod range. The kernel's routes for them
 /// reveal a policy rule that takes precedence over the table `main`.
-pub(in crate::host) fn sample_addresses(network: &PodNetwork) -> [Ipv4Addr; 2] {
-    [network.node_range, network.range].map(|range| Ipv4Addr::from_bits(range.broadcast().to_bits() - 1))
+pub(in crate::host) fn sample_addresses(network: &PodNetwork) -> [IpAddr; 2] {
+    [network.node_range, network.range].map(|range| Ipv4Addr::from_bits(range.broadcast().to_bits() - 1).into())
+}
+
+/// Returns an address whose lookup tells whether a route within the cluster's ranges takes effect. `None` if the
+/// route needs no lookup: a narrower one in the tables `main` and `local` always shows a network that is in use.
+pub(in crate::host) fn contested_address(route: &Route, network: &PodNetwork) -> Option<IpAddr> {
+    if route.is_marked || route.table == LOCAL_TABLE || route.network.prefix_len() == 0 {
+        return None;
+    }
+    let can_be_overruled = route.table != MAIN_TABLE || cluster_ranges(network).contains(&route.network);
+    route.network.hosts().next_back().filter(|_| can_be_overruled)
 }
 
 pub(super) fn check(host: &Check<'_>) -> Vec<Violation> {
@@ -60,7 +70,22 @@ pub(super) fn check(host: &Check<'_>) -> Vec<Violation> {
         }
     }
     found.extend(check_exclusive(host));
+    found.extend(check_egress(host));
     found
+}
+
+/// Finds a machine whose only way to the outside is one that its pods cannot use.
+fn check_egress(host: &Check<'_>) -> Option<Violation> {
+    let has_default_route = |family| {
+        let mut defaults = host.state.routes.iter().filter(|route| route.network.prefix_len() == 0);
+        defaults.any(|route| Family::of(route.network.addr()) == family && route.hop.is_some())
+    };
+    let is_ipv6_only = host.config.address?.is_ipv6() && !has_default_route(Family::Ipv4);
+    if !is_ipv6_only || !has_default_route(Family::Ipv6) || host.config.network.dual_stack.is_enabled() {
+        return None;
+    }
+    let message = "the machine has only IPv6 and its pods have only IPv4, so they cannot reach the outside";
+    Some(Violation::without_repair(Requirement::Egress, message.to_owned()))
 }
 
 fn has_route(host: &Check<'_>, table: u32, network: IpNet, hop: NextHop) -> bool {
@@ -123,15 +148,20 @@ fn check_exclusive(host: &Check<'_>) -> Vec<Violation> {
         route.is_marked || is_local_range || name == TUN_DEVICE || name == network.bridge
     };
     let target = |interface: Option<u32>| interface.map_or("no interface", |index| host.state.link_name(index));
+    let is_overruled = |route: &Route| {
+        let selected = contested_address(route, network).and_then(|address| *host.state.lookups.get(&address)?);
+        selected.is_some_and(|index| index == LOOPBACK || [TUN_DEVICE, &network.bridge].contains(&target(selected)))
+    };
     let mut messages = Vec::new();
-    for route in host.state.routes.iter().filter(|route| !is_own(route)) {
+    for route in host.state.routes.iter().filter(|route| !is_own(route) && !is_overruled(route)) {
         if let Some(range) = ranges.iter().find(|range| range.contains(&route.network)) {
             let interface = target(route.hop.map(|hop| hop.interface));
             messages.push(format!("the route to {} through {interface} overlaps the range {range}", route.network));
         }
     }
-    for (address, selected) in &host.state.lookups {
-        let covers = |route: &&Route| route.table == MAIN_TABLE && route.network.contains(&IpAddr::V4(*address));
+    let samples = sample_addresses(network);
+    for (address, selected) in host.state.lookups.iter().filter(|(address, _)| samples.contains(address)) {
+        let covers = |route: &&Route| route.table == MAIN_TABLE && route.network.contains(address);
         let own_routes = host.state.routes.iter().filter(covers).filter(|route| is_own(route));
         let expected = own_routes.max_by_key(|route| route.network.prefix_len()).and_then(|route| route.hop);
         // An overlapping route has been reported already, and is the likely cause.

@@ -7,6 +7,7 @@ use quorate_objects::dual_stack::Family;
 use super::{Check, Repair, Requirement, Violation, routes};
 use crate::{
     kernel::sysctl,
+    link_role::LinkRole,
     topology::{LOOPBACK, TUN_DEVICE},
 };
 
@@ -111,8 +112,12 @@ fn ipv6_forwarding(host: &Check<'_>) -> Vec<Replacement> {
     // A kernel that forwards ignores router advertisements and loses its default route, so the uplinks that
     // accept them are first set to keep doing so.
     let addresses = host.topology.map(|topology| topology.addresses.as_slice()).unwrap_or_default();
-    for link in &host.state.links {
-        if link.index != LOOPBACK && addresses.iter().any(|address| link.has_address(*address)) {
+    let is_enabled_by_node = host.forwarding.is_some_and(|state| state.enabled_by_node.contains(&Family::Ipv6))
+        || (host.read_setting)(IPV6_FORWARDING).as_deref() == Some("0");
+    for link in host.state.links.iter().filter(|link| link.index != LOOPBACK) {
+        // A link has no address while its router boots. On a machine that forwards anyway, it would never get one.
+        let may_await_router = link.controller.is_none() && LinkRole::of(&link.name) == LinkRole::Uplink;
+        if (may_await_router && is_enabled_by_node) || addresses.iter().any(|address| link.has_address(*address)) {
             let setting = format!("ipv6/conf/{}/accept_ra", link.name);
             replacements.push(Replacement { requirement, setting, wrong: "1", right: "2" });
         }

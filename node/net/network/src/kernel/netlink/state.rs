@@ -87,8 +87,11 @@ impl Netlink {
     }
 
     /// Returns the interface that the policy rules and routes select for an address, if any.
-    pub(crate) async fn look_up(&self, address: Ipv4Addr) -> Option<u32> {
-        let request = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build();
+    pub(crate) async fn look_up(&self, address: IpAddr) -> Option<u32> {
+        let request = match address {
+            IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build(),
+            IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build(),
+        };
         let mut responses = self.handle.route().get(request).execute();
         // The kernel responds with an error if the address is unreachable.
         let message = responses.try_next().await.ok()??;
@@ -139,6 +142,10 @@ fn parse_address(message: &AddressMessage) -> Option<IpNet> {
 }
 
 pub(crate) fn parse_route(message: &RouteMessage) -> Option<Route> {
+    // Such an entry takes no traffic. It is how a VPN excludes a network from its table.
+    if message.header.kind == RouteType::Throw {
+        return None;
+    }
     let ip = |address: &RouteAddress| match address {
         RouteAddress::Inet(address) => Some(IpAddr::V4(*address)),
         RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),
