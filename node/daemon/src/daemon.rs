@@ -46,7 +46,6 @@ use crate::{
         bootstrap::{self, BootstrapCredentials, OnBootstrap},
         registration,
     },
-    peer::local_addresses,
 };
 
 pub use quorate_network::Mode as PodNetworkMode;
@@ -221,6 +220,8 @@ pub fn join(
         let token = parse_token(token)?;
         let mut daemon = Daemon::prepare(settings)?;
         let record = daemon.load_or_join(&token, fresh, &shutdown).await?;
+        // A new node knows its peers only now.
+        daemon.addresses = maintenance::advertised_addresses(&daemon.settings);
         if !daemon.adopt_runtime(&record, &shutdown).await? {
             return Ok(());
         }
@@ -249,7 +250,7 @@ struct Daemon {
 impl Daemon {
     fn prepare(settings: Settings) -> Result<Self, ApiError> {
         let data_dir = DataDir::open(&settings.data).map_err(|error| error.to_api_error(NOT_STARTED))?;
-        let addresses = local_addresses::to_advertise(settings.listen, &settings.advertise);
+        let addresses = maintenance::advertised_addresses(&settings);
         let name = maintenance::new_node_name(&settings);
         let cluster_clock =
             Arc::new(ClusterClock::new(Arc::new(SystemClock::start()), last_known::load(data_dir.path())));

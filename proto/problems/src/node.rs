@@ -1,10 +1,13 @@
 //! Node checks: readiness, resource pressure and faults of the machine.
 
+use std::{collections::BTreeMap, net::IpAddr};
+
 use quorate_objects::{
     closed_port::ClosedPort,
     diagnosis::{Finding, Inspector, explain_command},
     kinds::{INGRESSES, PODS},
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
+    node_role::{self, NodeRole},
     object::{Object, PRESSURE_CONDITIONS},
     ports::Protocol,
     snapshot::Snapshot,
@@ -19,6 +22,30 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         report.add(&node, check(&node));
         report.add(&node, check_sctp_host_ports(&node, inspector.snapshot));
         report_closed_ports(&node, inspector.snapshot, report);
+    }
+    report_duplicate_addresses(inspector.snapshot, report);
+}
+
+/// Reports the nodes whose address is also a member's. Workers at different sites may well have the same one.
+fn report_duplicate_addresses(snapshot: &Snapshot, report: &mut Report) {
+    let mut by_address: BTreeMap<IpAddr, Vec<&Object>> = BTreeMap::new();
+    for stored in snapshot.nodes() {
+        let node = stored.object.unparsed();
+        // DHCP may have passed on the address of a machine that is off.
+        if node.as_node().is_ready()
+            && let Some(Ok(address)) = node.as_node().status().internal_ips().next().map(str::parse::<IpAddr>)
+            && !address.is_loopback()
+        {
+            by_address.entry(address).or_default().push(&stored.object);
+        }
+    }
+    for (address, nodes) in by_address.iter().filter(|(_, nodes)| nodes.len() > 1) {
+        let Some(member) = nodes.iter().find(|node| node_role::role(node) == NodeRole::Member) else { continue };
+        for node in nodes.iter().filter(|node| node.name() != member.name()) {
+            let cause = format!("its address {address} is also that of node {}", member.name());
+            let hint = "give each machine an address of its own, or name the right one with --advertise";
+            report.add(node, [Finding::warning("DuplicateAddress", cause).hint(hint)]);
+        }
     }
 }
 

@@ -492,3 +492,14 @@ fn same_service_of_two_projects_on_one_directory_is_a_problem() {
     };
     assert_eq!((conflicts("db"), conflicts("dump")), (2, 0));
 }
+
+#[test]
+fn address_of_two_ready_nodes_is_a_problem() {
+    let node = |name: &str, address: &str| {
+        let status = json!({"status": {"addresses": [{"type": "InternalIP", "address": address}]}});
+        with(object("node", name, &status), &conditions("Ready", "True", "", 600))
+    };
+    assert_eq!(summary(&[node("n1", "10.0.2.15"), node("n2", "10.0.2.15")]), "Warning Node DuplicateAddress");
+    assert_eq!(summary(&[node("n1", "10.0.2.15"), node("n2", "10.0.2.16")]), "");
+    assert_eq!(summary(&[node("n1", "127.0.0.1"), node("n2", "127.0.0.1")]), "");
+}

@@ -21,6 +21,7 @@ use super::{Daemon, NOT_STARTED};
 use crate::{
     data_dir::{DataDirError, NodeRecord},
     membership::{join_approval::JoinSettings, registration},
+    peer::local_addresses,
 };
 
 impl Daemon {
@@ -46,9 +47,10 @@ impl Daemon {
         // Check first, because an approved join consumes the token even if its result cannot be
         // saved.
         self.data_dir.check_writable().map_err(|error| error.to_api_error(NOT_STARTED))?;
+        let members: Vec<_> = token.addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let joiner = Joiner {
             name: &self.name,
-            addresses: self.addresses.clone(),
+            addresses: local_addresses::to_advertise(self.settings.listen, &self.settings.advertise, &members),
             build: env!("CARGO_PKG_VERSION"),
             data_dir: self.data_dir.path(),
             role: if self.settings.witness { NodeRole::Witness } else { NodeRole::Member },

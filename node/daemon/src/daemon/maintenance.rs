@@ -16,7 +16,8 @@ use quorate_docker::maintenance;
 pub use quorate_docker::maintenance::EngineSettings;
 use quorate_fs::{if_exists, list_paths};
 use quorate_host::clock::{SystemClock, SystemRandom};
-pub use quorate_network::host::{Blocker, ForeignRules, Traffic, Violation};
+use quorate_mesh::Identity;
+pub use quorate_network::host::{Blocker, ForeignRules, Requirement, Traffic, Violation};
 use quorate_network::{
     PodNetwork,
     host::{self, Extent, HostConfig},
@@ -85,7 +86,12 @@ fn first_address(settings: &Settings) -> Option<IpAddr> {
 /// Returns the addresses that a daemon with these settings gives to other nodes.
 #[must_use]
 pub fn advertised_addresses(settings: &Settings) -> Vec<SocketAddr> {
-    local_addresses::to_advertise(settings.listen, &settings.advertise)
+    let peers = match (data_dir::read_record(&settings.data), Identity::load(&settings.data)) {
+        (Ok(Some(record)), Ok(identity)) => record.peer_addresses(identity.node),
+        // The machine is not a node yet, or its start will report the damage.
+        _ => Vec::new(),
+    };
+    local_addresses::to_advertise(settings.listen, &settings.advertise, &peers)
 }
 
 /// Returns the name that a new node with these settings gets.
@@ -157,7 +163,7 @@ pub fn engine_settings<'a>(
     })
 }
 
-fn factory(settings: &RuntimeSettings, data: &Path) -> RuntimeFactory {
+pub(super) fn factory(settings: &RuntimeSettings, data: &Path) -> RuntimeFactory {
     RuntimeFactory::new(settings, data, Arc::new(SystemClock::start()), Arc::new(SystemRandom))
 }
 

@@ -90,7 +90,7 @@ pub(super) async fn run(daemon: Daemon, record: NodeRecord, shutdown: Cancellati
         never = node_shutdown => match never {},
     };
     if machine_shutdown.is_cancelled() {
-        ingress::stop_proxies(data_dir.path());
+        ingress::stop_until_boot(data_dir.path());
     }
     result
 }
@@ -322,8 +322,9 @@ async fn wait_for_exit(
     } = started;
     let (store, epoch_monitor) = replica.unzip();
     let Settings { listen, advertise, .. } = &daemon.settings;
+    let peer_addresses = watch::Sender::new(record.peer_addresses(identity.node));
     let moved = local_addresses::wait_for_address_change(&daemon.addresses, || {
-        local_addresses::to_advertise(*listen, advertise)
+        local_addresses::to_advertise(*listen, advertise, &peer_addresses.borrow())
     });
     let superseded_epoch = OptionFuture::from(epoch_monitor.map(stale_epoch::EpochMonitor::wait_until_superseded));
     let (mut status, mut promotions) = (store.as_ref().map(Store::status), snapshots.clone());
@@ -383,6 +384,7 @@ async fn wait_for_exit(
                 let is_registered = snapshot.node_by_id(identity.node).is_some();
                 if is_registered && !peers.is_empty() && peers != record.peers {
                     record.peers = peers;
+                    peer_addresses.send_replace(record.peer_addresses(identity.node));
                     // Not fatal, because the addresses are needed only if the store is lost.
                     if let Err(error) = daemon.data_dir.save_record(record) {
                         tracing::warn!(error = %chain(&error), "failed to save peer addresses");

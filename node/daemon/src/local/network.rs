@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -18,7 +18,6 @@ use quorate_network::{
 };
 use quorate_objects::{
     capability::Capability,
-    dual_stack::Family,
     identity::api_service_address,
     kinds::{NETWORKPOLICIES, PERSISTENTVOLUMECLAIMS, PODS},
     node_role::{self, NodeRole},
@@ -39,7 +38,11 @@ use thiserror::Error;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
 
 use super::{LocalNode, docker_writers::DockerWriters, faults::NodeFaults};
-use crate::{cache::Snapshots, membership::registration, peer::proxy_tunnel::LinkTunnel};
+use crate::{
+    cache::Snapshots,
+    membership::registration,
+    peer::{local_addresses::first_of_each_family, proxy_tunnel::LinkTunnel},
+};
 
 /// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
 pub(crate) const POD_NETWORK_RELAYED: &str = "PodNetworkRelayed";
@@ -145,12 +148,6 @@ impl NetworkSetup {
             }
         }
     }
-}
-
-/// Returns the first address of each family in a list, IPv4 first.
-pub(crate) fn first_of_each_family(addresses: &[SocketAddr]) -> Vec<IpAddr> {
-    let first = |family| addresses.iter().map(SocketAddr::ip).find(|address| Family::of(*address) == family);
-    Family::ALL.into_iter().filter_map(first).collect()
 }
 
 /// The fields of the condition [`POD_NETWORK_RELAYED`].

@@ -35,7 +35,7 @@ use crate::{
         docker_writers::ConflictMonitor,
         endpoint_drain::{DrainCoordinator, RouteProgress},
         host_path_space,
-        network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork, first_of_each_family},
+        network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork},
         node_status,
         reachability::Reachability,
         self_test::{SelfTest, Subject},
@@ -44,6 +44,7 @@ use crate::{
     },
     membership::registration,
     metrics::MetricsReader,
+    peer::local_addresses::first_of_each_family,
     peer::proxy_tunnel::LinkTunnel,
     worker_sync::hub::WorkerHub,
 };

@@ -133,7 +133,7 @@ impl RestoreTarget {
     #[must_use]
     pub fn new(data: PathBuf, name: Option<String>, listen: SocketAddr, advertise: &[SocketAddr]) -> Self {
         let name = name.unwrap_or_else(local_addresses::host_name);
-        Self { data, name, addresses: local_addresses::to_advertise(listen, advertise), fresh: false }
+        Self { data, name, addresses: local_addresses::to_advertise(listen, advertise, &[]), fresh: false }
     }
 }
 
