@@ -1,8 +1,8 @@
 //! `quorate doctor`: check whether this machine can be a node, or why its node is unhealthy.
 //!
 //! This module gathers the facts, and `checks`, `firewall` and `plugins` evaluate them. It changes
-//! only temporary files and mounts, which test the disk and the kernel. Warnings do not affect
-//! the exit code.
+//! only temporary files, mounts and namespaces, and loads the kernel modules and the AppArmor profile that a
+//! node needs. Warnings do not affect the exit code.
 
 mod checks;
 mod data_programs;
@@ -14,6 +14,7 @@ mod plugins;
 mod replication;
 pub(crate) mod report;
 mod self_test;
+mod trial;
 
 use std::{
     fs,
@@ -38,12 +39,15 @@ use quorate_client::{
 };
 use quorate_node::daemon::{
     Engine, PodNetworkMode, Settings, kubelet_dir, maintenance,
-    runtime::{self, RuntimeKind, RuntimeSettings, requirements},
+    runtime::{self, Basis, RuntimeKind, RuntimeSettings, requirements},
     setup::{self, StoredNode},
 };
 use quorate_process::{Program, ProgramError};
 use quorate_proto::rpc::{Request, Response, cluster::NodeRole, cluster_status::ClusterHealth};
-use tokio::time::Instant;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::Instant,
+};
 
 use self::{
     checks::DiskFacts,
@@ -57,6 +61,9 @@ use crate::service::{
 };
 
 const CHECK_FAILED: &str = "failed to check this machine";
+
+/// The exit code that a shell reports for `SIGINT`.
+const INTERRUPTED: u8 = 130;
 
 /// Timeout for each external program.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,7 +80,7 @@ pub(crate) async fn run(arguments: &Daemon, console: &mut Console<'_>) -> Result
         findings.push(Finding::warning("user", message, "run the command with sudo"));
     }
     match load_settings(arguments.config.as_deref(), &arguments.flags.explicit) {
-        Ok(settings) => findings.extend(Box::pin(check_machine(&settings)).await),
+        Ok(settings) => findings.extend(check_unless_interrupted(&settings).await?),
         Err(CliError::Api(errors)) => findings.extend(errors.into_iter().map(|error| Finding::error("config", error))),
         Err(CliError::Usage(error)) => findings.push(Finding::error("config", error)),
         Err(error) => return Err(error),
@@ -88,6 +95,21 @@ fn load_settings(config: Option<&Path>, explicit: &FlagValues) -> Result<Setting
     let flags = file.resolve(explicit)?;
     up::parse_log_filter(&flags.node.log)?;
     up::file_settings(&file, flags)
+}
+
+/// Lets the checks end after Ctrl-C, so that the test container is removed. A second one ends them at once.
+async fn check_unless_interrupted(settings: &Settings) -> Result<Vec<Finding>, CliError> {
+    let mut interrupts = signal(SignalKind::interrupt())?;
+    let mut checks = Box::pin(check_machine(settings));
+    tokio::select! {
+        findings = &mut checks => return Ok(findings),
+        _ = interrupts.recv() => {}
+    }
+    tokio::select! {
+        _ = checks => {}
+        _ = interrupts.recv() => {}
+    }
+    Err(CliError::Exit(INTERRUPTED))
 }
 
 async fn check_machine(settings: &Settings) -> Vec<Finding> {
@@ -110,7 +132,9 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
     if node.as_ref().is_some_and(|node| node.role == NodeRole::Witness) {
         findings.push(Finding::ok("docker", "a witness runs no pods and needs no container runtime"));
     } else if let Engine::Host(runtime) = &settings.engine {
-        findings.extend(Box::pin(check_runtime(runtime, &settings.data)).await);
+        // A running node has its self-test instead.
+        let tries_container = !is_running && geteuid().is_root();
+        findings.extend(Box::pin(check_runtime(runtime, &settings.data, tries_container)).await);
         findings.extend(check_ranges(settings, node.as_ref()).await);
         if is_running && is_member {
             findings.extend(checks::host(maintenance::host_violations(settings).await));
@@ -123,12 +147,16 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
         findings.extend(Box::pin(check_data_programs()).await);
         findings.push(Box::pin(replication::check(&settings.data)).await);
         findings.extend(plugins::cni(plugins::file_names(Path::new(plugins::CNI_DIRECTORY))));
-        let has_nft = stdout("nft", &["--version"]).await.is_ok();
-        if !has_nft {
-            let message = "cannot run nft, so the node relays pod traffic and enforces no network policies";
-            findings.push(Finding::warning("firewall", message, "install nftables"));
+        let mut mode = settings.pod_network;
+        if geteuid().is_root() {
+            let tried = Box::pin(trial::network(mode)).await;
+            findings.extend(tried.findings);
+            mode = tried.mode;
         }
-        if !has_nft || settings.pod_network == PodNetworkMode::Relay {
+        if node.is_none() && settings.ipv6.is_none() {
+            findings.extend(checks::ipv4(&maintenance::advertised_addresses(settings)));
+        }
+        if mode == PodNetworkMode::Relay {
             let tables = ["/proc/net/udp", "/proc/net/tcp"].map(|path| fs::read_to_string(path).unwrap_or_default());
             findings.extend(checks::dns_port(&tables.concat()));
         }
@@ -152,27 +180,35 @@ async fn check_machine(settings: &Settings) -> Vec<Finding> {
 }
 
 /// Checks the runtime that the node uses, or that it would use with these settings.
-async fn check_runtime(settings: &RuntimeSettings, data: &Path) -> Vec<Finding> {
+async fn check_runtime(settings: &RuntimeSettings, data: &Path, tries_container: bool) -> Vec<Finding> {
     let selection = match runtime::select(settings, data, CHECK_FAILED) {
         Ok(selection) => selection,
         Err(error) => return vec![Finding::error("runtime", error)],
     };
+    let mut findings = Vec::new();
+    if selection.basis == Basis::DockerConfined {
+        findings.extend(selection.notice().map(|notice| Finding::skipped("docker", notice)));
+    }
     match selection.kind {
         RuntimeKind::Docker => {
-            let mut findings = checks::docker(maintenance::engine_settings(settings, data).await);
+            findings.extend(checks::docker(maintenance::engine_settings(settings, data).await));
             findings.push(checks::cgroups(requirements::machine_cgroups(&[])));
-            findings
         }
         RuntimeKind::Native => {
-            let mut findings: Vec<_> =
-                requirements::inspect(settings, data).into_iter().map(native::requirement).collect();
-            // The probes need what the requirements do, and would only repeat a failure.
-            if findings.iter().all(|finding| finding.level != Level::Failure) {
-                findings.push(native::features(requirements::optional_features(settings, data)));
-            }
-            findings
+            findings.extend(requirements::inspect(settings, data).into_iter().map(native::requirement))
         }
     }
+    // The probes need what the requirements do, and would only repeat a failure.
+    if findings.iter().any(|finding| finding.level == Level::Failure) {
+        return findings;
+    }
+    if selection.kind == RuntimeKind::Native {
+        findings.push(native::features(requirements::optional_features(settings, data)));
+    }
+    if tries_container {
+        findings.push(trial::container(settings, data, selection.kind).await);
+    }
+    findings
 }
 
 /// Returns the alarms of the local node and the leader, such as clock skew between members.

@@ -72,6 +72,7 @@ pub mod setup;
 mod shutdown;
 mod start;
 pub mod tokio_runtime;
+pub mod trial;
 
 /// The summary line of startup errors.
 const NOT_STARTED: &str = "failed to start the daemon";

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, path::Path, time::Duration};
 use ipnet::IpNet;
 use quorate_client::local_node::Health;
 use quorate_node::daemon::{
-    maintenance::{EngineSettings, Interface, Violation},
+    maintenance::{EngineSettings, Interface, Requirement, Violation},
     runtime::requirements::{Check, Unmet},
     setup::StoredNode,
 };
@@ -146,6 +146,12 @@ pub(super) fn host(violations: Result<Vec<Violation>, ApiError>) -> Vec<Finding>
         Ok(violations) => violations.iter().map(describe).collect(),
         Err(error) => vec![Finding::error("host", error)],
     }
+}
+
+/// Checks the addresses of a machine whose pods would have only IPv4.
+pub(super) fn ipv4(addresses: &[SocketAddr]) -> Option<Finding> {
+    let message = "this machine has only IPv6 addresses, so pods reach the outside only in a dual-stack cluster";
+    addresses.iter().all(SocketAddr::is_ipv6).then(|| Finding::warning("routes", message, Requirement::Egress.fix()))
 }
 
 /// Checks the results of binding the listen address.

@@ -24,8 +24,11 @@ pub(super) struct FirewallFacts {
 pub(super) fn check(facts: FirewallFacts, port: u16) -> Vec<Finding> {
     let mut findings = Vec::new();
     let iptables = facts.iptables.unwrap_or_else(|error| {
-        let message = format!("cannot run iptables, which pods need to reach pods on other nodes: {error}");
-        findings.push(Finding::warning("firewall", message, "install iptables, and run the command as root"));
+        // Without the program, the node uses nftables alone.
+        if error.kind() != io::ErrorKind::NotFound {
+            let message = format!("cannot run iptables, so its rules were not checked: {error}");
+            findings.push(Finding::warning("firewall", message, "run the command as root"));
+        }
         String::new()
     });
     let rules = ForeignRules { iptables, nftables: facts.nftables };
@@ -78,7 +81,7 @@ mod tests {
 
     #[test]
     fn findings_name_the_command_that_opens_the_port() {
-        let iptables = Err(io::ErrorKind::NotFound.into());
+        let iptables = Err(io::ErrorKind::PermissionDenied.into());
         let findings = check(FirewallFacts { firewalld_allows: Some(false), iptables, nftables: String::new() }, 7443);
         assert!(findings[0].message.starts_with("cannot run iptables"), "{findings:?}");
         assert!(findings[1].fix.as_ref().unwrap().contains("--add-port=7443/udp && firewall-cmd --reload"));

@@ -16,15 +16,17 @@ use quorate_remote::commands::provision::{self, NodeReport, Report};
 use super::{
     CHECK_FAILED, check_machine,
     finding::{Finding, Level},
-    load_settings,
+    load_settings, trial,
 };
 use crate::service::systemd;
 
 /// The checks that concern only a node with pods.
-const POD_CHECKS: [&str; 5] = ["runtime", "docker", "cgroups", "routes", "plugins"];
+const POD_CHECKS: [&str; 8] =
+    ["runtime", "docker", "cgroups", "routes", "plugins", "selinux", trial::CONTAINER, trial::NETWORK];
 
 /// The checks whose warnings no package resolves.
-const LASTING_WARNINGS: [&str; 6] = ["clock", "disk", "mtu", "cgroups", "docker", "ports"];
+const LASTING_WARNINGS: [&str; 9] =
+    ["clock", "disk", "mtu", "cgroups", "docker", "ports", "routes", "selinux", trial::NETWORK];
 
 /// `is_before_package` means that a package manager will install the recommended packages.
 pub(crate) async fn print(
@@ -47,6 +49,8 @@ pub(crate) async fn print(
     }
     let no_runtime = Unmet::NoOciRuntime { reasons: Vec::new() }.to_string();
     findings.retain(|finding| !(is_before_package && finding.message.starts_with(&no_runtime)));
+    let awaits_programs = is_before_package && !["nft", "modprobe"].into_iter().all(quorate_process::is_installed);
+    findings.retain(|finding| !(awaits_programs && finding.check == trial::NETWORK));
     findings.retain(|finding| !(is_witness && POD_CHECKS.contains(&finding.check)));
     findings.retain(|finding| finding.level != Level::Warning || LASTING_WARNINGS.contains(&finding.check));
     let of_level = |level: Level| {

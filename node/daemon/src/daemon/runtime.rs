@@ -40,11 +40,13 @@ use crate::{
 
 mod cgroup_parent;
 mod cleanup;
+mod confinement;
 mod lazy;
 mod oci_runtime;
 pub mod requirements;
 mod switch;
 mod systemd;
+mod test_container;
 
 /// The default socket of the Docker Engine.
 pub const DEFAULT_DOCKER_SOCKET: &str = "/var/run/docker.sock";
@@ -85,9 +87,19 @@ pub struct RuntimeSettings {
 }
 
 impl RuntimeSettings {
-    fn select(&self, stored: Option<RuntimeRecord>) -> Selection {
+    fn select(&self, stored: Option<RuntimeRecord>, data: &Path) -> Selection {
         let names_engine = self.docker_socket != Path::new(DEFAULT_DOCKER_SOCKET);
-        Selection::new(self.requested, stored.map(|record| record.runtime), names_engine || self.has_docker())
+        let selection =
+            Selection::new(self.requested, stored.map(|record| record.runtime), names_engine || self.has_docker());
+        if selection.basis == Basis::Detected && !names_engine && self.is_docker_confined(data) {
+            return Selection { kind: RuntimeKind::Native, basis: Basis::DockerConfined };
+        }
+        selection
+    }
+
+    fn is_docker_confined(&self, data: &Path) -> bool {
+        let is_snap = Path::new(DOCKER_SNAP).exists() && !quorate_process::is_installed("dockerd");
+        is_snap || confinement::hides(&self.docker_socket, data)
     }
 
     /// Returns whether the machine has a Docker Engine, whether or not that is running.
@@ -116,6 +128,8 @@ pub enum Basis {
     Switch,
     /// It is the default for this machine.
     Detected,
+    /// The machine has a Docker Engine, but that cannot see the data directory.
+    DockerConfined,
 }
 
 impl Selection {
@@ -136,6 +150,9 @@ impl Selection {
             (RuntimeKind::Native, Basis::Detected) => {
                 Some("Docker is not installed, so this node uses the native runtime.")
             }
+            (_, Basis::DockerConfined) => Some(
+                "Docker is confined, as its snap is, and cannot see the data directory, so this node uses the native runtime.",
+            ),
             (RuntimeKind::Native, Basis::Switch) => Some("Switched this node to the native runtime."),
             (RuntimeKind::Docker, Basis::Switch) => Some("Switched this node to the Docker Engine."),
             _ => None,
@@ -148,7 +165,7 @@ impl Selection {
 /// # Errors
 /// Fails with the summary `what` if the stored choice is unreadable or corrupt.
 pub fn select(settings: &RuntimeSettings, data: &Path, what: &str) -> Result<Selection, ApiError> {
-    Ok(settings.select(stored_record(data, what)?))
+    Ok(settings.select(stored_record(data, what)?, data))
 }
 
 fn stored_record(data: &Path, what: &str) -> Result<Option<RuntimeRecord>, ApiError> {
@@ -269,6 +286,13 @@ impl RuntimeFactory {
     /// Checks that this machine can run pods with a runtime.
     async fn check(&self, kind: RuntimeKind, what: &str) -> Result<(), ApiError> {
         match kind {
+            RuntimeKind::Docker if self.settings.is_docker_confined(&self.data) => {
+                Box::pin(self.try_docker()).await.map_err(|error| {
+                    let because = format!("the Docker Engine is confined, and a test container failed: {error}");
+                    let hint = "use `--runtime native`, or a --data-dir that the engine can see";
+                    ApiError::new(Reason::Invalid, what, because).hint(hint)
+                })
+            }
             RuntimeKind::Docker => self.docker().info().await.map(drop).map_err(|error| {
                 let ApiError { because, hint, .. } = error.into_api_error(what);
                 let hint = hint.map_or_else(String::new, |hint| format!("{hint}; "));
@@ -298,7 +322,7 @@ impl Daemon {
     pub(super) async fn check_runtime(&self) -> Result<(), ApiError> {
         let Some(factory) = self.runtime_factory() else { return Ok(()) };
         let stored = data_dir::read_runtime(&factory.data).map_err(|error| record_error(&error, NOT_STARTED))?;
-        factory.check(factory.settings.select(stored).kind, NOT_STARTED).await
+        factory.check(factory.settings.select(stored, &factory.data).kind, NOT_STARTED).await
     }
 
     /// Settles the runtime that the node starts with. Returns `false` if `shutdown` has interrupted a switch.

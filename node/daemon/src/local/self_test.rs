@@ -16,6 +16,7 @@ mod peers;
 mod pod_checks;
 mod probe_pod;
 mod published_ports;
+pub(crate) mod trial;
 
 use std::{
     collections::BTreeMap,

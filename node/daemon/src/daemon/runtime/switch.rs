@@ -41,7 +41,7 @@ impl Daemon {
         let Some(factory) = self.runtime_factory().filter(|_| !is_witness) else { return Ok(None) };
         let factory = factory.for_node(node);
         let stored = stored_record(&factory.data, NOT_STARTED)?;
-        let selection = factory.settings.select(stored);
+        let selection = factory.settings.select(stored, &factory.data);
 
         let recorded = stored.iter().flat_map(|record| [Some(record.runtime), record.previous]).flatten();
         let needs_docker = recorded.chain([selection.kind]).any(|kind| kind == RuntimeKind::Docker);

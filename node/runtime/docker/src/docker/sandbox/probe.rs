@@ -2,9 +2,11 @@
 //!
 //! Invariant: no setting of the probe comes from a pod, so no pod can make it fail.
 
-use std::sync::atomic::Ordering;
+use std::{path::Path, sync::atomic::Ordering};
 
-use quorate_runtime::{Runtime as _, RuntimeError, SandboxSpec};
+use bollard::models::{ContainerCreateBody, Mount, MountType};
+use futures_util::future::BoxFuture;
+use quorate_runtime::{Runtime as _, RuntimeError, SandboxSpec, archive::scratch};
 
 use super::setup;
 use crate::docker::{
@@ -55,6 +57,34 @@ impl Docker {
         self.record_durable(&id).await
     }
 
+    /// Runs a container that mounts `directory`, without preparing the engine for a node. The container and its
+    /// image have the unique `name`, and are removed afterwards.
+    ///
+    /// # Errors
+    /// Fails with the engine's reason if the container does not start, log and run a command.
+    pub fn try_container<'a>(&'a self, name: &'a str, directory: &'a Path) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            // The second file keeps a node's sandbox image from sharing this layer, which is not synced.
+            let files = scratch(&[(setup::SANDBOX_BINARY_PATH, setup::SANDBOX_BINARY), ("/name", name.as_bytes())]);
+            let files = files.map_err(|error| RuntimeError::host("failed to build the test image", error))?;
+            self.import_files(setup::SANDBOX_REPOSITORY, name, files).await?;
+            let image = format!("{}:{name}", setup::SANDBOX_REPOSITORY);
+
+            let mut body = convert::probe_body(&self.probe_spec(), SandboxNetwork::Host, &self.config, self.oom_floor);
+            body.image = Some(image.clone());
+            let host = body.host_config.get_or_insert_default();
+            host.network_mode = Some("none".to_owned());
+            host.mounts = Some(vec![Mount {
+                typ: Some(MountType::BIND),
+                source: Some(directory.display().to_string()),
+                target: Some("/data".to_owned()),
+                ..Mount::default()
+            }]);
+            let tested = self.run_probe_container(&format!("{}_{name}", self.config.network), body).await;
+            tested.and(self.remove_image_by_id(&image).await)
+        })
+    }
+
     /// Removes the probe's container if it exists.
     pub(crate) async fn remove_sandbox_probe(&self) -> Result<(), RuntimeError> {
         self.remove_container(&self.probe_name()).await
@@ -75,7 +105,11 @@ impl Docker {
         let spec = self.probe_spec();
         let mut body = self.with_sandbox_image(convert::probe_body(&spec, network, &self.config, self.oom_floor));
         self.label_sandbox(&mut body, &spec.selinux);
-        let id = self.create_or_replace(&self.probe_name(), body).await?;
+        self.run_probe_container(&self.probe_name(), body).await
+    }
+
+    async fn run_probe_container(&self, name: &str, body: ContainerCreateBody) -> Result<(), RuntimeError> {
+        let id = self.create_or_replace(name, body).await?;
         let started = self.start_probe(&id).await;
         let removed = self.remove_container(&id).await;
         started.and(removed)

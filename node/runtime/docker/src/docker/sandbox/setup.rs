@@ -26,7 +26,7 @@ use crate::docker::{Config, Docker, OPERATION_TIMEOUT, container::convert, diagn
 mod netlink;
 
 /// The sandbox binary, compiled separately, statically linked and embedded.
-const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
+pub(super) const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 /// Path of the binary in the sandbox image.
 pub(crate) const SANDBOX_BINARY_PATH: &str = "/holder";
 /// Repository of the sandbox images.
