@@ -49,6 +49,7 @@ mod ingress_site;
 mod isolation;
 mod jobs;
 mod kubectl;
+mod machines;
 mod metrics;
 mod native;
 mod network_policy;
