@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo quick tidy docs check test test-rest test-only ci test-all test-hosts test-benchmarks test-services test-times test-long deny test-vm test-vm-replicated test-upgrade old-binaries nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint lint-scripts lint-workflows client release publish cargo-deny advisories clean help
+.PHONY: demo quick tidy docs check test test-rest test-only ci test-all test-hosts test-benchmarks test-services test-times test-long test-apps deny test-vm test-vm-replicated test-upgrade old-binaries nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint lint-scripts lint-workflows client release publish cargo-deny advisories clean help
 
 help: ## List the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
@@ -92,6 +92,10 @@ test-long: test-services build-tests ## The slow tests, mutants, fuzzing, chaos,
 	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
 	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
 	$(MAKE) --no-print-directory --keep-going mutants fuzz chaos conformance test-vm test-vm-replicated
+
+test-apps: ## Run Patroni, etcd, Spark and other real programs through a fault each, or ONLY=etcd,valkey; needs root
+	@tools/install apps
+	tests/apps/run $(ONLY)
 
 test-times: ## List the slowest tests of the last run
 	@tools/test-times
