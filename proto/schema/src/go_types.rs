@@ -2,7 +2,7 @@
 //!
 //! A Go client does not write back what it has read. It drops `hostNetwork: false` and `env: []`, adds
 //! `resources: {}`, and rewrites quantities and times. [`keep_notation`] undoes all of that, so that every
-//! later comparison can be exact.
+//! later comparison can be exact. [`remove_unset`] makes a request mean what it means to Go.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -108,9 +108,52 @@ pub fn is_schema_union(type_name: &str) -> bool {
 /// The meaning of `changed` stays the same. Of a custom resource, only the metadata has a Go type.
 pub fn keep_notation(kind: &Kind, original: &Map<String, Value>, changed: &mut Value) {
     let Value::Object(changed) = changed else { return };
-    let name = if kind.is_builtin() { type_name(&kind.api_version(), &kind.kind) } else { String::new() };
-    let name = if TYPES.contains_key(name.as_str()) { &name } else { "PartialObjectMetadata" };
-    keep_in_struct(name, original, changed);
+    keep_in_struct(&object_type(kind), original, changed);
+}
+
+/// Removes the fields that Go reads as unset and does not write, such as `subPath: ""` and `env: []`. No later rule
+/// can then mistake one for a setting.
+pub fn remove_unset(kind: &Kind, object: &mut Value) {
+    if let Value::Object(object) = object {
+        remove_in_struct(&object_type(kind), object);
+    }
+}
+
+fn object_type(kind: &Kind) -> String {
+    let name = kind.is_builtin().then(|| type_name(&kind.api_version(), &kind.kind));
+    name.filter(|name| TYPES.contains_key(name.as_str())).unwrap_or_else(|| "PartialObjectMetadata".to_owned())
+}
+
+fn remove_in_struct(type_name: &str, object: &mut Map<String, Value>) {
+    for field in fields(type_name).into_iter().flat_map(GoFields::values) {
+        if let Some(inlined) = field.inlined() {
+            remove_in_struct(inlined, object);
+            continue;
+        }
+        let Some(value) = object.get_mut(field.name) else { continue };
+        // `omitempty` has no effect on a struct, which a quantity is too.
+        let is_struct = matches!(field.type_, FieldType::Object(_) | FieldType::Quantity);
+        if field.zero == Zero::Omitted && !is_struct && is_zero(&field.type_, value) {
+            object.remove(field.name);
+        } else {
+            remove_in_value(&field.type_, value);
+        }
+    }
+}
+
+fn remove_in_value(type_: &FieldType, value: &mut Value) {
+    match (type_, value) {
+        (FieldType::Object(name), Value::Object(object)) => {
+            remove_in_struct(if is_schema_union(name) { "JSONSchemaProps" } else { name }, object);
+        }
+        (FieldType::List(item_type), Value::Array(items)) => {
+            items.iter_mut().for_each(|item| remove_in_value(item_type, item));
+        }
+        (FieldType::Map(value_type), Value::Object(entries)) => {
+            entries.values_mut().for_each(|value| remove_in_value(value_type, value));
+        }
+        _ => {}
+    }
 }
 
 fn keep_in_struct(type_name: &str, original: &Map<String, Value>, changed: &mut Map<String, Value>) {

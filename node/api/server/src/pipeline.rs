@@ -42,7 +42,10 @@ use quorate_proto::{
         write::{FieldValidation, PatchType, Preconditions, WriteOperation, WriteRequest},
     },
 };
-use quorate_schema::patch::{LAST_APPLIED, three_way, without_nulls};
+use quorate_schema::{
+    go_types,
+    patch::{LAST_APPLIED, three_way, without_nulls},
+};
 use serde_json::Value;
 
 use self::{admission::node_capacity, decode::DecodedObject, mutation::Mutation};
@@ -364,6 +367,9 @@ fn plan_create(
         // Like a client, a webhook cannot set the server-managed metadata.
         metadata::strip(&mut object);
     }
+    let mut sent = object.into_value();
+    go_types::remove_unset(kind, &mut sent);
+    let mut object = parse_object(&subject, sent)?;
     warnings.extend(metadata::remove_duplicate_owners(&mut object));
     image_pins::protect(kind, None, &mut object);
     strategy.set_defaults(&mut object);

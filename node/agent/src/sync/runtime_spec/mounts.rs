@@ -170,7 +170,7 @@ fn resolve_sub_path(
     variables: &Variables,
     allowance: &mut Allowance,
 ) -> Result<String, ContainerConfigError> {
-    let sub_path = match &mount.sub_path_expr {
+    let sub_path = match mount.sub_path_expr.as_deref().filter(|expression| !expression.is_empty()) {
         Some(expression) => {
             if let Some(name) = undefined_variable(expression, variables) {
                 return Err(ContainerConfigError::UndefinedVariable {

@@ -43,6 +43,7 @@ pub(crate) fn plan(
     let is_mutated = mutation::substitute(subject, kind, &mut next, context)?;
     // What a Go client cannot tell apart is no change, to any of the comparisons below and in controllers.
     let mut sent = next.into_value();
+    go_types::remove_unset(kind, &mut sent);
     go_types::keep_notation(kind, stored.object.as_map(), &mut sent);
     next = parse_object(subject, sent)?;
     warnings.extend(metadata::remove_duplicate_owners(&mut next));

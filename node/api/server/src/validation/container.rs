@@ -90,7 +90,9 @@ pub(super) fn container(
                 relative_path(&format!("{path}.{field}"), part, errors);
             }
         }
-        if mount.sub_path.is_some() && mount.sub_path_expr.is_some() {
+        // An object of an earlier release may have an empty one.
+        let is_set = |part: &Option<String>| part.as_ref().is_some_and(|part| !part.is_empty());
+        if is_set(&mount.sub_path) && is_set(&mount.sub_path_expr) {
             errors.push(FieldError::invalid(&format!("{path}.subPathExpr"), "must not be set together with `subPath`"));
         }
         submount_options(&path, mount, is_privileged, errors);

@@ -93,6 +93,49 @@ async fn validation_causes_match_those_of_kube_apiserver() {
     assert_recorded_answers(include_str!("causes.txt")).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn zero_values_mean_what_they_mean_to_kube_apiserver() {
+    let node = FakeBackend::real();
+    let create = async |path: &str, body: &Value| {
+        let (path, headers) = (format!("{path}?dryRun=All"), [("Content-Type", "application/json")]);
+        let (head, text) = exchange(&node, "POST", &path, &headers, body.to_string()).await;
+        let answer: Value = serde_json::from_slice(&text).unwrap();
+        if head.status == StatusCode::CREATED { Ok(answer) } else { Err(answer["message"].clone()) }
+    };
+    let file = include_str!("zero_values.txt").replace("$NS", NAMESPACE);
+    let (mut count, mut differences) = (0, Vec::new());
+    for block in file.split("\nZEROS ").skip(1) {
+        let (path, body) = block.lines().next().unwrap().split_once(' ').unwrap();
+        let body: Value = serde_json::from_str(body).unwrap();
+        let plain = create(path, &body).await.unwrap_or_else(|message| panic!("{path}: {message}"));
+        let options: Vec<Vec<&str>> = block.lines().skip(2).map(|line| line.split_whitespace().collect()).collect();
+        for option in options.iter().filter(|option| option[0] != "ours") {
+            let parent = option[1].trim_start_matches('$').replace('.', "/");
+            for (name, zero) in option[2..].iter().map(|field| field.split_once('=').unwrap()) {
+                let (zero, pointer) = (serde_json::from_str::<Value>(zero).unwrap(), format!("{parent}/{name}"));
+                let mut changed = body.clone();
+                changed.pointer_mut(&parent).unwrap()[name] = zero.clone();
+                let answer = create(path, &changed).await;
+                let found = match &answer {
+                    Ok(answer) if answer.pointer(&pointer) == Some(&zero) && plain.pointer(&pointer) != Some(&zero) => {
+                        "kept"
+                    }
+                    Ok(_) => "unset",
+                    Err(_) => "refused",
+                };
+                let ours = options.iter().find(|ours| ours[0] == "ours" && ours[2..].contains(&name));
+                let expected = ours.map_or(option[0], |ours| ours[1]);
+                if found != expected {
+                    differences.push(format!("{path} {pointer}={zero}: {found}, not {expected} {:?}", answer.err()));
+                }
+                count += 1;
+            }
+        }
+    }
+    assert!(count > 1000, "only {count} fields were parsed");
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
 async fn assert_recorded_answers(file: &str) {
     let documented = include_str!("../../../../../../../docs/reference/compatibility.md");
     let variables = BTreeMap::from([("NS".to_owned(), NAMESPACE.to_owned())]);
