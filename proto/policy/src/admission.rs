@@ -77,7 +77,7 @@ pub enum AdmissionError {
     #[error("pod rejected: {0}")]
     RuntimeClass(RuntimeClassError),
     /// The pod's service account does not exist.
-    #[error("service account `{0}` not found in the pod's namespace")]
+    #[error("error looking up service account: serviceaccount {0:?} not found in the pod's namespace")]
     ServiceAccountNotFound(String),
     /// The pod's service account limits the Secrets of its pods, and does not list this one.
     #[error("secret `{secret}` is not in `{list}` of service account `{account}`")]

@@ -34,7 +34,7 @@ pub struct Priority {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum PriorityError {
     /// The PriorityClass does not exist.
-    #[error("no PriorityClass with name `{0}` was found")]
+    #[error("no PriorityClass with name {0} was found")]
     ClassNotFound(String),
     /// The pod specifies a value that differs from its class.
     #[error("`spec.{field}` is {found}, but the priority class requires {expected}")]

@@ -24,6 +24,17 @@ pub enum LimitSubject {
     Claim,
 }
 
+impl LimitSubject {
+    /// Returns the `type` of its limits.
+    const fn limit_type(&self) -> &'static str {
+        match self {
+            Self::Container(_) => "Container",
+            Self::Pod => "Pod",
+            Self::Claim => "PersistentVolumeClaim",
+        }
+    }
+}
+
 impl fmt::Display for LimitSubject {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -34,14 +45,16 @@ impl fmt::Display for LimitSubject {
     }
 }
 
-/// The violation of a LimitRange. Amounts are in the units of a [`ResourceList`].
+/// The violation of a LimitRange. Amounts are in the units of a [`ResourceList`]. The messages
+/// start as in Kubernetes, because clients match on them.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LimitRangeError {
     /// A request is missing or too small.
     #[error(
-        "{subject} requests {} of {resource}, but the minimum allowed by the LimitRange is {}",
-        format_optional(.resource, *.request),
-        format_amount(.resource, *.min)
+        "minimum {resource} usage per {} is {}, but request is {} for {subject}, which a LimitRange forbids",
+        .subject.limit_type(),
+        format_amount(.resource, *.min),
+        format_optional(.resource, *.request)
     )]
     BelowMinimum {
         /// The part that has the request.
@@ -55,9 +68,10 @@ pub enum LimitRangeError {
     },
     /// A limit is missing or too large.
     #[error(
-        "{subject} is limited to {} of {resource}, but the maximum allowed by the LimitRange is {}",
-        format_optional(.resource, *.limit),
-        format_amount(.resource, *.max)
+        "maximum {resource} usage per {} is {}, but limit is {} for {subject}, which a LimitRange forbids",
+        .subject.limit_type(),
+        format_amount(.resource, *.max),
+        format_optional(.resource, *.limit)
     )]
     AboveMaximum {
         /// The part that has the limit.
@@ -71,7 +85,8 @@ pub enum LimitRangeError {
     },
     /// A limit is too large for its request.
     #[error(
-        "the {resource} limit of {subject} exceeds the maximum limit-to-request ratio of {}",
+        "{resource} max limit to request ratio per {} is {}, but that of {subject} is higher",
+        .subject.limit_type(),
         format_amount("cpu", *.max_millis)
     )]
     Ratio {

@@ -41,7 +41,7 @@ pub enum QuotaError {
     },
     /// The object needs more than is left.
     #[error(
-        "exceeded quota: {quota}, requested: {resource}={}, used: {}, limited: {}",
+        "exceeded quota: {quota}, requested: {resource}={}, used: {resource}={}, limited: {resource}={}",
         format_amount(.resource, *.requested),
         format_amount(.resource, *.used),
         format_amount(.resource, *.hard)

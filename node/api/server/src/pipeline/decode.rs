@@ -174,7 +174,9 @@ pub(crate) fn patch(
         return Err(subject.error(Reason::BadRequest, "a merge patch must be a JSON object (RFC 7386)"));
     };
     let mut warnings = Vec::new();
-    if !status::is_writable(kind, context) && fields.remove("status").is_some() {
+    let ignored_status = if status::is_writable(kind, context) { None } else { fields.remove("status") };
+    // An apply yields `null` for a status that its manifest does not mention.
+    if ignored_status.is_some_and(|status| !status.is_null()) {
         warnings.push("`status` is managed by the cluster and was ignored".to_owned());
     }
     context.registry.strategy(kind).normalize(&mut patch);

@@ -395,11 +395,13 @@ impl ServiceAllocator<'_> {
                 Some(port) => FieldError::invalid(
                     "spec.ports",
                     format!("requests node port {port}, but that port is already allocated to service {owner_name}"),
-                ),
+                )
+                .with_standard_detail("provided port is already allocated"),
                 None => FieldError::invalid(
                     "spec.clusterIP",
                     format!("requests {name}, which is already allocated to service {owner_name}"),
-                ),
+                )
+                .with_standard_detail("failed to allocate IP: provided IP is already allocated"),
             };
             return Err(self.subject.invalid(&[problem.hint("omit it to have a free one allocated")]));
         }

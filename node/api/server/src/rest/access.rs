@@ -73,13 +73,14 @@ impl RestHandler {
             Ok(audit) => audit,
             Err(exceeded) => return response::error_status(&HttpError::from(exceeded)),
         };
-        let handler = Self { user: Caller::User(user), ..self.clone() };
+        let mut handler = Self { user: Caller::User(user), ..self.clone() };
         let is_stream = attributes.verb == "watch" || attributes.subresource == "log";
         let revoked = (is_stream || attributes.subresource == "proxy")
             .then(|| access.stream_ended(&handler.user, attributes.verb == "watch"));
         let handshake =
             is_stream.then(|| response_relay::accept(request.headers(), attributes.verb == "watch")).flatten();
         let handshake = handshake.map(|handshake| (handshake, upgrade::on(&mut request)));
+        handler.is_websocket = handshake.is_some();
         let mut reply = admission::hold_until_sent(handler.handle(request).await, permit);
         audit.finish(reply.status().as_u16());
         if let Some(revoked) = revoked {

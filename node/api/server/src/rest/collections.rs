@@ -48,6 +48,9 @@ impl RestHandler {
     ) -> Result<Reply, HttpError> {
         let selection = watch.selection;
         let mut encoder = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
+        if self.is_websocket {
+            encoder.separate_events();
+        }
         let mut after = if watch.starts_now { Some(self.latest_revision(&selection).await?) } else { watch.after };
         if let Some(revision) = after {
             // A watch that starts now has no events to catch up on.

@@ -38,6 +38,22 @@ const MINOR: &str = "34";
 /// Maximum time for which discovery waits to catch up with the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Lists the paths that `/` names, in order.
+fn index(registry: &Registry) -> Vec<String> {
+    let fixed =
+        ["/api", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2", "/openapi/v3", "/readyz", "/version"];
+    let of_issuer = ["/.well-known/openid-configuration", "/openid/v1/jwks"];
+    let mut paths: Vec<String> = fixed.into_iter().chain(of_issuer).map(str::to_owned).collect();
+    for (group, versions) in groups(registry) {
+        let root = if group.is_empty() { "/api".to_owned() } else { format!("/apis/{group}") };
+        paths.extend(versions.iter().map(|version| format!("{root}/{version}")));
+        paths.push(root);
+    }
+    paths.sort();
+    paths.dedup();
+    paths
+}
+
 /// A subresource and its request and response type.
 struct SubresourceInfo<'a> {
     name: &'static str,
@@ -51,7 +67,7 @@ impl RestHandler {
     /// unknown, the node catches up with the leader, so that a new CRD works on any node at once.
     pub(super) async fn registry_for(&self, path: &str) -> Arc<ResourceRegistry> {
         let is_settled = |registry: &Registry| match route::find(path, registry) {
-            Some(Route::NonResource(page)) => matches!(page, NonResourcePath::Health | NonResourcePath::Version),
+            Some(Route::NonResource(page)) => page == NonResourcePath::Version,
             route => route.is_some(),
         };
         if !is_settled(Registry::builtin()) {
@@ -77,9 +93,7 @@ pub(crate) fn page(
     resources: &ResourceRegistry,
     build_id: &str,
 ) -> Reply {
-    offload_if(!matches!(page, NonResourcePath::Health | NonResourcePath::Version), || {
-        render(page, headers, resources, build_id)
-    })
+    offload_if(page != NonResourcePath::Version, || render(page, headers, resources, build_id))
 }
 
 fn render(page: NonResourcePath<'_>, headers: &HeaderMap, resources: &ResourceRegistry, build_id: &str) -> Reply {
@@ -98,7 +112,7 @@ fn render(page: NonResourcePath<'_>, headers: &HeaderMap, resources: &ResourceRe
         );
     }
     let value = match page {
-        NonResourcePath::Health => return response::buffered(StatusCode::OK, "text/plain", "ok"),
+        NonResourcePath::Index => json!({"paths": index(registry)}),
         NonResourcePath::OpenApiV2 if accept.contains("protobuf") => {
             return cached.respond("v2.pb", openapi::v2::PROTOBUF, || openapi::v2::protobuf(resources));
         }

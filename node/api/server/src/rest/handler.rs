@@ -80,6 +80,8 @@ pub(crate) struct RestHandler {
     pub(crate) random: Arc<dyn Random>,
     /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
+    /// Whether the response is a watch or a log that is sent over WebSocket.
+    pub(crate) is_websocket: bool,
     /// The negotiated protocol upgrade, if any.
     pub(crate) pending_upgrade: Arc<Mutex<Option<(OnUpgrade, UpgradedConnection)>>>,
     pub(crate) unread: Arc<UnreadChunks>,
@@ -161,7 +163,7 @@ impl RestHandler {
                 }
                 return Ok(discovery::page(page, headers, &registry, self.backend.api().build_id()));
             }
-            Some(Route::Readiness) => return Ok(self.readiness().await),
+            Some(Route::Health(check)) => return Ok(self.health(check, uri.query()).await),
             Some(Route::Metrics(target)) if method == Method::GET => {
                 let usage = self.usage(&target, &query).await;
                 return usage

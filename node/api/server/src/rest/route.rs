@@ -11,7 +11,10 @@ use quorate_proto::rpc::Reference;
 
 use crate::{
     pipeline::subresources::Part,
-    rest::resources::{VIRTUAL_RESOURCES, VirtualResource},
+    rest::{
+        health::HealthCheck,
+        resources::{VIRTUAL_RESOURCES, VirtualResource},
+    },
 };
 
 /// The destination of a request path.
@@ -19,8 +22,8 @@ use crate::{
 pub(crate) enum Route<'a> {
     /// A non-resource endpoint, such as discovery or health.
     NonResource(NonResourcePath<'a>),
-    /// `/readyz`
-    Readiness,
+    /// A health check: `/healthz`, `/livez`, `/readyz` or one of their parts.
+    Health(HealthCheck),
     /// Stored objects.
     Objects(Target),
     /// Resource metrics of pods or nodes.
@@ -32,10 +35,11 @@ pub(crate) enum Route<'a> {
 /// An endpoint whose response does not depend on the stored objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NonResourcePath<'a> {
+    /// `/`: the list of paths.
+    Index,
     /// `/version`
     Version,
-    /// `/healthz`, `/livez`
-    Health,
+
     /// `/api`: the core group.
     Core,
     /// `/apis`: all other groups.
@@ -133,8 +137,10 @@ pub(crate) fn find<'a>(path: &str, registry: &'a Registry) -> Option<Route<'a>> 
     let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
     let page = match parts.as_slice() {
         ["version"] => NonResourcePath::Version,
-        ["readyz"] => return Some(Route::Readiness),
-        ["healthz" | "livez"] | ["healthz" | "livez" | "readyz", "ping"] => NonResourcePath::Health,
+        [""] => NonResourcePath::Index,
+        [endpoint @ ("healthz" | "livez" | "readyz"), part @ ..] => {
+            return HealthCheck::find(endpoint, part).map(Route::Health);
+        }
         ["api"] => NonResourcePath::Core,
         ["apis"] => NonResourcePath::Groups,
         ["apis", group] => NonResourcePath::Group(groups(registry).remove_entry(*group)?.0),

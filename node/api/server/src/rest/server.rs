@@ -157,6 +157,7 @@ async fn serve_connection(
         clock,
         random,
         shutdown: shutdown.clone(),
+        is_websocket: false,
         pending_upgrade,
         unread,
     });

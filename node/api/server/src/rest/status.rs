@@ -193,6 +193,9 @@ impl HttpError {
         let ApiError { reason, what, because, hint } = &self.error;
         let hint = hint.as_ref().map_or_else(String::new, |hint| format!(" (hint: {hint})"));
         let plain = format!("{what}: {because}{hint}");
+        if self.causes.iter().any(|cause| cause.reason == CauseReason::DisruptionBudget) {
+            return format!("Cannot evict pod as it would violate the pod's disruption budget: {because}{hint}");
+        }
         let Some((kind, name)) = self.object.as_deref() else { return plain };
         let qualify = |resource: &str| {
             let group = if kind.group.is_empty() { String::new() } else { format!(".{}", kind.group) };

@@ -136,10 +136,16 @@ impl Strategy for StatefulSetStrategy {
     }
 
     fn validate_update(&self, stored: &Object, next: &Object, errors: &mut Vec<FieldError>) {
+        let mut forbidden = Vec::new();
         for field in ["selector", "serviceName", "podManagementPolicy"] {
-            immutable_field_as(FieldReason::Forbidden, stored, next, &["spec", field], errors);
+            immutable_field_as(FieldReason::Forbidden, stored, next, &["spec", field], &mut forbidden);
         }
-        validation::storage::templates_change(stored, next, errors);
+        validation::storage::templates_change(stored, next, &mut forbidden);
+        // Operators recreate the set when they read the start of this phrase.
+        let phrase = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
+            'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' \
+            are forbidden";
+        errors.extend(forbidden.into_iter().map(|error| error.with_standard_detail(phrase)));
     }
 
     fn columns(&self) -> Vec<Column> {

@@ -112,7 +112,7 @@ fn forbidden_change(field: &str) -> FieldError {
     let sentence = "of a pod is immutable: only images and resources can be changed, `activeDeadlineSeconds` \
         shortened, and tolerations added";
     FieldError::new(reason, &format!("spec.{field}"), sentence)
-        .with_standard_detail("pod updates may not change fields")
+        .with_standard_detail("pod updates may not change fields other than `spec.containers[*].image` and a few more")
         .hint("delete and recreate the pod, or use a Deployment")
 }
 
@@ -183,7 +183,8 @@ impl ContainerChange<'_> {
             return None;
         };
         let path = format!("spec.containers.{}.resources.{list}[{}]", self.before.name, truncate(resource));
-        Some(FieldError::forbidden(&path, sentence))
+        let error = FieldError::forbidden(&path, sentence);
+        Some(if is_removed { error.with_standard_detail(&format!("resource {list} cannot be removed")) } else { error })
     }
 }
 

@@ -160,6 +160,21 @@ impl PrivateKey {
         &self.0
     }
 
+    /// Returns a key from [`Self::generate`] as an `ECPrivateKey` (RFC 5915) that names its curve.
+    fn to_sec1(&self) -> Option<Zeroizing<Vec<u8>>> {
+        // PKCS #8 wraps the same structure, but names the curve outside it.
+        const ALGORITHM: &[u8] = b"\x30\x81\x87\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01";
+        const P256: &[u8] = b"\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07";
+        const WRAPPED_HEADER: &[u8] = b"\x04\x6d\x30\x6b";
+        const HEADER: &[u8] = b"\x30\x77";
+        const PARAMETERS_HEADER: &[u8] = b"\xa0\x0a";
+        const VERSION_AND_SECRET_SIZE: usize = 37;
+
+        let fields = self.0.strip_prefix(ALGORITHM)?.strip_prefix(P256)?.strip_prefix(WRAPPED_HEADER)?;
+        let (secret, public_key) = fields.split_at_checked(VERSION_AND_SECRET_SIZE)?;
+        Some(Zeroizing::new([HEADER, secret, PARAMETERS_HEADER, P256, public_key].concat()))
+    }
+
     /// Creates a signing request (PKCS #10, DER) for this key. It requests no names or usages,
     /// because the CA sets them.
     ///
@@ -396,7 +411,10 @@ impl UserIdentity {
     /// Encodes the key, certificate and CAs as three separate PEM strings, for other programs.
     #[must_use]
     pub fn to_pem_parts(&self) -> [Zeroizing<String>; 3] {
-        self.credentials.to_pem_parts()
+        let [key, leaf, authorities] = self.credentials.to_pem_parts();
+        // Java's fabric8 client takes the algorithm from the label, and otherwise assumes RSA.
+        let labelled = |der: Zeroizing<Vec<u8>>| pem::encode(&Pem::new("EC PRIVATE KEY", der.as_slice())).into();
+        [self.credentials.key.to_sec1().map_or(key, labelled), leaf, authorities]
     }
 
     /// Parses the output of [`Self::to_pem`]. The certificate may have expired.

@@ -241,6 +241,8 @@ fn expansion_obstacle(before: &Object, after: &Object, snapshot: &Snapshot) -> O
     }
     let class = before.as_storage().class_name().and_then(|name| snapshot.find(&STORAGECLASSES, None, name));
     let allows_expansion = class.and_then(|class| class.object.at(&["allowVolumeExpansion"])?.as_bool());
-    (allows_expansion != Some(true))
-        .then_some("a claim can be expanded only if its StorageClass has `allowVolumeExpansion: true`")
+    (allows_expansion != Some(true)).then_some(
+        "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
+         resize, with `allowVolumeExpansion: true`",
+    )
 }

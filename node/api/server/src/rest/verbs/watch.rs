@@ -43,6 +43,8 @@ pub(crate) struct WatchEncoder {
     bookmarks: bool,
     /// Whether the first bookmark marks the end of the initial events (`sendInitialEvents`).
     send_initial_events: bool,
+    /// Whether an empty bookmark precedes each further event of a revision.
+    separates_events: bool,
     phase: Phase,
     /// The revision whose first event the client has read, and whose other events it may lack.
     replayed: Option<Revision>,
@@ -61,6 +63,7 @@ impl WatchEncoder {
             form,
             bookmarks,
             send_initial_events,
+            separates_events: false,
             phase: Phase::InitialEvents,
             replayed: None,
             first_event_len: None,
@@ -74,6 +77,12 @@ impl WatchEncoder {
     pub(crate) fn resume(&mut self, replayed: Option<Revision>) {
         self.phase = Phase::Resuming;
         self.replayed = replayed;
+    }
+
+    /// Adapts the watch to a browser that skips an event unless its version is above the last one, as Headlamp
+    /// does. A bookmark without a version clears that memory. A client that uses bookmarks gets none of these.
+    pub(crate) fn separate_events(&mut self) {
+        self.separates_events = !self.bookmarks;
     }
 
     /// Returns whether the initial events are still being sent.
@@ -92,6 +101,9 @@ impl WatchEncoder {
                 false
             }
             Response::Event { kind, object } => {
+                if self.separates_events && self.first_event_len.is_some() && !self.in_initial_events() {
+                    self.bookmark("");
+                }
                 self.event(kind, &object);
                 if self.first_event_len.is_none() {
                     self.first_event_len = Some(self.buffer.len());
@@ -118,8 +130,8 @@ impl WatchEncoder {
         }
         match self.phase {
             _ if !self.bookmarks => {}
-            Phase::InitialEvents => self.bookmark(revision),
-            Phase::Following if first_event_len.is_none() => self.bookmark(revision),
+            Phase::InitialEvents => self.bookmark(&revision.to_string()),
+            Phase::Following if first_event_len.is_none() => self.bookmark(&revision.to_string()),
             Phase::Following | Phase::Resuming => {}
         }
         self.phase = Phase::Following;
@@ -143,12 +155,12 @@ impl WatchEncoder {
     }
 
     /// Writes a bookmark, which confirms that all events up to `revision` have been sent.
-    fn bookmark(&mut self, revision: Revision) {
+    fn bookmark(&mut self, revision: &str) {
         let annotations = match self.in_initial_events() && self.send_initial_events {
             true => json!({"k8s.io/initial-events-end": "true"}),
             false => json!({}),
         };
-        let revision = revision.to_string();
+
         let metadata = json!({"resourceVersion": revision, "creationTimestamp": null, "annotations": annotations});
         let object = match self.form {
             ResponseFormat::Objects => {
@@ -255,5 +267,20 @@ mod tests {
         let error = ApiError::new(Reason::Expired, "the watch ended", "revision 3 is no longer kept");
         let event: Value = serde_json::from_slice(&encoder.encode(Response::Error(error)).unwrap()).unwrap();
         assert_eq!((&event["type"], &event["object"]["code"]), (&json!("ERROR"), &json!(410)));
+    }
+
+    #[test]
+    fn browser_gets_an_empty_bookmark_between_the_events_of_a_revision() {
+        for (has_bookmarks, expected) in
+            [(false, vec!["ADDED a", "BOOKMARK ", "ADDED b"]), (true, vec!["ADDED a", "ADDED b"])]
+        {
+            let mut encoder = WatchEncoder::new(&PODS, ResponseFormat::Objects, has_bookmarks, false);
+            encoder.separate_events();
+            encoder.resume(None);
+            let events = ["a", "b"].map(|name| event(EventKind::Added, name, "8"));
+            let responses =
+                [Response::Bookmark(Revision(7))].into_iter().chain(events).chain([Response::Bookmark(Revision(8))]);
+            assert_eq!(chunks(encoder, responses.collect()), [expected]);
+        }
     }
 }
