@@ -1,8 +1,7 @@
 //! Deferral of in-place pod resizes that do not fit on the node (pure).
 //!
-//! The API server admits only resizes that fit, but another pod may be bound to the node
-//! concurrently and take the capacity. The running pod then keeps its current resources and, as in
-//! the kubelet, reports `PodResizePending` with reason `Deferred` until capacity is free.
+//! The running pod keeps its current resources and, as in the kubelet, reports `PodResizePending`
+//! with reason `Deferred` until capacity is free.
 //!
 //! Invariant: a resize that increases no request is never deferred. Concurrent resizes are granted
 //! only as far as they fit together.

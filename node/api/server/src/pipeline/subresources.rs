@@ -85,7 +85,9 @@ pub(super) fn restrict_update(
         Part::EphemeralContainers => copy_field(&sent, next, &EPHEMERAL_CONTAINERS),
         Part::Finalize => copy_field(&sent, next, &FINALIZERS),
         Part::Resize => {
-            ["containers", "initContainers"].into_iter().for_each(|list| resize(&sent, next, list));
+            for list in ["containers", "initContainers"] {
+                resize(&sent, next, list).map_err(|problem| subject.invalid(&[problem]))?;
+            }
             // Validation refuses a change, which would otherwise be dropped in silence.
             if let Some(resources) = sent.at(&["spec", "resources"]) {
                 next.set(&["spec", "resources"], resources.clone());
@@ -168,8 +170,12 @@ fn bind(sent: &Object, pod: &mut Object, context: &RequestContext<'_>) -> Result
 }
 
 /// Copies the resources of the containers in one list.
-fn resize(sent: &Object, pod: &mut Object, list: &str) {
+fn resize(sent: &Object, pod: &mut Object, list: &str) -> Result<(), FieldError> {
     let mut containers = pod.items(&["spec", list]).to_vec();
+    let is_unknown = |requested: &serde_json::Value| containers.iter().all(|known| known["name"] != requested["name"]);
+    if let Some(index) = sent.items(&["spec", list]).iter().position(is_unknown) {
+        return Err(FieldError::forbidden(&format!("spec.{list}[{index}].name"), "names no container of the pod"));
+    }
     for container in &mut containers {
         let requested = sent.items(&["spec", list]).iter().find(|other| other["name"] == container["name"]);
         if let Some(resources) = requested.and_then(|requested| requested.get("resources")) {
@@ -179,6 +185,7 @@ fn resize(sent: &Object, pod: &mut Object, list: &str) {
     if !containers.is_empty() {
         pod.set(&["spec", list], containers);
     }
+    Ok(())
 }
 
 #[cfg(test)]

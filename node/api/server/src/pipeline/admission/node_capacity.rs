@@ -1,8 +1,7 @@
 //! Node capacity admission for in-place pod resizes and for new pods that set `nodeName`.
 //!
-//! Kubernetes accepts such a change and leaves it pending on the node. Here the request is rejected
-//! immediately. Only if another pod was bound to the node concurrently does the node detect the
-//! shortage, and the resize then waits there (`PodResizePending`).
+//! A new pod is rejected if its node has no room. A resize is rejected only if it would not fit on
+//! the empty node. Otherwise it waits there (`PodResizePending`).
 //!
 //! Invariant: a pod whose requests do not grow is never rejected for capacity. A pod whose requests
 //! grow writes and compares the Node, so a concurrent resize or binding that relied on the old
@@ -39,9 +38,13 @@ pub(crate) fn reserve(
         return Ok(txn);
     }
     let mut capacity = NodeCapacity::from_node(&node.object);
-    let pods = snapshot.pods_on_node(name).map(|pod| &pod.object);
-    let bound = pods.filter(|pod| !pod.as_pod().is_finished());
-    bound.for_each(|pod| capacity.allocate(&ResourceList::from_pod(pod, "requests")));
+    if before.is_some() {
+        capacity.allocate(&had);
+    } else {
+        let pods = snapshot.pods_on_node(name).map(|pod| &pod.object);
+        let bound = pods.filter(|pod| !pod.as_pod().is_finished());
+        bound.for_each(|pod| capacity.allocate(&ResourceList::from_pod(pod, "requests")));
+    }
     match capacity.resize(&had, &requested) {
         // Write the unchanged Node, so that its revision acts as an optimistic lock.
         Ok(()) => Ok(txn.update(node.key.clone(), node.modified, node.object.to_document())),

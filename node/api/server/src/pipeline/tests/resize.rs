@@ -41,14 +41,15 @@ fn plan(world: &TestCluster, name: &str, memory: &str) -> Result<WritePlan, ApiE
 }
 
 #[test]
-fn only_one_concurrent_resize_gets_the_last_capacity() {
+fn resize_is_refused_only_if_the_empty_node_is_too_small() {
     let mut world = running(&["a", "b"]);
     let [one, two] = ["a", "b"].map(|name| plan(&world, name, "3Gi").unwrap());
     world.snapshot.commit(&one.txn).unwrap();
     assert_eq!(world.snapshot.commit(&two.txn), Err(NODES.key(None, "n1").unwrap()), "the second resize must conflict");
-    assert_snapshot!(plan(&world, "b", "3Gi").unwrap_err(), @r"
+    plan(&world, "b", "4Gi").unwrap();
+    assert_snapshot!(plan(&world, "b", "5Gi").unwrap_err(), @r"
     error: failed to patch pod/b
-      because: the pod requests 2Gi more memory, but node n1 has only 0 available
+      because: the pod requests 4Gi more memory, but node n1 has only 3Gi available
       hint: request less, or recreate the pod so that it is scheduled to a node with enough capacity
     ");
 }
