@@ -53,7 +53,7 @@ use crate::{
     controllers::load_balancer,
     decision::{Decision, ReconcileContext, add_step},
     object::{
-        edit::{Condition, set_condition, update},
+        edit::{Condition, mark_observed, set_condition, update},
         event::{self, Event},
         pod::mark_terminating,
     },
@@ -467,6 +467,7 @@ fn unschedulable_update(pod: &PodInfo, verdict: &Verdict, context: &ReconcileCon
     let mut waiting = pod.stored.object.clone();
     let unschedulable = Condition { kind: "PodScheduled", status: "False", reason: "Unschedulable", message: reason };
     set_condition(&mut waiting, unschedulable, context.wall);
+    mark_observed(&mut waiting, unschedulable.kind);
     match verdict.nominated.as_deref() {
         Some(node) => waiting.set(&["status", NOMINATED], node),
         None => waiting.unset(&["status", NOMINATED]),

@@ -25,6 +25,7 @@ pub use self::{
 use self::{dependencies::ReadLog, index::Index, term::Term};
 use crate::{
     kinds::{CLUSTERS, CUSTOMRESOURCEDEFINITIONS, Definition, Kind, NODES, PERSISTENTVOLUMES, Registry},
+    meta::ZONE_LABEL,
     object::{Object, ObjectError},
 };
 
@@ -166,6 +167,14 @@ impl Snapshot {
     pub fn uid(&self, key: &Key) -> Option<&str> {
         self.record(|| Term::identity(key));
         self.objects.get(key).map(|stored| stored.object.uid())
+    }
+
+    /// Returns a node's zone. No other change of the Node outdates a tracked task.
+    #[must_use]
+    pub fn node_zone(&self, name: &str) -> Option<&str> {
+        let key = NODES.key(None, name).ok()?;
+        self.record(|| Term::zone(&key));
+        self.objects.get(&key)?.object.label(ZONE_LABEL)
     }
 
     /// The object of a kind by namespace and name.

@@ -136,6 +136,18 @@ pub enum Preference {
     SameNode,
 }
 
+impl Preference {
+    /// Reads the field. An unknown value is no preference.
+    #[must_use]
+    pub fn parse(traffic_distribution: Option<&str>) -> Self {
+        match traffic_distribution {
+            Some("PreferClose" | "PreferSameZone") => Self::SameZone,
+            Some("PreferSameNode") => Self::SameNode,
+            _ => Self::None,
+        }
+    }
+}
+
 /// The address of a Service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceAddress {
@@ -391,11 +403,7 @@ fn service_endpoints(
             let seconds = spec.session_affinity_config.and_then(|config| config.client_ip?.timeout_seconds);
             seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS).max(1)
         }),
-        preference: match spec.traffic_distribution.as_deref() {
-            Some("PreferClose" | "PreferSameZone") => Preference::SameZone,
-            Some("PreferSameNode") => Preference::SameNode,
-            _ => Preference::None,
-        },
+        preference: Preference::parse(spec.traffic_distribution.as_deref()),
         all_ports: false,
         is_foreign: service.metadata.labels.iter().flatten().any(|(key, _)| FOREIGN_LABELS.contains(&key.as_str())),
     };

@@ -1,9 +1,11 @@
 //! Reasons for the unbound pods that the built-in scheduler leaves alone.
 
 use quorate_objects::{kinds::PODS, object::Object, snapshot::Stored};
+use quorate_proto::kv::txn::Txn;
 
 use crate::{
     decision::{Decision, ReconcileContext},
+    object::edit::{Condition, set_condition, update},
     state::ClusterState,
 };
 
@@ -24,12 +26,36 @@ pub(crate) fn is_deferred(Stored { key, object, .. }: &Stored) -> bool {
 }
 
 /// Reports what a deferred pod waits for.
-pub(crate) fn reconcile(_: &ClusterState<'_>, _: &ReconcileContext<'_>, pod: &Stored, decision: &mut Decision) {
+pub(crate) fn reconcile(_: &ClusterState<'_>, context: &ReconcileContext<'_>, pod: &Stored, decision: &mut Decision) {
     let reason = match pod.object.items(&["spec", "schedulingGates"]).first() {
-        Some(gate) => format!("waiting for the removal of the scheduling gate {}", gate["name"]),
+        Some(gate) => {
+            let message = "Scheduling is blocked due to non-empty scheduling gates";
+            let gated = Condition { kind: "PodScheduled", status: "False", reason: "SchedulingGated", message };
+            let mut next = pod.object.clone();
+            if set_condition(&mut next, gated, context.wall) {
+                decision.propose(update(Txn::new(), pod, &next));
+            }
+            format!("waiting for the removal of the scheduling gate {}", gate["name"])
+        }
         None => {
             format!("waiting for the scheduler `{}`", pod.object.as_pod().spec().scheduler_name().unwrap_or_default())
         }
     };
     decision.explain(&pod.key, reason);
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::testing::Cluster;
+
+    #[test]
+    fn gated_pod_says_so() {
+        let mut cluster = Cluster::with_nodes(1);
+        let spec = json!({"schedulingGates": [{"name": "quota"}], "containers": [{"name": "web", "image": "web:1"}]});
+        let pod = cluster.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec}));
+        cluster.settle();
+        assert_eq!(cluster.get(&pod).object.condition("PodScheduled").unwrap()["reason"], "SchedulingGated");
+    }
 }

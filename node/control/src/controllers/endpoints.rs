@@ -11,13 +11,14 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::{
     dual_stack::{DualStack, Family},
+    identity::API_SERVICE,
     kinds::{ENDPOINTS, ENDPOINTSLICES, Kind, PODS},
     meta::selector::Selector,
     object::Object,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{clock::rfc3339, kv::txn::Txn};
-use quorate_routing::endpoints::{SERVICE_NAME, endpoints_per_port, named_port, slices_of};
+use quorate_routing::endpoints::{Preference, SERVICE_NAME, endpoints_per_port, named_port, slices_of};
 use serde_json::{Map, Value, json};
 
 use crate::{
@@ -52,6 +53,8 @@ const MAX_INHERITED_LABEL_BYTES: usize = 16 << 10;
 struct Backend {
     /// An `EndpointAddress`.
     address: Value,
+    /// The zone of a pod's node.
+    zone: Option<String>,
     is_serving: bool,
     is_ready: bool,
     is_terminating: bool,
@@ -60,7 +63,7 @@ struct Backend {
 impl Backend {
     /// Converts an address of user-written Endpoints, which says nothing about termination.
     fn mirrored(address: &Value, is_ready: bool) -> Self {
-        Self { address: address.clone(), is_serving: is_ready, is_ready, is_terminating: false }
+        Self { address: address.clone(), zone: None, is_serving: is_ready, is_ready, is_terminating: false }
     }
 
     fn ip(&self) -> &str {
@@ -68,12 +71,25 @@ impl Backend {
     }
 
     /// Returns the backend as an entry of an EndpointSlice.
-    fn to_endpoint(&self) -> Map<String, Value> {
+    fn to_endpoint(&self, preference: Preference) -> Map<String, Value> {
         let conditions =
             json!({"ready": self.is_ready, "serving": self.is_serving, "terminating": self.is_terminating});
         let mut endpoint = pick(&self.address, &["hostname", "nodeName", "targetRef"]);
         endpoint.insert("addresses".to_owned(), json!([self.ip()]));
         endpoint.insert("conditions".to_owned(), conditions);
+        let mut hints = Map::new();
+        if let Some(zone) = &self.zone {
+            endpoint.insert("zone".to_owned(), json!(zone));
+            if preference != Preference::None {
+                hints.insert("forZones".to_owned(), json!([{"name": zone}]));
+            }
+        }
+        if let Some(node) = self.address.get("nodeName").filter(|_| preference == Preference::SameNode) {
+            hints.insert("forNodes".to_owned(), json!([{"name": node}]));
+        }
+        if self.is_ready && !hints.is_empty() {
+            endpoint.insert("hints".to_owned(), Value::Object(hints));
+        }
         endpoint
     }
 }
@@ -147,7 +163,16 @@ fn mirrored_slices(objects: &Snapshot, service: &Object, decision: &mut Decision
         let reason = format!("only the subsets with the first {MAX_MIRRORED_GROUPS} distinct lists of ports are used");
         decision.explain(&stored.key, reason);
     }
-    slices(service, endpoints, MIRRORING_CONTROLLER, &groups)
+    let mut slices = slices(service, endpoints, MIRRORING_CONTROLLER, &groups);
+    // Charts look up the API server's slice by its name. A user may have created one for that purpose.
+    let is_api_service = service.namespace() == Some("default") && service.name() == API_SERVICE;
+    if is_api_service
+        && objects.find(&ENDPOINTSLICES, service.namespace(), API_SERVICE).is_none_or(|slice| is_managed(&slice.object))
+        && let Some((_, first)) = slices.pop_first()
+    {
+        slices.insert(API_SERVICE.to_owned(), first);
+    }
+    slices
 }
 
 fn is_managed(slice: &Object) -> bool {
@@ -226,7 +251,8 @@ fn selected(objects: &Snapshot, service: &Object, family: Family, pods: &[&Store
         if by_numbers.len() == endpoints_per_port(service_ports.len()) && !by_numbers.contains_key(&numbers) {
             continue;
         }
-        by_numbers.entry(numbers).or_default().push(Backend { address, is_serving, is_ready, is_terminating });
+        let zone = objects.node_zone(node).map(str::to_owned);
+        by_numbers.entry(numbers).or_default().push(Backend { address, zone, is_serving, is_ready, is_terminating });
     }
 
     let mut groups = Vec::new();
@@ -317,13 +343,14 @@ fn endpoints(service: &Object, groups: &[Group]) -> Value {
 /// address selects the slice, so a change of one backend rewrites only that slice.
 fn slices(service: &Object, source: &Object, manager: &str, groups: &[Group]) -> BTreeMap<String, Value> {
     let labels = labels(service, source, [(SERVICE_NAME, service.name()), (SLICE_MANAGED_BY, manager)]);
+    let preference = Preference::parse(service.text(&["spec", "trafficDistribution"]));
     let mut slices = BTreeMap::new();
     for Group { ports, address_type, backends } in groups {
         // With a power of two, the backends are redistributed only when their number doubles or halves.
         let shard_count = backends.len().div_ceil(ENDPOINTS_PER_SLICE).next_power_of_two();
         let mut shards = vec![Vec::new(); shard_count];
         for backend in backends {
-            shards[address_hash(backend.ip()) % shard_count].push(backend.to_endpoint());
+            shards[address_hash(backend.ip()) % shard_count].push(backend.to_endpoint(preference));
         }
         let mut ports = ports.clone();
         for port in ports.iter_mut().filter_map(Value::as_object_mut) {

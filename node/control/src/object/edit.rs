@@ -40,6 +40,16 @@ pub(crate) struct Condition<'a> {
     pub(crate) message: &'a str,
 }
 
+/// Records that a condition describes the object's current generation.
+pub(crate) fn mark_observed(object: &mut Object, kind: &str) {
+    let Some(generation) = object.at(&["metadata", "generation"]).cloned() else { return };
+    let mut conditions = object.items(&["status", "conditions"]).to_vec();
+    for condition in conditions.iter_mut().filter(|condition| condition["type"] == kind) {
+        condition["observedGeneration"] = generation.clone();
+    }
+    object.set(&["status", "conditions"], conditions);
+}
+
 /// Sets a condition and returns whether it changed. `lastTransitionTime` changes only with the
 /// status.
 pub(crate) fn set_condition(object: &mut Object, desired: Condition<'_>, wall: Timestamp) -> bool {

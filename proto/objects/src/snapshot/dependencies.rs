@@ -17,6 +17,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Difference, Snapshot, term::Term};
+use crate::{kinds::NODES, meta::ZONE_LABEL};
 
 /// The reads of the running task. Clones of a snapshot share the log.
 #[derive(Debug, Clone, Default)]
@@ -117,6 +118,12 @@ fn changed_terms(Difference { key, before, after }: Difference<'_>) -> Vec<Term>
     terms.extend(key.as_str().match_indices('/').map(|(at, _)| Term::prefix(&key.as_str()[..=at])));
     if before.map(|stored| stored.object.uid()) != after.map(|stored| stored.object.uid()) {
         terms.push(Term::identity(key));
+    }
+    if NODES.matches_key(key) {
+        let [zone_before, zone_after] = [before, after].map(|node| node?.object.label(ZONE_LABEL));
+        if zone_before != zone_after {
+            terms.push(Term::zone(key));
+        }
     }
     terms.extend(before.into_iter().chain(after).flat_map(|stored| stored.terms.iter().copied()));
     terms

@@ -31,6 +31,11 @@ impl Term {
         Self::new(("identity", key.as_str()))
     }
 
+    /// The zone of the Node under a key.
+    pub(super) fn zone(key: &Key) -> Self {
+        Self::new(("zone", key.as_str()))
+    }
+
     /// The objects whose keys start with a prefix that ends in `/`.
     pub(super) fn prefix(prefix: &str) -> Self {
         Self::new(("prefix", prefix))

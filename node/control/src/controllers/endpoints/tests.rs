@@ -78,3 +78,40 @@ fn user_endpoints_are_mirrored_and_routed() {
     cluster.settle();
     assert_eq!(all(&cluster, &ENDPOINTSLICES).into_iter().map(Object::name).collect::<Vec<_>>(), ["own"]);
 }
+
+#[test]
+fn endpoint_follows_the_zone_of_its_node_and_has_hints() {
+    let mut cluster = Cluster::with_nodes(3);
+    let service = cluster.apply(service(&json!({"app": "web"})));
+    let pod = cluster.apply(backend(5));
+    cluster.settle();
+    let node = cluster.get(&pod).object.as_pod().node_name().unwrap().to_owned();
+    let published = |cluster: &mut Cluster| {
+        cluster.settle();
+        let endpoint = &all(cluster, &ENDPOINTSLICES)[0].items(&["endpoints"])[0];
+        json!([endpoint["zone"], endpoint["hints"]])
+    };
+    assert_eq!(published(&mut cluster), json!([null, null]));
+    let labels = json!({"topology.kubernetes.io/zone": "hall"});
+    cluster.patch(&quorate_objects::kinds::NODES.key(None, &node).unwrap(), &json!({"metadata": {"labels": labels}}));
+    assert_eq!(published(&mut cluster), json!(["hall", null]));
+    cluster.patch(&service, &json!({"spec": {"trafficDistribution": "PreferSameNode"}}));
+    assert_eq!(
+        published(&mut cluster),
+        json!(["hall", {"forZones": [{"name": "hall"}], "forNodes": [{"name": node}]}])
+    );
+}
+
+#[test]
+fn slice_of_the_api_server_has_a_fixed_name() {
+    let mut cluster = Cluster::with_nodes(1);
+    let metadata = json!({"name": API_SERVICE, "namespace": "default"});
+    cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}));
+    cluster.apply(
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 443}]}}),
+    );
+    let subsets = json!([{"addresses": [{"ip": "192.0.2.10"}], "ports": [{"port": 7443}]}]);
+    cluster.apply(json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": metadata, "subsets": subsets}));
+    cluster.settle();
+    assert_eq!(all(&cluster, &ENDPOINTSLICES).into_iter().map(Object::name).collect::<Vec<_>>(), [API_SERVICE]);
+}

@@ -120,7 +120,7 @@ fn new_volume(claim: &Object, class: &Object, node: &Object, context: &Reconcile
             "local": {"path": path(&name)},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
         },
-        "status": {"phase": "Bound"},
+        "status": {"phase": "Bound", "lastPhaseTransitionTime": rfc3339(context.wall)},
     });
     Object::from_value(volume).ok()
 }

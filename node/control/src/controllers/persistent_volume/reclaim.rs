@@ -8,7 +8,7 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
-use quorate_proto::kv::txn::Txn;
+use quorate_proto::{clock::rfc3339, kv::txn::Txn};
 use quorate_storage::{
     persistent_volume::{self, DATA_FINALIZER, VOLUME_IN_USE},
     replicated_volume::ReplicatedVolume,
@@ -48,6 +48,9 @@ pub(crate) fn reconcile(
         (None, true, true) => ("Bound", None),
         (None, true, false) => ("Released", None),
     };
+    if next.as_storage().phase() != Some(phase) {
+        next.set(&["status", "lastPhaseTransitionTime"], rfc3339(context.wall));
+    }
     next.merge(&json!({"status": {"phase": phase, "reason": reason, "message": lost}}));
     let replicated = match ReplicatedVolume::of(objects, &next) {
         Ok(found) => found.map(|(_, replicated)| replicated),
