@@ -54,6 +54,8 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) waiting: &'a BTreeMap<String, Waiting>,
     /// The reason for which the agent terminated the pod, if it did.
     pub(crate) termination: Option<&'a Termination>,
+    /// Whether the pod is deleted and its containers have stopped, so that this status is the last.
+    pub(crate) has_stopped: bool,
     /// The result of the last request for a signal.
     pub(crate) signal: Option<&'a SentSignal>,
     /// The ID of the first sandbox that this agent has seen run.
@@ -76,6 +78,7 @@ impl StatusInputs<'_> {
             readiness,
             waiting,
             termination,
+            has_stopped,
             signal,
             first_sandbox,
             host,
@@ -84,7 +87,7 @@ impl StatusInputs<'_> {
             scheme,
         } = self;
         let mut hasher = DefaultHasher::new();
-        (bound.version(), observed, readiness, waiting, termination, signal).hash(&mut hasher);
+        (bound.version(), observed, readiness, waiting, termination, has_stopped, signal).hash(&mut hasher);
         (first_sandbox, host, ipv6, machine, scheme).hash(&mut hasher);
         hasher.finish()
     }
@@ -99,6 +102,16 @@ pub(crate) struct ReportedStatus {
     pub(crate) ready: bool,
     /// Fingerprint of the inputs.
     inputs_fingerprint: u64,
+}
+
+impl ReportedStatus {
+    pub(crate) fn is_final(&self) -> bool {
+        is_final(&self.patch)
+    }
+}
+
+fn is_final(status: &Value) -> bool {
+    matches!(PodStatus::new(status).phase(), Some("Succeeded" | "Failed"))
 }
 
 /// Returns a pod's status, reusing `last` if the inputs are unchanged.
@@ -131,7 +144,14 @@ fn build(inputs: StatusInputs<'_>, before: Option<&Value>, wall: Timestamp) -> V
     }
 
     let termination = inputs.termination;
-    let phase = if termination.is_some() { Phase::Failed } else { tally.phase() };
+    let phase = match termination {
+        Some(_) => Phase::Failed,
+        None if inputs.has_stopped => tally.phase_after_deletion(),
+        None => tally.phase(),
+    };
+    if inputs.has_stopped && tally.is_initialized() {
+        main.iter_mut().for_each(container::end_waiting);
+    }
     let mut status = Map::new();
     status.insert("phase".to_owned(), json!(phase.as_str()));
     // A null clears the reason and message that the leader set while this node was unreachable.

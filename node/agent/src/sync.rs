@@ -67,6 +67,7 @@ use self::{
 use crate::{
     config::Config,
     device::DeviceAllocations,
+    eviction::allocatable::machine_capacity,
     pod::{
         BoundPod,
         cgroup_limits::MachineCapacity,
@@ -226,6 +227,9 @@ impl SyncLoop {
                     let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
                     let plan = plan::plan_pod(&bound, observed, &worker.state, context);
                     self.report_status(&bound, observed, worker, &plan, wall);
+                    if plan.cleaned_up {
+                        self.outbox.set_gone(&bound);
+                    }
                     plan
                 } else {
                     let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
@@ -346,7 +350,7 @@ impl SyncLoop {
     }
 
     fn machine(&self) -> MachineCapacity {
-        self.info.borrow().as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info)
+        self.info.borrow().as_ref().map_or_else(MachineCapacity::default, machine_capacity)
     }
 
     /// Returns whether this agent manages the container. Another node may share the engine, but the
@@ -364,17 +368,18 @@ impl SyncLoop {
         plan: &PodPlan,
         wall: Timestamp,
     ) {
-        if plan.cleaned_up {
-            self.outbox.set_gone(bound);
+        if bound.is_finished() {
             return;
         }
-        // The status cannot be derived once containers have been removed, or if the pod's
-        // containers are unknown.
-        let exists = |name: &str| current(observed, name).is_some();
-        let all_present =
-            !bound.spec.containers.is_empty() && bound.containers().all(|(container, _)| exists(&container.name));
-        if bound.is_finished() || (bound.is_deleting() && !all_present) {
-            return;
+        if bound.is_deleting() {
+            // The final status is computed once, before the first container is removed.
+            let is_final = worker.state.status.as_ref().is_some_and(ReportedStatus::is_final);
+            // A container that never started would lose the reason for which it waited.
+            let all_present = bound.containers().all(|(container, _)| current(observed, &container.name).is_some());
+            let are_known = !bound.spec.containers.is_empty();
+            if is_final || !are_known || !(all_present || plan.has_stopped) {
+                return;
+            }
         }
         let status = self.status(bound, observed, worker, plan, wall);
         self.outbox.set_status(bound, Arc::clone(&status.patch));
@@ -403,11 +408,12 @@ impl SyncLoop {
             readiness: &vitals,
             waiting: &plan.waiting,
             termination: worker.completed_termination(observed),
+            has_stopped: plan.has_stopped,
             signal: worker.state.signal.as_ref(),
             first_sandbox: worker.state.first_sandbox.as_deref(),
             host: self.config.host_address,
             ipv6: self.config.ipv6,
-            machine: info.as_ref().map_or_else(MachineCapacity::default, MachineCapacity::from_info),
+            machine: info.as_ref().map_or_else(MachineCapacity::default, machine_capacity),
             scheme: info.as_ref().and_then(|info| info.version.split("://").next()).unwrap_or_default(),
         };
         status::compute(situation, worker.state.status.as_ref(), wall)

@@ -1,11 +1,12 @@
 //! Node allocatable: the capacity that remains for pods after the system's reservation (pure).
 //!
-//! Only the scheduler and resizes use these amounts. A node whose pods already request more keeps
+//! The scheduler, resizes and the downward API use these amounts. A node whose pods already request more keeps
 //! all of them.
 
 use quorate_runtime::RuntimeInfo;
 
 use super::node_pressure::{MEMORY_THRESHOLD, disk_threshold};
+use crate::pod::cgroup_limits::MachineCapacity;
 
 /// Lower and upper bound of the memory for the operating system, the runtime and the daemon.
 const SYSTEM_MEMORY: (u64, u64) = (256 << 20, 2 << 30);
@@ -19,6 +20,17 @@ pub struct Allocatable {
     pub memory: u64,
     /// Ephemeral storage in bytes.
     pub storage: u64,
+}
+
+/// Returns the amounts that a pod's limits and its downward API depend on.
+pub(crate) fn machine_capacity(info: &RuntimeInfo) -> MachineCapacity {
+    let Allocatable { cpu, memory, storage } = Allocatable::from_info(info);
+    MachineCapacity {
+        memory: info.memory,
+        allocatable_cpu: cpu,
+        allocatable_memory: memory,
+        allocatable_storage: storage,
+    }
 }
 
 impl Allocatable {

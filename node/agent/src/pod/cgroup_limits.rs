@@ -9,7 +9,7 @@ use quorate_objects::{
     meta::{quantity::Quantity, resource_list::ResourceList},
     pod::resources::{QosClass, effective_limit, has_pod_level_resources, limit, pod_limit, pod_request, request},
 };
-use quorate_runtime::{CPU_PERIOD, Limits, RuntimeInfo};
+use quorate_runtime::{CPU_PERIOD, Limits};
 use serde_json::json;
 
 /// Minimum CFS quota that the kernel accepts, in microseconds.
@@ -22,26 +22,24 @@ const NODE_CRITICAL: &str = "system-node-critical";
 /// The capacity of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct MachineCapacity {
-    /// Number of cores.
-    pub(crate) cpus: u32,
     /// Memory in bytes.
     pub(crate) memory: u64,
-    /// Ephemeral storage in bytes.
-    pub(crate) storage: u64,
+    /// The millicores that pods may request.
+    pub(crate) allocatable_cpu: u32,
+    /// The memory that pods may request, in bytes.
+    pub(crate) allocatable_memory: u64,
+    /// The ephemeral storage that pods may request, in bytes.
+    pub(crate) allocatable_storage: u64,
 }
 
 impl MachineCapacity {
-    pub(crate) const fn from_info(info: &RuntimeInfo) -> Self {
-        Self { cpus: info.cpus, memory: info.memory, storage: info.storage }
-    }
-
-    /// Returns the capacity for a resource name, or `None` for an unknown resource.
-    pub(crate) fn get(self, resource: &str) -> Option<Quantity> {
+    /// Returns the allocatable amount of a resource, or `None` for an unknown one.
+    pub(crate) fn allocatable(self, resource: &str) -> Option<Quantity> {
         let bytes = |bytes| Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX));
         match resource {
-            "cpu" => Some(Quantity::from_millis(i64::from(self.cpus) * 1000)),
-            "memory" => Some(bytes(self.memory)),
-            "ephemeral-storage" => Some(bytes(self.storage)),
+            "cpu" => Some(Quantity::from_millis(self.allocatable_cpu.into())),
+            "memory" => Some(bytes(self.allocatable_memory)),
+            "ephemeral-storage" => Some(bytes(self.allocatable_storage)),
             _ => None,
         }
     }

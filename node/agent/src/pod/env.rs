@@ -194,7 +194,7 @@ pub(crate) fn resource(
     let unsupported = || SourceError::UnsupportedResource { path: selector.resource.clone() };
     let (list, name) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let amount = match list {
-        "limits" => effective_limit(&bound.spec, container, name).or_else(|| location.machine.get(name)),
+        "limits" => effective_limit(&bound.spec, container, name).or_else(|| location.machine.allocatable(name)),
         "requests" => request(container, name),
         _ => return Err(unsupported()),
     };
@@ -264,7 +264,12 @@ pub(crate) mod tests {
 
     fn resolve_env(container: &Value, objects: &[Value]) -> Result<BTreeMap<String, String>, String> {
         let bound = bound("web-1", json!({ "containers": [container] }));
-        let machine = MachineCapacity { cpus: 4, memory: 8 << 30, storage: 1 << 40 };
+        let machine = MachineCapacity {
+            memory: 9 << 30,
+            allocatable_cpu: 4000,
+            allocatable_memory: 8 << 30,
+            allocatable_storage: 1 << 40,
+        };
         let location = PodLocation {
             node: "n1",
             host: "192.0.2.1",

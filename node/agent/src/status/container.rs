@@ -119,6 +119,9 @@ fn build(
     if let Some(resources) = actual_resources(inputs, container, current, before) {
         status["allocatedResources"] = resources.get("requests").cloned().unwrap_or_else(|| json!({}));
         status["resources"] = resources;
+    } else if current.is_some_and(|current| !is_reported_without_resources(inputs.bound, name, current)) {
+        // Go clients read the field without checking it.
+        status["resources"] = json!({});
     }
     if !has_legacy_status(inputs.bound, before) {
         if let Some(mounts) = container.volume_mounts.as_ref().filter(|mounts| !mounts.is_empty()) {
@@ -129,6 +132,21 @@ fn build(
         }
     }
     status
+}
+
+/// Returns whether a release before 0.5 has reported this instance. An upgrade does not rewrite its status.
+fn is_reported_without_resources(bound: &BoundPod, name: &str, instance: &Container) -> bool {
+    let Some(stored) = container_status(&bound.status, name) else { return false };
+    stored.container_id().is_some_and(|id| id.ends_with(&instance.id)) && stored.resources().is_none()
+}
+
+/// Ends the wait of a deleted pod's container. Clients know the kubelet's reason and exit code for this.
+pub(super) fn end_waiting(status: &mut Value) {
+    if status["state"].get("waiting").is_some() {
+        let message = "the pod was deleted while the container was not running";
+        status["state"] =
+            json!({"terminated": {"exitCode": 137, "reason": "ContainerStatusUnknown", "message": message}});
+    }
 }
 
 /// Returns an entry of `volumeMounts`.

@@ -61,6 +61,8 @@ struct AppCounts {
     stay_completed: usize,
     succeeded: usize,
     failed: usize,
+    /// Those of all the above whose newest instance has not exited with 0.
+    unsuccessful: usize,
 }
 
 impl ContainerTally {
@@ -94,6 +96,7 @@ impl ContainerTally {
                 if !progress.is_ready {
                     self.unready.push(name.to_owned());
                 }
+                self.apps.unsuccessful += usize::from(progress.exit_code != Some(0));
                 match progress.exit_code {
                     Some(_) if will_restart || progress.is_waiting => self.apps.restarting += 1,
                     Some(0) => self.apps.succeeded += 1,
@@ -115,6 +118,11 @@ impl ContainerTally {
     /// Returns whether all app containers stay completed.
     pub(super) const fn stays_completed(&self) -> bool {
         self.apps.stay_completed > 0 && self.apps.not_started + self.apps.running + self.apps.restarting == 0
+    }
+
+    /// Returns the phase of a deleted pod whose containers have stopped, whatever its restart policy.
+    pub(super) const fn phase_after_deletion(&self) -> Phase {
+        if self.apps.unsuccessful > 0 { Phase::Failed } else { Phase::Succeeded }
     }
 
     /// Returns the phase of a pod that the agent has not terminated.

@@ -97,6 +97,8 @@ struct Entry {
     latest: Option<PodReport>,
     /// The last acknowledged report, with the pod's revision when it was sent.
     last_acked: Option<(PodReport, Revision)>,
+    /// Whether nothing of the pod remains. That is reported after its final status.
+    is_gone: bool,
     /// Whether `latest` must be sent. Cached because the comparison is expensive, and recomputed
     /// when a field above changes.
     is_pending: bool,
@@ -127,7 +129,21 @@ impl Entry {
         let acked = |latest: &PodReport| {
             self.last_acked.as_ref().is_some_and(|(acked, at)| *at == self.stored.0 && acked == latest)
         };
-        self.is_pending = self.latest.as_ref().is_some_and(|latest| !acked(latest) && !known(latest));
+        let is_pending = self.latest.as_ref().is_some_and(|latest| !acked(latest) && !known(latest));
+        // A final status is sent once: a pod that keeps changing must not delay its deletion.
+        let awaits_final_status = match &self.latest {
+            Some(latest @ PodReport::Status(status)) => {
+                let was_sent = self.last_acked.as_ref().is_some_and(|(acked, _)| acked == latest);
+                is_pending && !was_sent && super::is_final(status)
+            }
+            _ => false,
+        };
+        if self.is_gone && !awaits_final_status {
+            self.is_pending = !acked(&PodReport::Gone);
+            self.latest = Some(PodReport::Gone);
+        } else {
+            self.is_pending = is_pending;
+        }
     }
 }
 
@@ -210,6 +226,7 @@ impl Outbox {
             stored: (pod.modified, pod.status.clone()),
             latest: None,
             last_acked: None,
+            is_gone: false,
             is_pending: false,
         });
         let is_newer = entry.stored.0 != pod.modified;
@@ -219,7 +236,10 @@ impl Outbox {
         if is_newer {
             entry.stored = (pod.modified, pod.status.clone());
         }
-        entry.latest = Some(latest);
+        match latest {
+            PodReport::Gone => entry.is_gone = true,
+            PodReport::Status(_) => entry.latest = Some(latest),
+        }
         entry.update_pending();
         if entry.is_pending {
             self.changed.notify_one();
@@ -411,5 +431,19 @@ mod tests {
         flood();
         assert_eq!(outbox.state.lock().events.len(), MAX_EVENTS);
         assert_eq!(outbox.next_batch().updates[1], event("important"));
+    }
+
+    #[test]
+    fn final_status_is_sent_before_the_pod_is_reported_gone() {
+        let (outbox, pod) = (Outbox::default(), crate::testing::bound("web", json!({"containers": []})));
+        outbox.set_status(&pod, Arc::new(json!({"phase": "Failed"})));
+        outbox.set_gone(&pod);
+        let first = outbox.next_batch();
+        assert!(matches!(first.updates[..], [StatusUpdate::Pod { .. }]), "{first:?}");
+        outbox.mark_acknowledged(first);
+        let second = outbox.next_batch();
+        assert!(matches!(second.updates[..], [StatusUpdate::PodTerminated { .. }]), "{second:?}");
+        outbox.mark_acknowledged(second);
+        assert!(outbox.next_batch().updates.is_empty());
     }
 }

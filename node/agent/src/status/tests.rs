@@ -73,6 +73,7 @@ fn compute_at(
         readiness: &readiness,
         waiting: &waiting,
         termination: None,
+        has_stopped: bound.is_deleting() && !observed.iter().any(|container| container.is_running_workload()),
         signal: None,
         first_sandbox: None,
         host: [192, 0, 2, 1].into(),
@@ -107,7 +108,7 @@ fn running_pod_status_matches_kubernetes() {
             yes("PodScheduled"),
         ],
         "containerStatuses": [{
-            "name": "web", "image": "web:1", "imageID": "sha256:0", "containerID": "docker://id-0", "restartCount": 0,
+            "name": "web", "image": "web:1", "imageID": "sha256:0", "containerID": "docker://id-0", "restartCount": 0, "resources": {},
             "ready": true, "started": true, "lastState": {}, "state": {"running": {"startedAt": "2027-01-15T08:00:01Z"}},
         }],
     });
@@ -295,4 +296,27 @@ fn resize_is_in_progress_until_the_container_has_its_limits() {
         let reported = status(&bound("web", spec.clone()), &[running], None);
         assert_eq!(PodStatus::new(&reported).condition("PodResizeInProgress").is_some(), is_in_progress);
     }
+}
+
+#[test]
+fn deleted_pod_gets_a_final_status_once_its_containers_have_stopped() {
+    let deleted = |spec: Value| {
+        let mut pod = bound("web", spec);
+        pod.metadata.deletion_timestamp = serde_json::from_value(json!("2027-01-15T08:00:00Z")).unwrap();
+        pod
+    };
+    let server = deleted(spec("Always"));
+    assert_eq!(status(&server, &[web(0, RunState::Running { started: wall(1) })], None)["phase"], "Running");
+    assert_eq!(status(&server, &[web(0, exited(0, false))], None)["phase"], "Succeeded");
+    assert_eq!(status(&server, &[web(0, exited(143, false))], None)["phase"], "Failed");
+    let never_started = status(&server, &[], None);
+    assert_eq!(never_started["phase"], "Failed");
+    assert_eq!(never_started["containerStatuses"][0]["state"]["terminated"]["reason"], "ContainerStatusUnknown");
+
+    let containers = |name| json!([{"name": name, "image": "web:1"}]);
+    let initializing = deleted(json!({"initContainers": containers("web"), "containers": containers("app")}));
+    let ended = status(&initializing, &[web(0, exited(137, false))], None);
+    assert_eq!(ended["phase"], "Failed");
+    assert_eq!(ended["initContainerStatuses"][0]["state"]["terminated"]["exitCode"], 137);
+    assert_eq!(ended["containerStatuses"][0]["state"]["waiting"]["reason"], "PodInitializing");
 }

@@ -138,6 +138,8 @@ pub(crate) struct PodPlan {
     pub(crate) terminating: bool,
     /// No container or volume of the pod remains on this node.
     pub(crate) cleaned_up: bool,
+    /// Whether the containers of a deleted pod have stopped, and none is about to start.
+    pub(crate) has_stopped: bool,
     /// When the agent began stopping all containers. Their shared grace period starts at this time.
     pub(crate) stopping: Option<Instant>,
     /// Names and IDs of the containers that are stopped only to be replaced.

@@ -172,6 +172,7 @@ fn remove_all(observed: &[&Container], memory: &PodState, context: Context<'_>, 
     if running(observed).next().is_some() || !context.busy.is_empty() {
         return;
     }
+    plan.has_stopped = true;
     for container in observed {
         plan.push_action(context, Action::Remove { id: container.id.clone() });
     }
