@@ -96,12 +96,20 @@ pub fn serve(config: Config, daemon: net::UnixStream) -> io::Result<()> {
     let result = runtime.block_on(async move {
         daemon.set_nonblocking(true)?;
         let mut controller = Controller::new(config)?;
-        Box::pin(controller.run(UnixStream::from_std(daemon)?)).await?;
+        match Box::pin(controller.run(UnixStream::from_std(daemon)?)).await {
+            // The daemon hangs up if the last Ingress is deleted before the proxy has its first routes.
+            Err(error) if is_disconnection(&error) => tracing::debug!(%error, "the Ingress proxy is no longer needed"),
+            ended => ended?,
+        }
         controller.drain().await;
         Ok::<_, io::Error>(())
     });
     runtime.shutdown_background();
     result
+}
+
+fn is_disconnection(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 struct Controller {
