@@ -78,6 +78,7 @@ impl Containers {
         host::device::create_mount_sources(&spec.plugin_devices.mount_sources)?;
         subpath::mount(&self.config.dir, &mut spec, RemappedRoot::default())?;
         let bundle = self.config.bundle(&record.id);
+        self.config.create_log_dir(&record.id).context("create the directory for the container's log")?;
         let staging = Staging::create(&self.config, &record.id, bundle.clone(), self.id_mapping(sandbox)?)?;
         let root = staging.mount_point(root::MOUNT_POINT).context("create the container's root")?;
         staging.with_layers(&layers.root, |lower| root::mount(&bundle, &root, lower, spec.keeps_files))?;

@@ -3,8 +3,9 @@
 use std::{
     collections::BTreeMap,
     fs::{self, Permissions},
+    io,
     net::Ipv4Addr,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
 };
 
@@ -14,6 +15,8 @@ use quorate_objects::dual_stack::DualStack;
 use quorate_runtime::RuntimeError;
 
 use super::{error::Context as _, pull::PullConfig};
+
+const LOG_FILE: &str = "container.log";
 
 /// The programs and host resources that the runtime may use. All paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,6 +61,8 @@ impl Config {
     pub(super) fn create_directories(&self) -> Result<(), RuntimeError> {
         let directories = [
             (self.containers_dir(), 0o700),
+            // Log shippers mount it. Only root's user and group can read the files.
+            (self.logs_dir(), 0o755),
             // The root of a user namespace must reach its mount points.
             (self.run_dir.clone(), 0o711),
             (self.staging_root(), 0o711),
@@ -92,8 +97,25 @@ impl Config {
         self.containers_dir().join(id)
     }
 
+    /// Returns the parent of all log directories. A bundle has the container's secrets, so its log is kept apart.
+    pub(super) fn logs_dir(&self) -> PathBuf {
+        self.data_dir.join("logs")
+    }
+
+    pub(super) fn log_dir(&self, id: &str) -> PathBuf {
+        self.logs_dir().join(id)
+    }
+
     pub(super) fn log(&self, id: &str) -> PathBuf {
-        self.bundle(id).join("container.log")
+        let directory = self.log_dir(id);
+        // Releases before 0.5 keep the log in the bundle.
+        if directory.is_dir() { directory.join(LOG_FILE) } else { self.bundle(id).join(LOG_FILE) }
+    }
+
+    /// Creates a container's log directory. After a rollback, an earlier release reads the log through a link.
+    pub(super) fn create_log_dir(&self, id: &str) -> io::Result<()> {
+        fs::create_dir_all(self.log_dir(id))?;
+        symlink(self.log_dir(id).join(LOG_FILE), self.bundle(id).join(LOG_FILE))
     }
 
     /// Returns the file in which the monitor records a container's process and exit.

@@ -59,7 +59,18 @@ pub(super) fn host_paths(
         implicit.push(bind(&file, &spec.message_path, MountAccess::ReadWrite));
     }
     implicit.retain(|implicit| !has_volume_at(spec, &implicit.target));
+    implicit.extend(log_link_targets(config, spec));
     Ok(spec.mounts.iter().map(volume).chain(implicit).collect())
+}
+
+/// Returns the mount with which a log shipper can follow the links in the node's `/var/log/pods`.
+fn log_link_targets(config: &Config, spec: &ContainerSpec) -> Option<oci::Mount> {
+    let links = config.logs.join("pods");
+    let targets = config.logs_dir();
+    let sees_links = spec.mounts.iter().any(|mount| links.starts_with(&mount.source));
+    // The mount point must not be created in one of the pod's volumes.
+    let is_covered = spec.mounts.iter().any(|mount| targets.starts_with(&mount.target));
+    (sees_links && !is_covered).then(|| bind(&targets, &targets.to_string_lossy(), MountAccess::ReadOnly))
 }
 
 /// Returns where a container will find one of its files: in the innermost mount that covers it, or

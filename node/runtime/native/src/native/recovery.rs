@@ -29,8 +29,9 @@ impl Containers {
                 None => orphans.push(id),
             }
         }
-        let staged = directory_names(&containers.config.staging_root())?;
-        orphans.extend(staged.into_iter().filter(|id| containers.get(id).is_err()));
+        for parent in [containers.config.staging_root(), containers.config.logs_dir()] {
+            orphans.extend(directory_names(&parent)?.into_iter().filter(|id| containers.get(id).is_err()));
+        }
         for id in orphans {
             if let Err(error) = containers.remove_orphan(&id) {
                 tracing::warn!(%error, id, "failed to remove a container that has no record");
@@ -71,7 +72,8 @@ impl Containers {
             self.kill_cgroup(&cgroup)?;
             self.remove_cgroup(&cgroup)?;
         }
-        for directory in [self.config.staging_dir(id), self.config.monitor_dir(id), self.config.bundle(id)] {
+        let config = &self.config;
+        for directory in [config.staging_dir(id), config.monitor_dir(id), config.log_dir(id), config.bundle(id)] {
             submounts::unmount_and_remove(&directory).context(format_args!("remove {}", directory.display()))?;
         }
         Ok(())

@@ -141,7 +141,7 @@ impl Containers {
         let bundle = self.config.bundle(id);
         // If the rest is interrupted, the next daemon removes the directories because they have no record.
         if_exists(fs::remove_file(bundle.join(RECORD_FILE))).context("remove the container's record")?;
-        for directory in [self.config.staging_dir(id), bundle] {
+        for directory in [self.config.staging_dir(id), self.config.log_dir(id), bundle] {
             submounts::unmount_and_remove(&directory).context(format_args!("remove {}", directory.display()))?;
         }
         self.forget(operation);
