@@ -224,15 +224,15 @@ fn node_info(version: &str, info: Option<&RuntimeInfo>) -> Value {
     let field = |read: fn(&RuntimeInfo) -> &str| info.map_or("", read);
     json!({
         "architecture": field(|info| &info.architecture),
-        "bootID": "",
+        "bootID": field(|info| &info.machine.boot_id),
         "containerRuntimeVersion": field(|info| &info.version),
         "kernelVersion": field(|info| &info.kernel),
         "kubeProxyVersion": "",
         "kubeletVersion": format!("v{version}"),
-        "machineID": "",
+        "machineID": field(|info| &info.machine.machine_id),
         "operatingSystem": "linux",
         "osImage": field(|info| &info.os_image),
-        "systemUUID": "",
+        "systemUUID": field(|info| &info.machine.system_uuid),
     })
 }
 
@@ -331,6 +331,7 @@ mod tests {
             kernel: "6.1".to_owned(),
             os_image: "Debian".to_owned(),
             architecture: "amd64".to_owned(),
+            machine: quorate_runtime::MachineIds::default(),
             cpus: 4,
             reserved_cpu: 100,
             memory: 8 << 30,

@@ -347,7 +347,8 @@ impl Runtime for Docker {
             let data_dirs = storage::engine_data_dirs(&info, Path::new(image::CONTAINERD_ROOT));
             let image_dir = storage::image_dir(&info, Path::new(image::CONTAINERD_ROOT));
             let (storage, huge_pages) = (volume::disk_usage::size(&dir), host::huge_pages::capacity());
-            Ok((container::convert::info(info, storage, huge_pages, &devices), devices, data_dirs, image_dir))
+            let info = container::convert::info(info, storage, huge_pages, &devices);
+            Ok((RuntimeInfo { machine: quorate_runtime::MachineIds::read(), ..info }, devices, data_dirs, image_dir))
         })
         .await?;
         self.devices.lock().update(devices);

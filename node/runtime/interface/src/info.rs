@@ -17,6 +17,8 @@ pub struct RuntimeInfo {
     pub os_image: String,
     /// The architecture in Kubernetes notation, such as `amd64` or `arm64`.
     pub architecture: String,
+    /// The identifiers of the machine and of its boot.
+    pub machine: MachineIds,
     /// Number of cores.
     pub cpus: u32,
     /// Millicores that are reserved for the operating system, the runtime and the daemon.
@@ -33,6 +35,37 @@ pub struct RuntimeInfo {
     pub withheld: BTreeMap<String, String>,
     /// The optional pod features that the runtime and the kernel support.
     pub features: RuntimeFeatures,
+}
+
+/// The identifiers in a Node's `status.nodeInfo`. One that the machine does not reveal is empty.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MachineIds {
+    /// The ID of the operating system's installation.
+    pub machine_id: String,
+    /// The firmware's ID of the hardware.
+    pub system_uuid: String,
+    /// The ID that the kernel draws at each boot.
+    pub boot_id: String,
+}
+
+impl MachineIds {
+    /// Reads those of this machine. Blocks.
+    #[must_use]
+    pub fn read() -> Self {
+        let read = |path: &str| match std::fs::read_to_string(path) {
+            Ok(text) => text.trim().to_owned(),
+            Err(error) => {
+                // Most boards have no DMI tables, and a system container may not read them.
+                tracing::trace!(path, %error, "failed to read an identifier of the machine");
+                String::new()
+            }
+        };
+        Self {
+            machine_id: read("/etc/machine-id"),
+            system_uuid: read("/sys/class/dmi/id/product_uuid"),
+            boot_id: read("/proc/sys/kernel/random/boot_id"),
+        }
+    }
 }
 
 /// The pod features that only some nodes support.

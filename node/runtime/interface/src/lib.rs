@@ -42,7 +42,7 @@ pub use image::{
     Archive, Credentials, Image, LayerSelection, LocalImage, OWNERSHIP_TAG_REPOSITORY, PullProgress, count_shared,
     select_source,
 };
-pub use info::{RuntimeFeatures, RuntimeInfo};
+pub use info::{MachineIds, RuntimeFeatures, RuntimeInfo};
 pub use limits::{CPU_PERIOD, Limits, RESERVED_CPU, SANDBOX_OOM_SCORE};
 pub use mount::{HostDevice, ImageMount, Mount, Propagation, RecursiveReadOnly, Relabel};
 pub use plugin_devices::PluginDevices;

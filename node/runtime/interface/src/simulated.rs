@@ -291,6 +291,7 @@ impl Runtime for Arc<Simulated> {
             version: format!("{SCHEME}{}", env!("CARGO_PKG_VERSION")),
             kernel: "simulated".to_owned(),
             os_image: "simulated".to_owned(),
+            machine: crate::MachineIds::default(),
             architecture: architecture.unwrap_or_else(|| "amd64".to_owned()),
             cpus: self.config.cpus,
             // A simulated machine runs no system processes.

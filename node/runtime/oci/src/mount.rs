@@ -124,11 +124,14 @@ pub(crate) fn resolve(requested: &[Mount], is_privileged: bool, kernel: KernelVe
     for mount in requested {
         let target = normalize("mount target", &mount.target)?;
         // Masked paths and the OCI runtime itself rely on the real `/proc`.
-        if is_within(&target, "/proc") && !REPLACEABLE_PROC_FILES.contains(&target.as_str()) {
+        let is_from_proc =
+            matches!(&mount.source, MountSource::Bind { path, .. } if path.trim_end_matches('/') == "/proc");
+        let is_allowed = REPLACEABLE_PROC_FILES.contains(&target.as_str()) || (target == "/proc" && is_from_proc);
+        if is_within(&target, "/proc") && !is_allowed {
             return Err(ConfigError::invalid(
                 "mount target",
                 &mount.target,
-                "must be outside /proc, or a file of lxcfs such as /proc/meminfo",
+                "must be outside /proc, except for the node's /proc itself and files of lxcfs such as /proc/meminfo",
             ));
         }
         let document = document(mount, &target, kernel)?;

@@ -162,7 +162,8 @@ fn apply_fs_group_once(pod: &Path, volume: &Volume, path: &Path) -> io::Result<(
     let Some(group) = volume.group else { return Ok(()) };
     let applied = pod.join(format!("{FS_GROUP_MARKER_PREFIX}{}", component(&volume.name)?));
     if !applied.exists() {
-        fs_group::apply(path, group, GroupAccess::Write)?;
+        // The path of a `local` volume may be a link, which the mount follows too.
+        fs_group::apply(&fs::canonicalize(path)?, group, GroupAccess::Write)?;
         fs::create_dir_all(pod)?;
         // Only on one file system does the journal keep the marker from outlasting the new ownership.
         if fs::metadata(path)?.dev() != fs::metadata(pod)?.dev() {

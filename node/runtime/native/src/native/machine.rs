@@ -101,6 +101,7 @@ impl Machine {
             kernel: kernel_release()?,
             os_image: os_image.trim_matches('"').to_owned(),
             architecture: architecture().to_owned(),
+            machine: quorate_runtime::MachineIds::read(),
             cpus: count_cpus()?,
             reserved_cpu: RESERVED_CPU,
             memory: Meminfo::current().context("read the size of the memory")?.mem_total,

@@ -518,6 +518,7 @@ pub(crate) fn info(info: SystemInfo, storage: u64, huge_pages: BTreeMap<u64, u64
         version: format!("docker://{}", info.server_version.unwrap_or_default()),
         kernel: info.kernel_version.unwrap_or_default(),
         os_image: info.operating_system.unwrap_or_default(),
+        machine: quorate_runtime::MachineIds::default(),
         cpus: info.ncpu.and_then(|count| u32::try_from(count).ok()).unwrap_or_default(),
         reserved_cpu: RESERVED_CPU,
         memory: info.mem_total.and_then(|bytes| u64::try_from(bytes).ok()).unwrap_or_default(),
