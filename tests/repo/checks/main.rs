@@ -6,5 +6,6 @@ mod leader_writes;
 mod links;
 mod reference;
 mod shared_resources;
+mod status_fields;
 mod tidy;
 mod views;

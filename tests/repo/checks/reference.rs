@@ -66,3 +66,25 @@ fn permissions_page_lists_every_resource_of_the_commands() {
     let missing = resources.into_iter().filter(|resource| !page.contains(&format!("`{resource}`")));
     assert_no_violations("docs/reference/permissions.md omits a resource", &Vec::from_iter(missing.map(str::to_owned)));
 }
+
+#[test]
+fn every_place_names_the_same_kubernetes_version() {
+    let read = |path: &str| std::fs::read_to_string(quorate_repo::sources::root().join(path)).unwrap();
+    let discovery = read("node/api/server/src/rest/discovery.rs");
+    let minor = literals_after(&discovery, "const MINOR: &str = \"").pop_first().unwrap();
+    for (path, before) in [
+        ("Cargo.toml", "\"v1_"),
+        ("tools/schema/generate", "VERSION = \"v1."),
+        ("tools/bench-api", "kubernetes-server=1."),
+        ("proto/schema/src/schema/fields.txt", "Kubernetes v1."),
+        ("proto/schema/src/go_types.txt", "kube-apiserver v1."),
+        ("node/api/server/src/zero_values/fields.txt", "kube-apiserver v1."),
+        ("node/api/server/src/rest/server/tests/differential.txt", "kube-apiserver 1."),
+        ("node/api/server/src/rest/server/tests/causes.txt", "kube-apiserver 1."),
+        ("node/api/server/src/rest/server/tests/zero_values.txt", "kube-apiserver 1."),
+        ("docs/reference/compatibility.md", "serves the API of Kubernetes 1."),
+        ("README.md", "The Kubernetes 1."),
+    ] {
+        assert!(read(path).contains(&format!("{before}{minor}")), "{path} does not name Kubernetes 1.{minor}");
+    }
+}
