@@ -104,12 +104,6 @@ pub(crate) struct ReportedStatus {
     inputs_fingerprint: u64,
 }
 
-impl ReportedStatus {
-    pub(crate) fn is_final(&self) -> bool {
-        is_final(&self.patch)
-    }
-}
-
 fn is_final(status: &Value) -> bool {
     matches!(PodStatus::new(status).phase(), Some("Succeeded" | "Failed"))
 }

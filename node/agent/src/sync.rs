@@ -372,16 +372,24 @@ impl SyncLoop {
             return;
         }
         if bound.is_deleting() {
-            // The final status is computed once, before the first container is removed.
-            let is_final = worker.state.status.as_ref().is_some_and(ReportedStatus::is_final);
-            // A container that never started would lose the reason for which it waited.
-            let all_present = bound.containers().all(|(container, _)| current(observed, &container.name).is_some());
-            let are_known = !bound.spec.containers.is_empty();
-            if is_final || !are_known || !(all_present || plan.has_stopped) {
+            if bound.spec.containers.is_empty() {
+                return; // The pod cannot be decoded.
+            }
+            // The final status is computed before the first container is removed. It is reported last, because
+            // controllers take it to mean that the pod has released its volumes.
+            if plan.has_stopped && worker.state.final_status.is_none() {
+                worker.state.final_status = Some(self.status(bound, observed, worker, plan, true, wall).patch);
+            }
+            if let Some(status) = worker.state.final_status.as_ref().filter(|_| plan.cleaned_up) {
+                self.outbox.set_status(bound, Arc::clone(status));
+                return;
+            }
+            // No other status can be derived while a container is missing.
+            if !bound.containers().all(|(container, _)| current(observed, &container.name).is_some()) {
                 return;
             }
         }
-        let status = self.status(bound, observed, worker, plan, wall);
+        let status = self.status(bound, observed, worker, plan, false, wall);
         self.outbox.set_status(bound, Arc::clone(&status.patch));
         worker.metrics.record_phase(status.patch["phase"].as_str().unwrap_or_default(), self.clock.now());
         worker.state.status = Some(status);
@@ -399,6 +407,7 @@ impl SyncLoop {
         observed: &[&Container],
         worker: &PodWorker,
         plan: &PodPlan,
+        has_stopped: bool,
         wall: Timestamp,
     ) -> ReportedStatus {
         let (info, vitals) = (self.info.borrow(), worker.state.container_readiness(bound, observed));
@@ -408,7 +417,7 @@ impl SyncLoop {
             readiness: &vitals,
             waiting: &plan.waiting,
             termination: worker.completed_termination(observed),
-            has_stopped: plan.has_stopped,
+            has_stopped,
             signal: worker.state.signal.as_ref(),
             first_sandbox: worker.state.first_sandbox.as_deref(),
             host: self.config.host_address,

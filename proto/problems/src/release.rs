@@ -52,7 +52,10 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 fn check(release: &Release, project: &str, pods: &[&Object], now: i64) -> Option<Finding> {
     let subject = format!("release {} of project {project}", release.number);
     let age = now.saturating_sub(release.time);
-    let is_failing = |pod: &&Object| pod.as_pod().status().phase() == Some("Failed") || pod.as_pod().keeps_exiting();
+    let is_failing = |pod: &&Object| {
+        let has_failed = pod.as_pod().status().phase() == Some("Failed") && !pod.is_terminating();
+        has_failed || pod.as_pod().keeps_exiting()
+    };
     let is_unready = |pod: &&Object| {
         pod.as_pod().is_active() && !pod.as_pod().is_ready() && !run_state::is_stopped(pod) && !has_completed(pod)
     };

@@ -69,6 +69,10 @@ fn failure_time(pod: &Object) -> Option<Timestamp> {
     if status.phase() != Some("Failed") || matches!(status.reason(), Some("Terminated" | "NodeShutdown")) {
         return None;
     }
+    // A deleted pod fails if its process exits with the signal's code.
+    if pod.is_terminating() && status.reason().is_none() {
+        return None;
+    }
     parse_time(status.ready_transition_time()).or_else(|| pod.creation_time())
 }
 

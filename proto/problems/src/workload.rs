@@ -130,7 +130,7 @@ fn matters_to(pod: &Object, owner: &Object) -> bool {
     }
     if pod.as_pod().is_finished() {
         // A controller replaces a failed pod, or reports the failure itself.
-        return !pod.has_controller();
+        return !pod.has_controller() && !pod.is_terminating();
     }
     // A StatefulSet cannot replace a pod until it is gone.
     !pod.is_terminating() || owner.kind() == STATEFULSETS.kind

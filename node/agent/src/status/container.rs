@@ -195,7 +195,8 @@ fn actual_resources(
     let is_resizing = current.is_some_and(|current| resize::decide(container, current.limits, desired) != Resize::Done);
     if is_resizing {
         return previous_statuses(bound, before)
-            .find_map(|status| container_status(status, &container.name)?.resources().cloned());
+            .find_map(|status| container_status(status, &container.name)?.resources().cloned())
+            .filter(|resources| *resources != json!({}));
     }
     let resources = serde_json::to_value(container.resources.as_ref()?).ok()?;
     let is_empty = resources.as_object().is_none_or(|fields| fields.is_empty());

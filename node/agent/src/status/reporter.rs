@@ -238,6 +238,7 @@ impl Outbox {
         }
         match latest {
             PodReport::Gone => entry.is_gone = true,
+            PodReport::Status(_) if entry.is_gone => {}
             PodReport::Status(_) => entry.latest = Some(latest),
         }
         entry.update_pending();
@@ -435,7 +436,7 @@ mod tests {
 
     #[test]
     fn final_status_is_sent_before_the_pod_is_reported_gone() {
-        let (outbox, pod) = (Outbox::default(), crate::testing::bound("web", json!({"containers": []})));
+        let (outbox, pod) = (Outbox::default(), crate::pod::tests::bound("web", json!({"containers": []})));
         outbox.set_status(&pod, Arc::new(json!({"phase": "Failed"})));
         outbox.set_gone(&pod);
         let first = outbox.next_batch();

@@ -128,6 +128,8 @@ pub(crate) struct PodState {
     pub(crate) drained: bool,
     /// The most recently computed status.
     pub(crate) status: Option<ReportedStatus>,
+    /// The last status of a deleted pod, until it has released everything.
+    pub(crate) final_status: Option<std::sync::Arc<serde_json::Value>>,
     /// The pod's `activeDeadlineSeconds`.
     pub(crate) active_deadline_seconds: Option<u64>,
     /// When the active deadline expires.
