@@ -131,9 +131,14 @@ fn remove_in_struct(type_name: &str, object: &mut Map<String, Value>) {
             continue;
         }
         let Some(value) = object.get_mut(field.name) else { continue };
-        // `omitempty` has no effect on a struct, which a quantity is too.
-        let is_struct = matches!(field.type_, FieldType::Object(_) | FieldType::Quantity);
-        if field.zero == Zero::Omitted && !is_struct && is_zero(&field.type_, value) {
+        let can_be_dropped = match field.type_ {
+            // `omitempty` has no effect on a struct, which a quantity is too.
+            FieldType::Object(_) | FieldType::Quantity => false,
+            // An empty `managedFields` is a request of its own.
+            FieldType::List(_) | FieldType::Map(_) => field.zero != Zero::Significant && field.name != "managedFields",
+            _ => field.zero == Zero::Omitted,
+        };
+        if can_be_dropped && is_zero(&field.type_, value) {
             object.remove(field.name);
         } else {
             remove_in_value(&field.type_, value);

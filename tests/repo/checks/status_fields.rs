@@ -43,8 +43,13 @@ const CONDITION_WRITER: &str = "control/src/object/edit.rs";
 const STATUS_TYPES: [&str; 10] =
     ["Status", "Condition", "Info", "Features", "Result", "Ingress", "State", "Running", "Terminated", "Waiting"];
 
-/// The fields that are built without naming them: a copy of the spec's metric, and the plurals of `hostIP` and `podIP`.
-const DERIVED: [&str; 3] = ["ObjectMetricStatus.describedObject", "PodStatus.hostIPs", "PodStatus.podIPs"];
+/// The fields that are built without naming them: copies of the spec's metric, and the plurals of `hostIP` and `podIP`.
+const DERIVED: [&str; 4] = [
+    "ContainerResourceMetricStatus.container",
+    "ObjectMetricStatus.describedObject",
+    "PodStatus.hostIPs",
+    "PodStatus.podIPs",
+];
 
 /// The type of each field of each type.
 type Schema<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a str>>;
@@ -63,18 +68,24 @@ fn parse_schema(text: &str) -> Schema<'_> {
     schema
 }
 
-/// Adds the fields of a type that `code` does not name, at any depth.
-fn find_unwritten(schema: &Schema<'_>, type_name: &str, code: &str, unwritten: &mut BTreeSet<String>) {
+/// Returns the fields of a type that are neither `listed` nor named by `code`, at any depth.
+fn find_unwritten(schema: &Schema<'_>, type_name: &str, code: &str, listed: &BTreeSet<String>) -> Vec<String> {
     let is_of_status = STATUS_TYPES.iter().any(|ending| type_name.ends_with(ending));
+    let mut unwritten = Vec::new();
     for (field, type_) in schema.get(type_name).filter(|_| is_of_status).into_iter().flatten() {
+        let name = format!("{type_name}.{field}");
+        if listed.contains(&name) || DERIVED.contains(&name.as_str()) {
+            continue;
+        }
         let as_key = format!("\"{}\"", field.to_lowercase());
         let as_setter = format!("{}(", field.to_lowercase());
         if code.contains(&as_key) || code.contains(&as_setter) {
-            find_unwritten(schema, type_, code, unwritten);
+            unwritten.extend(find_unwritten(schema, type_, code, listed));
         } else {
-            unwritten.insert(format!("{type_name}.{field}"));
+            unwritten.push(name);
         }
     }
+    unwritten
 }
 
 #[test]
@@ -82,6 +93,7 @@ fn every_status_field_is_written_or_listed() {
     let table = files("schema/fields.txt").into_values().next().unwrap();
     let (schema, sources) = (parse_schema(&table), files(".rs"));
     let lines: Vec<_> = non_test_lines(&sources).collect();
+    let listed = names_in_column("compatibility.md", "Status fields", 0);
     let mut unwritten = BTreeSet::new();
     for (kind, fields) in schema.iter().filter(|(_, fields)| fields.contains_key("apiVersion")) {
         let Some(status) = fields.get("status") else { continue };
@@ -91,10 +103,9 @@ fn every_status_field_is_written_or_listed() {
         }
         let own_lines = lines.iter().filter(|(path, ..)| writers.iter().any(|writer| path.contains(writer)));
         let code: String = own_lines.map(|(.., line)| strip_comment(line).to_lowercase().replace('_', "")).collect();
-        find_unwritten(&schema, status, &code, &mut unwritten);
+        unwritten.extend(find_unwritten(&schema, status, &code, &listed));
     }
-    let listed = names_in_column("compatibility.md", "Status fields", 0);
-    unwritten.retain(|field| !listed.contains(field) && !DERIVED.contains(&field.as_str()));
+
     assert_no_violations("write this field, or list it in docs/reference/compatibility.md", &Vec::from_iter(unwritten));
 
     let exists = |name: &String| name.split_once('.').is_some_and(|(of, field)| schema[of].contains_key(field));

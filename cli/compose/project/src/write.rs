@@ -158,7 +158,8 @@ pub(crate) fn holds_data(object: &Object) -> bool {
 
 /// Returns whether two ConfigMaps or Secrets have the same contents.
 pub(crate) fn has_same_data(stored: &Object, desired: &Object) -> bool {
-    ["data", "binaryData"].iter().all(|key| stored.at(&[key]) == desired.at(&[key]))
+    // The server stores no empty map.
+    ["data", "binaryData"].iter().all(|key| stored.strings(&[key]) == desired.strings(&[key]))
 }
 
 /// Returns whether a Service becomes or ceases to be headless, which an update cannot do.

@@ -77,7 +77,7 @@ pub(crate) fn cases() -> Vec<(Value, &'static str, Value)> {
             "resourceclaim",
             json!({"spec": {"devices": {"requests": [{"name": "a", "exactly": {"deviceClassName": "gpu", "count": 1}}]}}}),
             "/spec/devices/requests/0/exactly/count",
-            json!(0),
+            json!(-1),
         ),
         (
             "flowschema",

@@ -123,7 +123,8 @@ async fn zero_values_mean_what_they_mean_to_kube_apiserver() {
                     Ok(_) => "unset",
                     Err(_) => "refused",
                 };
-                let ours = options.iter().find(|ours| ours[0] == "ours" && ours[2..].contains(&name));
+                let is_listed = |ours: &[&str]| ours.contains(&name) || ours.contains(&pointer.as_str());
+                let ours = options.iter().find(|ours| ours[0] == "ours" && is_listed(&ours[2..]));
                 let expected = ours.map_or(option[0], |ours| ours[1]);
                 if found != expected {
                     differences.push(format!("{path} {pointer}={zero}: {found}, not {expected} {:?}", answer.err()));

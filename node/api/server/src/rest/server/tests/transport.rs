@@ -92,6 +92,7 @@ async fn node_without_quorum_is_live_but_not_ready() {
     let code = async |node: &Arc<FakeBackend>, path: &str| send(node, "GET", path, &[], &Value::Null).await.0;
     assert_eq!((code(&node, "/livez").await, code(&node, "/readyz").await), (200, 500));
     assert_eq!(code(&FakeBackend::real(), "/readyz").await, 200);
+    assert_eq!((code(&node, "/livez?verbose").await, code(&node, "/healthz/etcd").await), (200, 500));
 }
 
 #[tokio::test]
