@@ -1,7 +1,7 @@
 //! Node capacity admission for in-place pod resizes and for new pods that set `nodeName`.
 //!
-//! A new pod is rejected if its node has no room. A resize is rejected only if it would not fit on
-//! the empty node. Otherwise it waits there (`PodResizePending`).
+//! A new pod is rejected if its node has no room. A started pod that only grows is rejected if it
+//! would not fit on the empty node, and otherwise waits for room (`PodResizePending`).
 //!
 //! Invariant: a pod whose requests do not grow is never rejected for capacity. A pod whose requests
 //! grow writes and compares the Node, so a concurrent resize or binding that relied on the old
@@ -38,7 +38,9 @@ pub(crate) fn reserve(
         return Ok(txn);
     }
     let mut capacity = NodeCapacity::from_node(&node.object);
-    if before.is_some() {
+    // Only a pod that has started can keep its resources. The scheduler would miss those that it is about to return.
+    let has_started = before.is_some_and(|pod| pod.as_pod().status().container_statuses().next().is_some());
+    if has_started && !is_increase(&requested, &had) {
         capacity.allocate(&had);
     } else {
         let pods = snapshot.pods_on_node(name).map(|pod| &pod.object);

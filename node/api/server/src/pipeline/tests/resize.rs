@@ -28,6 +28,7 @@ fn running(names: &[&str]) -> TestCluster {
         manifest["spec"] = requesting("1Gi")["spec"].clone();
         let mut bound = world.apply(&manifest).unwrap().object;
         bound.set(&["spec", "nodeName"], "n1");
+        bound.set(&["status", "containerStatuses"], json!([{"name": "web"}]));
         world.put(bound.into_value());
     }
     world
