@@ -55,3 +55,8 @@ fn address_follows_the_routes_and_a_new_prefix() {
 fn following_the_hints_ends_the_alarms_of_ipv6_and_a_vpn() {
     run_case("hints");
 }
+
+#[test]
+fn pod_mounts_the_logs_proc_and_a_linked_volume_as_under_a_kubelet() {
+    run_case("kubelet_mounts");
+}

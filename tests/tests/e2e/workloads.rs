@@ -202,7 +202,7 @@ fn quota_namespace_deletion_preemption_and_taints_work() {
     assert_eq!(host_config_field(&cluster, &listed[0], "Memory"), (48 << 20).to_string());
     wait_for("the reason why the third pod is missing", WAIT_TIMEOUT, || {
         let output = cluster.run_ok("explain why deploy/web -n shop");
-        ensure(output.contains("exceeded quota: bounds, requested: pods=1, used: 2, limited: 2"), output)
+        ensure(output.contains("exceeded quota: bounds, requested: pods=1, used: pods=2, limited: pods=2"), output)
     });
 
     // Deleting the owner may orphan the pods, but deleting the namespace removes them.

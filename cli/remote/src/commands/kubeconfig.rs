@@ -276,6 +276,7 @@ mod tests {
         let user = UserIdentity::from_pem(&context.identity).unwrap();
         let (mut text, mode) = run_command("quorate kubeconfig", context).await;
         assert_eq!(mode, 0o600);
+        assert!(user.to_pem_parts()[0].starts_with("-----BEGIN EC PRIVATE KEY-----"), "fabric8 needs this label");
         for (part, name) in user.to_pem_parts().iter().zip(["KEY", "CERTIFICATE", "AUTHORITY"]) {
             text = text.replace(&BASE64.encode(part.as_bytes()), name);
         }

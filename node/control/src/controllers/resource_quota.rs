@@ -37,7 +37,7 @@ mod tests {
         cluster.run();
         assert_eq!(cluster.active("web").len(), 3);
         let failure = cluster.get(&web).object.condition("ReplicaFailure").cloned().unwrap();
-        assert_eq!(failure["message"], "exceeded quota: shop, requested: pods=1, used: 3, limited: 3");
+        assert_eq!(failure["message"], "exceeded quota: shop, requested: pods=1, used: pods=3, limited: pods=3");
         assert_eq!(cluster.get(&limits).object.at(&["status", "used", "pods"]), Some(&json!("3")));
 
         cluster.apply(quota(5));

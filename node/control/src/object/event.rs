@@ -230,7 +230,7 @@ mod tests {
         }
         let all = |quota: &str, count: u32| {
             [("daemonset", "a"), ("job", "b"), ("replicaset", "c"), ("statefulset", "d")].map(|(kind, name)| {
-                let why = format!("exceeded quota: {quota}, requested: pods=1, used: 0, limited: 0");
+                let why = format!("exceeded quota: {quota}, requested: pods=1, used: pods=0, limited: pods=0");
                 format!("{kind}-controller: {name}: Error creating: {why} (x{count})")
             })
         };

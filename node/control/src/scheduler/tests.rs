@@ -328,7 +328,7 @@ fn pod_waits_for_and_inherits_priority_class() {
     golden["spec"]["priorityClassName"] = "gold".into();
     let key = cluster.apply(golden);
     cluster.settle();
-    assert_eq!(unschedulable_message(&cluster, &key), "no PriorityClass with name `gold` was found");
+    assert_eq!(unschedulable_message(&cluster, &key), "no PriorityClass with name gold was found");
     cluster.apply(json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": "gold"}, "value": 1000}));
     cluster.run();
     assert_eq!(cluster.show(), ["a n1 Ready"]);

@@ -157,7 +157,7 @@ mod tests {
     fn missing_or_mismatched_class_is_rejected() {
         let objects = cluster(&[("gold", 1000, false)]);
         let refused = |spec| admit(&mut pod(&spec), &objects).unwrap_err().to_string();
-        assert_eq!(refused(json!({"priorityClassName": "silver"})), "no PriorityClass with name `silver` was found");
+        assert_eq!(refused(json!({"priorityClassName": "silver"})), "no PriorityClass with name silver was found");
         assert_eq!(
             refused(json!({"priorityClassName": "gold", "priority": 5})),
             "`spec.priority` is 5, but the priority class requires 1000"

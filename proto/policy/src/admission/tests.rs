@@ -102,7 +102,7 @@ fn quota_admits_up_to_remaining_capacity() {
     assert!(requesting("400m").is_ok());
     assert_eq!(
         requesting("0.5").unwrap_err(),
-        "exceeded quota: shop, requested: requests.cpu=500m, used: 600m, limited: 1"
+        "exceeded quota: shop, requested: requests.cpu=500m, used: requests.cpu=600m, limited: requests.cpu=1"
     );
     let unnamed = admit(&state, &pod("b", &json!({}))).unwrap_err();
     assert_eq!(unnamed, "failed quota: shop: must specify requests.cpu for every container");
@@ -116,7 +116,7 @@ fn concurrent_pods_cannot_both_use_remaining_quota() {
         let mut made = object(pod(name, &json!({})));
         admission.admit_create(&PODS, &mut made).unwrap();
         let second = admission.admit_create(&PODS, &mut object(pod("more", &json!({})))).unwrap_err();
-        assert_eq!(second.to_string(), "exceeded quota: shop, requested: pods=1, used: 1, limited: 1");
+        assert_eq!(second.to_string(), "exceeded quota: shop, requested: pods=1, used: pods=1, limited: pods=1");
         let key = PODS.key(Some("default"), name).unwrap();
         admission.add_quota_updates(Txn::new().create(key, made.to_document()))
     };
@@ -144,7 +144,7 @@ fn update_is_charged_only_for_increase() {
     assert_eq!(change("ClusterIP"), Ok(()));
     assert_eq!(
         change("NodePort").unwrap_err(),
-        "exceeded quota: shop, requested: services.nodeports=1, used: 0, limited: 0"
+        "exceeded quota: shop, requested: services.nodeports=1, used: services.nodeports=0, limited: services.nodeports=0"
     );
 }
 
@@ -197,10 +197,10 @@ fn limit_range_error_includes_bound() {
     assert_eq!(
         messages,
         [
-            "container app requests 8Mi of memory, but the minimum allowed by the LimitRange is 16Mi",
-            "container app is limited to 2Gi of memory, but the maximum allowed by the LimitRange is 1Gi",
-            "the memory limit of container app exceeds the maximum limit-to-request ratio of 2",
-            "the pod is limited to 3 of cpu, but the maximum allowed by the LimitRange is 2",
+            "minimum memory usage per Container is 16Mi, but request is 8Mi for container app, which a LimitRange forbids",
+            "maximum memory usage per Container is 1Gi, but limit is 2Gi for container app, which a LimitRange forbids",
+            "memory max limit to request ratio per Container is 2, but that of container app is higher",
+            "maximum cpu usage per Pod is 2, but limit is 3 for the pod, which a LimitRange forbids",
         ]
     );
 }
@@ -227,7 +227,7 @@ fn pod_inherits_service_account_pull_secrets() {
         "the default account exists implicitly"
     );
     let missing = secrets(&state, json!({"serviceAccountName": "db"})).unwrap_err();
-    assert_eq!(missing, "service account `db` not found in the pod's namespace");
+    assert_eq!(missing, "error looking up service account: serviceaccount \"db\" not found in the pod's namespace");
 }
 
 #[test]

@@ -296,7 +296,7 @@ mod tests {
     #[test]
     fn unsupported_paths_have_no_route() {
         for path in [
-            "/",
+            "/readyz/unknown",
             "/apis/metrics.k8s.io/v1beta1/services",
             "/apis/metrics.k8s.io/v1beta1/namespaces/shop/pods/web/log",
             "/apis/custom.metrics.k8s.io",

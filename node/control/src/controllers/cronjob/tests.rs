@@ -210,8 +210,8 @@ fn job_quota_applies_also_with_replace_policy() {
     assert_eq!(runs(&cluster), ["30000017 Running"]);
     assert_eq!(
         decision.reasons[&key],
-        "cannot create job for 2027-01-15T08:19:00Z: exceeded quota: shop, requested: count/jobs.batch=1, used: 1, \
-         limited: 1"
+        "cannot create job for 2027-01-15T08:19:00Z: exceeded quota: shop, requested: count/jobs.batch=1, used: count/jobs.batch=1, \
+         limited: count/jobs.batch=1"
     );
     cluster.patch(&key, &json!({"spec": {"concurrencyPolicy": "Replace"}}));
     cluster.run();

@@ -416,7 +416,7 @@ fn quota_blocking_new_set_keeps_old_set_running() {
         update_image(&mut cluster, &key, "web:2");
         let decision = cluster.run();
         assert_eq!((images(&cluster), sets(&cluster).len()), (vec!["web:1".to_owned(); 4], 1), "{strategy}");
-        let why = "exceeded quota: shop, requested: count/replicasets.apps=1, used: 1, limited: 1";
+        let why = "exceeded quota: shop, requested: count/replicasets.apps=1, used: count/replicasets.apps=1, limited: count/replicasets.apps=1";
         assert_eq!(decision.reasons[&key], why);
         assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ReplicaSetCreateError".into()));
 
@@ -438,7 +438,7 @@ fn copies_replica_failure_condition_from_set() {
     cluster.run();
     assert_eq!(condition(&cluster, "ReplicaFailure"), ("True".into(), "FailedCreate".into()));
     let failure = cluster.deployment("web").condition("ReplicaFailure").unwrap();
-    assert_eq!(failure["message"], "exceeded quota: shop, requested: pods=1, used: 1, limited: 1");
+    assert_eq!(failure["message"], "exceeded quota: shop, requested: pods=1, used: pods=1, limited: pods=1");
 
     cluster.apply(quota("2"));
     cluster.run();

@@ -276,12 +276,12 @@ async fn replacement_under_load_fails_no_request_and_cuts_no_download() {
 }
 
 #[tokio::test]
-async fn successor_that_fails_takes_nothing_away() {
+async fn successor_without_routes_takes_nothing_away() {
     let site = Site::new().await;
     let (proxy, _feed) = site.start().await;
     let (unfed, feed) = site.spawn().await;
     drop(feed);
-    wait_for_exit(unfed).await.unwrap_err();
+    wait_for_exit(unfed).await.expect("a daemon that hangs up is no failure of the proxy");
 
     let predecessor = handover::request(&site.directory).await.unwrap().unwrap();
     assert_eq!(predecessor.listeners.len(), 2);

@@ -13,7 +13,7 @@ fn quota_rejects_objects_over_the_limit() {
     world.apply(&pod("a")).unwrap();
     assert_snapshot!(world.apply(&pod("b")).unwrap_err(), @r"
     error: failed to apply pod/b
-      because: exceeded quota: shop, requested: pods=1, used: 1, limited: 1
+      because: exceeded quota: shop, requested: pods=1, used: pods=1, limited: pods=1
       hint: see `quorate get quota,limits -n default`
     ");
     assert_eq!(world.get("quota", "shop").unwrap().text(&["status", "used", "pods"]), Some("1"));

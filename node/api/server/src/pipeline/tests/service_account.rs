@@ -12,7 +12,7 @@ fn pod_needs_existing_account_and_inherits_pull_secrets() {
     manifest["spec"]["serviceAccount"] = json!("shop");
     assert_eq!(
         world.create(&manifest).unwrap_err().to_string(),
-        "error: failed to create pod/web\n  because: service account `shop` not found in the pod's namespace\n  \
+        "error: failed to create pod/web\n  because: error looking up service account: serviceaccount \"shop\" not found in the pod's namespace\n  \
          hint: create the service account first"
     );
     let account = json!({

@@ -209,5 +209,5 @@ fn quota_counts_the_most_devices_that_a_claim_can_get() {
     cluster.create(&claim(&json!({"requests": [request("a", json!({})), either]}))).unwrap();
     let mut another = claim_with(json!({}));
     another["metadata"]["name"] = json!("y");
-    assert!(cluster.create(&another).unwrap_err().because.contains("used: 4"));
+    assert!(cluster.create(&another).unwrap_err().because.contains("/devices=4, limited"));
 }

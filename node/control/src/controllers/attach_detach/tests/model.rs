@@ -152,7 +152,7 @@ impl Model {
         NAMES.into_iter().zip(self.machines).filter(|(_, machine)| machine.may_write).map(|(name, _)| name).collect()
     }
 
-    /// Repairs all faults, leaves a pod only on the last node, and lets every party act until it runs.
+    /// Repairs all faults, leaves a pod only on the last node, and lets every tenant act until it runs.
     fn converge(&mut self) {
         for (index, name) in NAMES.into_iter().enumerate() {
             self.bring_back(index);
