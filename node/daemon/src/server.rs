@@ -31,7 +31,7 @@ use std::{
 
 use futures_util::{StreamExt as _, future::BoxFuture};
 use quorate_agent::TokenSource;
-use quorate_apiserver::{Api, Caller, Credential, Party};
+use quorate_apiserver::{Api, Caller, Credential, Tenant};
 use quorate_mesh::Subject;
 use quorate_network::proxy::Proxy;
 use quorate_operations::{VolumeHost, calls::service::CallService, transfer};
@@ -306,7 +306,7 @@ impl Services {
         mut writer: Writer,
         mut reader: Reader,
     ) -> Result<(), LinkError> {
-        let budgets = self.api.access().budgets().for_party(Party::from_caller(&caller));
+        let budgets = self.api.access().budgets().for_tenant(Tenant::from_caller(&caller));
         let counted = match RequestPermits::acquire(&budgets) {
             Ok(counted) => counted,
             Err(exceeded) => return Box::pin(reject(writer, reader, exceeded.into())).await,

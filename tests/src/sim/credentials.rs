@@ -1,4 +1,4 @@
-//! Substitute for the daemon's credential keeper, which needs TLS.
+//! Substitute for the daemon's credential manager, which needs TLS.
 //!
 //! The simulator has no certificates, but a CA rotation waits until each Node records the new
 //! issuer. Each member records it for itself, and for the workers and witnesses that are online.
@@ -23,7 +23,7 @@ use tokio::{sync::watch, time::sleep};
 const PASS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The task that maintains a member's key file and the issuer records.
-pub(super) struct CredentialKeeper {
+pub(super) struct CredentialManager {
     pub(super) own: NodeId,
     pub(super) store: Store,
     pub(super) sealer: SecretSealer,
@@ -31,7 +31,7 @@ pub(super) struct CredentialKeeper {
     pub(super) random: Arc<dyn Random>,
 }
 
-impl CredentialKeeper {
+impl CredentialManager {
     /// Reconciles the records until the node stops.
     pub(super) async fn run(self, mut snapshots: watch::Receiver<Arc<Snapshot>>) {
         loop {

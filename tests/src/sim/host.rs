@@ -28,7 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     INITIAL_KEY,
     clock::{SimClock, SimEnvironment, SimRandom},
-    credentials::CredentialKeeper,
+    credentials::CredentialManager,
     local_storage::MemoryStorage,
     network::{SimLinks, StreamServer},
     replication::Daemon,
@@ -338,9 +338,9 @@ impl Host {
         let replica = Replica { store: store.clone(), sealer: sealer.clone(), is_witness, backups: None };
         let node = Node::start(deps, replica, tasks, stop).expect("failed to start the node");
         if has_keys && !is_witness {
-            let keeper =
-                CredentialKeeper { own: self.id, store, sealer: sealer.clone(), key_file: self.key.clone(), random };
-            tasks.spawn(stop.clone().run_until_cancelled_owned(keeper.run(node.snapshots.clone())));
+            let manager =
+                CredentialManager { own: self.id, store, sealer: sealer.clone(), key_file: self.key.clone(), random };
+            tasks.spawn(stop.clone().run_until_cancelled_owned(manager.run(node.snapshots.clone())));
         }
         RunningNode::Replica(Box::new(node), sealer)
     }

@@ -20,7 +20,7 @@ use hyper::{
     StatusCode,
     body::{Body as _, Frame, Incoming},
 };
-use quorate_apiserver::{Party, rest::UserHandler};
+use quorate_apiserver::{Tenant, rest::UserHandler};
 use quorate_proto::{
     error::{ApiError, Reason},
     limits::{
@@ -34,7 +34,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 
 use crate::http::{self, REQUEST_FAILED, Reply};
 
-/// The slots for concurrent commands on one node. A party that is alone gets eight.
+/// The slots for concurrent commands on one node. A tenant that is alone gets eight.
 const SLOTS: BudgetSize = BudgetSize { shared: 8, guaranteed: LARGE_COMMAND_SLOTS, guaranteed_clients: 8, reserved: 8 };
 
 /// The number of slots that a large command takes.
@@ -250,7 +250,7 @@ pub trait CommandRunner: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct Executor {
     runner: Arc<dyn CommandRunner>,
-    slots: Budget<Party>,
+    slots: Budget<Tenant>,
 }
 
 impl Executor {
@@ -259,21 +259,26 @@ impl Executor {
     }
 
     /// Starts the command in `body` and returns the response that streams its output.
-    pub(crate) async fn execute(&self, body: Incoming, party: &Party, handler: UserHandler) -> Result<Reply, ApiError> {
-        let permit = self.reserve(party, body.size_hint().upper())?;
+    pub(crate) async fn execute(
+        &self,
+        body: Incoming,
+        tenant: &Tenant,
+        handler: UserHandler,
+    ) -> Result<Reply, ApiError> {
+        let permit = self.reserve(tenant, body.size_hint().upper())?;
         Ok(self.start(http::read_json(body, MAX_BODY).await?, handler, permit))
     }
 
-    fn reserve(&self, party: &Party, size: Option<u64>) -> Result<Permit<Party>, ApiError> {
+    fn reserve(&self, tenant: &Tenant, size: Option<u64>) -> Result<Permit<Tenant>, ApiError> {
         let slots = if size.is_some_and(|size| size <= LARGE_BODY) { 1 } else { LARGE_COMMAND_SLOTS };
-        self.slots.try_acquire(party, party.is_privileged(), slots).ok_or_else(|| {
+        self.slots.try_acquire(tenant, tenant.is_privileged(), slots).ok_or_else(|| {
             let budget = SLOTS.shared;
-            let because = format!("{party} has used its share of this node's budget of {budget} dashboard commands");
+            let because = format!("{tenant} has used its share of this node's budget of {budget} dashboard commands");
             ApiError::new(Reason::TooManyRequests, REQUEST_FAILED, because).hint("try again")
         })
     }
 
-    fn start(&self, command: Command, handler: UserHandler, permit: Permit<Party>) -> Reply {
+    fn start(&self, command: Command, handler: UserHandler, permit: Permit<Tenant>) -> Reply {
         let (lines, mut receiver) = mpsc::unbounded_channel();
         if command.outlives_client() {
             receiver = detach(receiver);
@@ -361,8 +366,8 @@ mod tests {
         }
     }
 
-    fn user(name: &str) -> Party {
-        Party::User(name.into())
+    fn user(name: &str) -> Tenant {
+        Tenant::User(name.into())
     }
 
     fn start(executor: &Executor, command: &str, size: Option<u64>) -> Result<Reply, ApiError> {
@@ -409,7 +414,7 @@ mod tests {
         let drain = r#"{"drain": {"node": "n1", "force": false, "deleteEmptyDirData": false}}"#;
         let large = [None, Some(LARGE_BODY + 1)].map(|size| start(&executor, drain, size).unwrap());
         assert_eq!(start(&executor, drain, Some(80)).unwrap_err().reason, Reason::TooManyRequests);
-        assert!(executor.reserve(&user("bob"), None).is_ok(), "other parties keep their share");
+        assert!(executor.reserve(&user("bob"), None).is_ok(), "other tenants keep their share");
         drop(large);
         let all_freed = async {
             while executor.slots.usage(&user("ada"), false).held > 0 {

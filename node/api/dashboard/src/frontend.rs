@@ -65,8 +65,8 @@ impl Dashboard {
             Route::NodeLoss => node_loss(authenticator.authenticate(&head.headers).await?).await,
             Route::Volumes(namespace) => volumes(authenticator.authenticate(&head.headers).await?, namespace).await,
             Route::Command => {
-                let party = authenticator.party(&head.headers).await?;
-                self.executor.execute(body, &party, authenticator.authenticate(&head.headers).await?).await
+                let tenant = authenticator.tenant(&head.headers).await?;
+                self.executor.execute(body, &tenant, authenticator.authenticate(&head.headers).await?).await
             }
         }
     }

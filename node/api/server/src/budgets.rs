@@ -1,13 +1,13 @@
 //! Fair shares of the resources that a node's API clients have in common, over HTTPS and QUIC.
 //!
-//! Each [`Resource`] has a budget, which is shared between [parties](Party). A party that is alone
-//! gets half of it. Each further party gets half of the rest, but at least a guaranteed amount, and
+//! Each [`Resource`] has a budget, which is shared between [tenants](Tenant). A tenant that is alone
+//! gets half of it. Each further tenant gets half of the rest, but at least a guaranteed amount, and
 //! administrators and nodes also have a reserve.
 //!
-//! Invariant: whatever some parties hold, only their own requests wait for it or are refused.
+//! Invariant: whatever some tenants hold, only their own requests wait for it or are refused.
 
-mod party;
 mod resource;
+mod tenant;
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use thiserror::Error;
 use tokio::sync::Notify;
 
 pub use self::{
-    party::Party,
     resource::{LARGE_MESSAGE_SIZE, Resource},
+    tenant::Tenant,
 };
 use crate::metrics::BudgetMetrics;
 
@@ -37,18 +37,18 @@ pub struct Budgets {
 }
 
 struct Account {
-    budget: Budget<Party>,
+    budget: Budget<Tenant>,
     released: Notify,
     metrics: BudgetMetrics,
     warnings: Throttle,
     clock: Arc<dyn Clock>,
 }
 
-/// One party's access to the budgets. Cheap to clone.
+/// One tenant's access to the budgets. Cheap to clone.
 #[derive(Clone)]
-pub struct PartyBudgets {
+pub struct TenantBudgets {
     budgets: Budgets,
-    party: Party,
+    tenant: Tenant,
 }
 
 /// An amount of a resource, released on drop.
@@ -57,14 +57,14 @@ pub struct BudgetPermit {
     resource: Resource,
     amount: usize,
     /// `None` only during the drop.
-    permit: Option<Permit<Party>>,
+    permit: Option<Permit<Tenant>>,
 }
 
-/// A party has used its share of a budget.
+/// A tenant has used its share of a budget.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[error("{party} has used its share of this node's budget of {}", .resource.describe())]
+#[error("{tenant} has used its share of this node's budget of {}", .resource.describe())]
 pub struct BudgetExceeded {
-    party: Party,
+    tenant: Tenant,
     resource: Resource,
 }
 
@@ -82,10 +82,10 @@ impl Budgets {
         Self { accounts: Arc::new(accounts) }
     }
 
-    /// Returns the budgets as one party uses them.
+    /// Returns the budgets as one tenant uses them.
     #[must_use]
-    pub fn for_party(&self, party: Party) -> PartyBudgets {
-        PartyBudgets { budgets: self.clone(), party }
+    pub fn for_tenant(&self, tenant: Tenant) -> TenantBudgets {
+        TenantBudgets { budgets: self.clone(), tenant }
     }
 
     fn account(&self, resource: Resource) -> &Account {
@@ -93,22 +93,22 @@ impl Budgets {
     }
 }
 
-impl PartyBudgets {
-    /// Returns the party.
+impl TenantBudgets {
+    /// Returns the tenant.
     #[must_use]
-    pub const fn party(&self) -> &Party {
-        &self.party
+    pub const fn tenant(&self) -> &Tenant {
+        &self.tenant
     }
 
     /// Acquires `amount` of a resource.
     ///
     /// # Errors
-    /// Fails if that exceeds the party's share.
+    /// Fails if that exceeds the tenant's share.
     pub fn try_acquire(&self, resource: Resource, amount: usize) -> Result<BudgetPermit, BudgetExceeded> {
         self.grant(resource, amount).ok_or_else(|| self.refuse(resource))
     }
 
-    /// Waits until `amount` of a resource fits in the party's share. Cancel-safe.
+    /// Waits until `amount` of a resource fits in the tenant's share. Cancel-safe.
     pub(crate) async fn acquire(&self, resource: Resource, amount: usize) -> BudgetPermit {
         loop {
             // Created before the attempt, so that no release is missed.
@@ -120,19 +120,19 @@ impl PartyBudgets {
         }
     }
 
-    /// Checks that the party holds less than half of what it may. The other half is for work that
+    /// Checks that the tenant holds less than half of what it may. The other half is for work that
     /// has already started.
     pub(crate) fn check_headroom(&self, resource: Resource) -> Result<(), BudgetExceeded> {
         let Usage { held, available } =
-            self.budgets.account(resource).budget.usage(&self.party, self.party.is_privileged());
-        // A share shrinks by what is taken from it, so the party can add only half of `available`.
+            self.budgets.account(resource).budget.usage(&self.tenant, self.tenant.is_privileged());
+        // A share shrinks by what is taken from it, so the tenant can add only half of `available`.
         if held < available / 2 { Ok(()) } else { Err(self.refuse(resource)) }
     }
 
     /// Like [`Self::try_acquire`], but a failure is not recorded as a refusal.
     pub(crate) fn grant(&self, resource: Resource, amount: usize) -> Option<BudgetPermit> {
         let account = self.budgets.account(resource);
-        let permit = account.budget.try_acquire(&self.party, self.party.is_privileged(), amount)?;
+        let permit = account.budget.try_acquire(&self.tenant, self.tenant.is_privileged(), amount)?;
         account.metrics.acquired(amount);
         Some(BudgetPermit { budgets: self.budgets.clone(), resource, amount, permit: Some(permit) })
     }
@@ -141,11 +141,11 @@ impl PartyBudgets {
     pub(crate) fn refuse(&self, resource: Resource) -> BudgetExceeded {
         let account = self.budgets.account(resource);
         account.metrics.refused();
-        // The metric has no label for the party, so the log tells the operator who it is.
+        // The metric has no label for the tenant, so the log tells the operator who it is.
         if account.warnings.allows(account.clock.now()) {
-            tracing::warn!(party = %self.party, budget = resource.label(), "a client has used its share of a budget");
+            tracing::warn!(tenant = %self.tenant, budget = resource.label(), "a client has used its share of a budget");
         }
-        BudgetExceeded { party: self.party.clone(), resource }
+        BudgetExceeded { tenant: self.tenant.clone(), resource }
     }
 }
 
@@ -200,16 +200,16 @@ mod tests {
         Budgets::new(&clock)
     }
 
-    fn tenant(budgets: &Budgets, number: usize) -> PartyBudgets {
-        budgets.for_party(Party::Namespace(format!("team-{number}").into()))
+    fn tenant(budgets: &Budgets, number: usize) -> TenantBudgets {
+        budgets.for_tenant(Tenant::Namespace(format!("team-{number}").into()))
     }
 
-    fn take_all(party: &PartyBudgets, resource: Resource, amount: usize) -> Vec<BudgetPermit> {
-        std::iter::from_fn(|| party.grant(resource, amount)).collect()
+    fn take_all(tenant: &TenantBudgets, resource: Resource, amount: usize) -> Vec<BudgetPermit> {
+        std::iter::from_fn(|| tenant.grant(resource, amount)).collect()
     }
 
     #[test]
-    fn twenty_greedy_parties_starve_nobody() {
+    fn twenty_greedy_tenants_starve_nobody() {
         for resource in Resource::ALL {
             let budgets = budgets();
             let amount = if resource.size().shared > BODY { BODY } else { 1 };
@@ -225,27 +225,27 @@ mod tests {
         let _held: Vec<_> =
             (0..100).map(|number| take_all(&tenant(&budgets, number), Resource::RequestBodies, BODY)).collect();
         assert!(tenant(&budgets, 100).try_acquire(Resource::RequestBodies, BODY).is_err());
-        for party in [Party::Administrator("root".into()), Party::Node(quorate_proto::ids::NodeId(1))] {
-            assert!(budgets.for_party(party).try_acquire(Resource::RequestBodies, BODY).is_ok());
+        for tenant in [Tenant::Administrator("root".into()), Tenant::Node(quorate_proto::ids::NodeId(1))] {
+            assert!(budgets.for_tenant(tenant).try_acquire(Resource::RequestBodies, BODY).is_ok());
         }
     }
 
     #[test]
-    fn refusal_names_the_party_and_the_limit() {
-        let party = tenant(&budgets(), 1);
-        let watches = take_all(&party, Resource::Watches, 1);
+    fn refusal_names_the_tenant_and_the_limit() {
+        let tenant = tenant(&budgets(), 1);
+        let watches = take_all(&tenant, Resource::Watches, 1);
         assert_eq!(watches.len(), 20_200);
-        let error = ApiError::from(party.try_acquire(Resource::Watches, 1).err().unwrap());
+        let error = ApiError::from(tenant.try_acquire(Resource::Watches, 1).err().unwrap());
         assert_eq!(error.because, "namespace `team-1` has used its share of this node's budget of 40000 watches");
         assert_eq!(error.reason, Reason::TooManyRequests);
-        assert_eq!(ApiError::from(party.refuse(Resource::Requests)).reason, Reason::Unavailable);
+        assert_eq!(ApiError::from(tenant.refuse(Resource::Requests)).reason, Reason::Unavailable);
     }
 
     #[test]
     fn waiting_request_continues_after_a_release() {
-        let party = tenant(&budgets(), 1);
-        let mut held = take_all(&party, Resource::RequestBodies, BODY);
-        let mut waiting = pin!(party.acquire(Resource::RequestBodies, BODY));
+        let tenant = tenant(&budgets(), 1);
+        let mut held = take_all(&tenant, Resource::RequestBodies, BODY);
+        let mut waiting = pin!(tenant.acquire(Resource::RequestBodies, BODY));
         assert!(waiting.as_mut().now_or_never().is_none());
         held.pop();
         assert!(waiting.as_mut().now_or_never().is_some());

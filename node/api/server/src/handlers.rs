@@ -70,7 +70,7 @@ use crate::{
     access::AccessControl,
     authorization,
     backend::{ApiSettings, Attributes, Caller, ClusterBackend, KeyValue, ObjectStore, WriteResult},
-    budgets::Party,
+    budgets::Tenant,
     custom_resources::Header,
     dynamic_admission::RulesCache,
     errors::{StatusError, Verb, contention_error},
@@ -111,7 +111,7 @@ struct Shared {
     admission_rules: Arc<RulesCache>,
     report_permits: Arc<Semaphore>,
     /// Counts the requests that read a backup repository.
-    repository_reads: FairShareLimiter<Party>,
+    repository_reads: FairShareLimiter<Tenant>,
 }
 
 pub(crate) type ResponseStream = BoxStream<'static, Response>;

@@ -61,7 +61,7 @@ pub use self::{
         Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, SiteObjects, User, UserInfo,
         VolumeBackend, WatchEnd, WriteResult, tolerate_missing_close,
     },
-    budgets::{BudgetExceeded, BudgetPermit, Budgets, LARGE_MESSAGE_SIZE, Party, PartyBudgets, Resource},
+    budgets::{BudgetExceeded, BudgetPermit, Budgets, LARGE_MESSAGE_SIZE, Resource, Tenant, TenantBudgets},
     errors::{FieldError, FieldReason, StatusError},
     handlers::{Api, KeyRefreshError, PodReviewError, PodReviewer},
     metrics::register_metrics,

@@ -8,7 +8,7 @@ use std::{
 use async_trait::async_trait;
 use quorate_apiserver::{SiteObjects, VolumeBackend};
 use quorate_objects::snapshot::Snapshot;
-use quorate_operations::keeper::queries::{self, WantedNamespace};
+use quorate_operations::repository_manager::queries::{self, WantedNamespace};
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,

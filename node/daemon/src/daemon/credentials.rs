@@ -69,7 +69,7 @@ pub(super) enum Keys {
 }
 
 /// The task that maintains the credentials.
-pub(super) struct CredentialKeeper {
+pub(super) struct CredentialManager {
     pub data_dir: Arc<DataDir>,
     pub keys: Keys,
     pub epoch: Epoch,
@@ -96,7 +96,7 @@ impl Inputs {
 }
 
 struct Renewal {
-    keeper: CredentialKeeper,
+    manager: CredentialManager,
     grant: Option<oneshot::Sender<JoinGrant>>,
     seen: Inputs,
     backoff: Backoff,
@@ -110,7 +110,7 @@ impl Task for Renewal {
     const RETRY: Backoff = Backoff::fixed(INITIAL_BACKOFF);
 
     async fn wait_for_work(&mut self) -> Result<(), Closed> {
-        let CredentialKeeper { snapshots, upstream, mesh, .. } = &mut self.keeper;
+        let CredentialManager { snapshots, upstream, mesh, .. } = &mut self.manager;
         tokio::select! {
             Ok(()) = wait_until(snapshots, |snapshot| Inputs::read(snapshot, mesh.node()) != self.seen) => Ok(()),
             Ok(()) = upstream.changed() => Ok(()),
@@ -119,13 +119,13 @@ impl Task for Renewal {
     }
 
     async fn run_once(&mut self, pass: &Pass) -> PassResult {
-        let keeper = &mut self.keeper;
-        let snapshot = Arc::clone(&keeper.snapshots.borrow());
-        self.seen = Inputs::read(&snapshot, keeper.mesh.node());
-        let has_upstream = keeper.upstream.borrow_and_update().is_some();
+        let manager = &mut self.manager;
+        let snapshot = Arc::clone(&manager.snapshots.borrow());
+        self.seen = Inputs::read(&snapshot, manager.mesh.node());
+        let has_upstream = manager.upstream.borrow_and_update().is_some();
         self.cut_off_since = (!has_upstream).then(|| self.cut_off_since.unwrap_or_else(Instant::now));
         let is_cut_off = self.cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
-        let mut result = keeper.update_locally(&snapshot).await;
+        let mut result = manager.update_locally(&snapshot).await;
         let is_outdated = matches!(result, Ok(false));
         // Release 0.1 counts a renewal as a failed join.
         let must_ask = (is_outdated || is_cut_off) && rotation::old_member(&snapshot).is_none();
@@ -133,7 +133,7 @@ impl Task for Renewal {
             self.backoff.reset();
             self.ask_at = Instant::now();
         } else if Instant::now() >= self.ask_at {
-            match Box::pin(keeper.ask_members(&snapshot)).await {
+            match Box::pin(manager.ask_members(&snapshot)).await {
                 Ok(Some(grant)) => {
                     // The receiver outlives this task.
                     if let Some(sender) = self.grant.take() {
@@ -155,14 +155,14 @@ impl Task for Renewal {
     }
 }
 
-impl CredentialKeeper {
+impl CredentialManager {
     /// Maintains the credentials while the result is polled. It completes when a member grants some that take
     /// effect only with a restart of the node: another role, another epoch, or a cluster key that it has missed.
     pub(super) fn run(self, runner: &Runner) -> BoxFuture<'static, JoinGrant> {
         let (grant, granted) = oneshot::channel();
         let renewal = Renewal {
             seen: Inputs::default(),
-            keeper: self,
+            manager: self,
             grant: Some(grant),
             backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
             ask_at: Instant::now(),

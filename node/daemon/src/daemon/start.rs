@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Daemon, Engine, NOT_STARTED,
-    credentials::{CredentialKeeper, Keys},
+    credentials::{CredentialManager, Keys},
     degraded::stale_epoch::EpochMonitor,
     fatal_error,
     kubelet_dir::KubeletDir,
@@ -54,7 +54,7 @@ use crate::{
     cache::Snapshots,
     cluster_time::{ClockSources, ClockSync},
     data_dir::NodeRecord,
-    local::{LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortKeeper, resolv_conf},
+    local::{LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortManager, resolv_conf},
     membership::{
         join_approval::{DeferredJoinApprover, JoinApprover},
         roster::{OwnRegistration, Roster},
@@ -241,7 +241,7 @@ pub(super) async fn start(
         );
     }
     runner.spawn("usage_history", HistorySampler(reports));
-    let keeper = KubeletPortKeeper {
+    let manager = KubeletPortManager {
         address: mesh.local_address().ip(),
         listen: kubelet::listen(&clients, record, handles),
         snapshots: snapshots.clone(),
@@ -250,7 +250,7 @@ pub(super) async fn start(
         open: None,
         seen_setting: None,
     };
-    runner.spawn("kubelet_port", keeper);
+    runner.spawn("kubelet_port", manager);
     if runs_pods {
         let arguments = daemon.settings.ingress_arguments.clone();
         let instance = Instance {
@@ -301,7 +301,7 @@ pub(super) async fn start(
     let is_first = deferred.services.set(services).is_ok();
     debug_assert!(is_first, "each slot is set exactly once");
     let later_start = mesh.newer_incarnation();
-    let keeper = CredentialKeeper {
+    let manager = CredentialManager {
         data_dir: Arc::clone(&daemon.data_dir),
         keys,
         epoch: record.epoch,
@@ -311,7 +311,7 @@ pub(super) async fn start(
         clock: Arc::clone(clock),
         random: Arc::clone(random),
     };
-    let credentials = keeper.run(runner);
+    let credentials = manager.run(runner);
     Ok(StartedNode { replica, snapshots, member_state, later_start, upstream, faults, credentials })
 }
 

@@ -4,7 +4,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use quorate_operations::{
     calls::{VolumeCalls, simulated},
-    keeper::{self, Keeper},
+    repository_manager::{self, RepositoryManager},
     site::{
         SiteSources,
         image_import::{self, ImageImport},
@@ -16,7 +16,7 @@ use quorate_task::Runner;
 use super::LeaderTasks;
 use crate::recovery::backup_stream::SiteStore;
 
-const KEEPER_TASK: &str = "volume_keeper";
+const REPOSITORY_TASK: &str = "volume_keeper";
 
 /// What only these tasks need.
 #[derive(Clone)]
@@ -36,11 +36,11 @@ pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
     #[cfg(feature = "simulation")]
     if let Some(model) = &leader.volumes.model {
         let steps = model.run_steps(calls, None, snapshots);
-        term.spawn_server(KEEPER_TASK, |_| steps);
+        term.spawn_server(REPOSITORY_TASK, |_| steps);
         return;
     }
     let Some(data_dir) = data_dir else {
-        term.spawn(KEEPER_TASK, simulated::StepRefuser { calls, own: None, snapshots });
+        term.spawn(REPOSITORY_TASK, simulated::StepRefuser { calls, own: None, snapshots });
         return;
     };
     let import = ImageImport {
@@ -51,7 +51,7 @@ pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
     };
     image_import::spawn(import, term);
     let store = SiteStore { store: leader.store.clone(), sealer: leader.sealer.clone() };
-    let keeper = Keeper {
+    let manager = RepositoryManager {
         calls,
         objects: Arc::clone(&leader.objects),
         snapshots,
@@ -60,5 +60,5 @@ pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
         random: Arc::clone(&leader.random),
         site: SiteSources { store: Arc::new(store), images },
     };
-    keeper::spawn(KEEPER_TASK, keeper, term);
+    repository_manager::spawn(REPOSITORY_TASK, manager, term);
 }

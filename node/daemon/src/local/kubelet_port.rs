@@ -34,7 +34,7 @@ pub struct KubeletPort {
 pub(crate) type Listen = dyn Fn(SocketAddr) -> std::io::Result<DropGuard> + Send + Sync;
 
 /// The task that maintains the port.
-pub(crate) struct KubeletPortKeeper {
+pub(crate) struct KubeletPortManager {
     /// The address on which the daemon listens.
     pub address: IpAddr,
     pub listen: Box<Listen>,
@@ -54,7 +54,7 @@ pub(crate) struct OpenPort {
 }
 
 /// A port that is taken is a fault of the node, and not of this task.
-impl Task for KubeletPortKeeper {
+impl Task for KubeletPortManager {
     async fn wait_for_work(&mut self) -> Result<(), Closed> {
         wait_until(&mut self.snapshots, |snapshot| setting_text(snapshot) != self.seen_setting.as_deref()).await
     }
@@ -72,7 +72,7 @@ impl Task for KubeletPortKeeper {
     }
 }
 
-impl KubeletPortKeeper {
+impl KubeletPortManager {
     /// Returns the server for the wanted port, and reports the fault if there can be none.
     fn reconcile(&self, open: Option<OpenPort>, wanted: Option<u16>) -> Option<OpenPort> {
         let mut open = open.filter(|open| Some(open.number) == wanted);

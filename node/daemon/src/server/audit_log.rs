@@ -3,7 +3,7 @@
 //! One task appends to that file and rotates it. Another keeps the rotated files within the
 //! cluster's settings, so that its work never delays the queue.
 //!
-//! The queue needs no bound of its own, because each event holds a permit of its party's budget.
+//! The queue needs no bound of its own, because each event holds a permit of its tenant's budget.
 //!
 //! Invariant: a request never waits for the log. An event that is not written, or is removed before
 //! older ones, is counted in a summary event. Nothing is removed before the settings are known.
@@ -25,7 +25,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quorate_apiserver::{AuditSink, BudgetPermit, ObjectStore as _, Party};
+use quorate_apiserver::{AuditSink, BudgetPermit, ObjectStore as _, Tenant};
 use quorate_objects::{kinds::CONFIGMAPS, settings};
 use quorate_offload::blocking;
 use quorate_policy::security_settings::{self, AuditSettings, SecuritySettings};
@@ -73,8 +73,8 @@ struct Backlog {
     lines: String,
     /// One permit for each event.
     permits: Vec<BudgetPermit>,
-    /// The number of events that each party had no permit for.
-    omitted: BTreeMap<Party, usize>,
+    /// The number of events that each tenant had no permit for.
+    omitted: BTreeMap<Tenant, usize>,
 }
 
 impl AuditSink for AuditLog {
@@ -86,8 +86,8 @@ impl AuditSink for AuditLog {
         self.backlog_grew.notify_one();
     }
 
-    fn count_omitted(&self, party: &Party) {
-        *self.backlog.lock().omitted.entry(party.clone()).or_default() += 1;
+    fn count_omitted(&self, tenant: &Tenant) {
+        *self.backlog.lock().omitted.entry(tenant.clone()).or_default() += 1;
         self.backlog_grew.notify_one();
     }
 }
@@ -107,9 +107,9 @@ impl Writer {
         if events == 0 {
             return Ok(false);
         }
-        for (party, count) in omitted {
+        for (tenant, count) in omitted {
             lines +=
-                &self.log.summary(&format!("omitted {count} events of {party}, whose share of the queue was full"));
+                &self.log.summary(&format!("omitted {count} events of {tenant}, whose share of the queue was full"));
         }
         if self.lost > 0 {
             lines += &self.log.summary(&format!("omitted {} events, which could not be written", self.lost));

@@ -4,7 +4,7 @@
 //! provides TLS. This module admits connections and passes requests to the API, as the QUIC port
 //! does.
 //!
-//! Invariant: a connection counts for its party from its first authenticated request on. Until
+//! Invariant: a connection counts for its tenant from its first authenticated request on. Until
 //! then it is in a pool that evicts to make room, so connections without credentials lock nobody out.
 
 use std::{
@@ -23,7 +23,7 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use quorate_agent::InputStream;
 use quorate_apiserver::{
-    BudgetExceeded, BudgetPermit, Caller, PartyBudgets, Resource, StatusError, WriteResult,
+    BudgetExceeded, BudgetPermit, Caller, Resource, StatusError, TenantBudgets, WriteResult,
     rest::{Backend, Client, Frontend},
 };
 use quorate_mesh::{Https, HttpsUser};
@@ -248,7 +248,7 @@ fn prepare(stream: &TcpStream) -> io::Result<()> {
 /// The limit that a connection counts towards.
 enum Counted {
     ForAddress { _slot: Slot<IpAddr> },
-    ForParty { _permit: BudgetPermit },
+    ForTenant { _permit: BudgetPermit },
 }
 
 /// Handles the requests of one connection.
@@ -272,11 +272,11 @@ impl Backend for ConnectionBackend {
         self.kubelet.as_deref()
     }
 
-    fn count_connection(&self, budgets: &PartyBudgets) -> Result<(), BudgetExceeded> {
+    fn count_connection(&self, budgets: &TenantBudgets) -> Result<(), BudgetExceeded> {
         // A panic cannot leave the value partly replaced.
         let mut counted = self.counted.lock();
         if matches!(*counted, Counted::ForAddress { .. }) {
-            *counted = Counted::ForParty { _permit: budgets.try_acquire(Resource::Connections, 1)? };
+            *counted = Counted::ForTenant { _permit: budgets.try_acquire(Resource::Connections, 1)? };
         }
         Ok(())
     }
@@ -316,7 +316,7 @@ impl Backend for ConnectionBackend {
 #[cfg(test)]
 mod tests {
 
-    use quorate_apiserver::Party;
+    use quorate_apiserver::Tenant;
     use quorate_host::clock::SystemRandom;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn authenticated_connection_counts_for_its_party_instead_of_its_address() {
+    async fn authenticated_connection_counts_for_its_tenant_instead_of_its_address() {
         let alone = SingleNode::start().await;
         let pods = alone.node.services.pods.clone();
         let pool = ConnectionPool::new(MAX_UNAUTHENTICATED);
@@ -376,7 +376,7 @@ mod tests {
             ConnectionBackend { pods: pods.clone(), counted, frontend: None, kubelet: None }
         };
         let [shop, bank] =
-            ["shop", "bank"].map(|name| pods.api.access().budgets().for_party(Party::Namespace(name.into())));
+            ["shop", "bank"].map(|name| pods.api.access().budgets().for_tenant(Tenant::Namespace(name.into())));
         let mut held: Vec<_> = std::iter::from_fn(|| shop.try_acquire(Resource::Connections, 1).ok()).collect();
         held.pop();
 

@@ -1,7 +1,7 @@
 //! Memory limit for incoming requests.
 //!
 //! Each client may have 256 requests in flight, and there are many clients, so large requests count
-//! towards their party's share of the memory for request bodies. A request that does not fit is
+//! towards their tenant's share of the memory for request bodies. A request that does not fit is
 //! rejected, and the client retries or tries another node. Requests never wait for the budget: a
 //! waiting request would stay in its connection's buffer and block the data of requests that already
 //! hold a permit.
@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_apiserver::{BudgetPermit, LARGE_MESSAGE_SIZE, PartyBudgets, Resource};
+use quorate_apiserver::{BudgetPermit, LARGE_MESSAGE_SIZE, Resource, TenantBudgets};
 use quorate_peer::{self as peer, LinkError, Reader};
 use quorate_proto::{
     codec::{self, WireError, cap},
@@ -26,13 +26,13 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A large request's share of the budget, released on drop.
 pub(crate) type MemoryPermit = Option<BudgetPermit>;
 
-/// Receives a request within its party's budget, or returns the error to send to the client.
+/// Receives a request within its tenant's budget, or returns the error to send to the client.
 ///
 /// # Errors
 /// Fails if the stream breaks.
 pub(crate) async fn receive(
     reader: &mut Reader,
-    budgets: &PartyBudgets,
+    budgets: &TenantBudgets,
 ) -> Result<Result<(Request, MemoryPermit), ApiError>, LinkError> {
     let length = match peer::receive_length(reader, cap::API).await {
         Err(LinkError::Malformed(error)) => return Ok(Err(decode_error(&error))),
@@ -70,20 +70,20 @@ fn decode_error(error: &WireError) -> ApiError {
 mod tests {
     use std::{io::Cursor, sync::Arc};
 
-    use quorate_apiserver::{Budgets, Party};
+    use quorate_apiserver::{Budgets, Tenant};
     use quorate_proto::{clock::Clock, ids::RequestId, kv::txn::Document, testing::FakeClock};
 
     use super::*;
 
     /// Returns the budgets of the users `ada` and `bob`.
-    fn parties() -> [PartyBudgets; 2] {
+    fn tenants() -> [TenantBudgets; 2] {
         let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
         let budgets = Budgets::new(&clock);
-        ["ada", "bob"].map(|name| budgets.for_party(Party::User(name.into())))
+        ["ada", "bob"].map(|name| budgets.for_tenant(Tenant::User(name.into())))
     }
 
     /// Receives one request and checks that its whole frame was consumed.
-    async fn receive_one(budgets: &PartyBudgets, request: &Request) -> Result<(Request, MemoryPermit), ApiError> {
+    async fn receive_one(budgets: &TenantBudgets, request: &Request) -> Result<(Request, MemoryPermit), ApiError> {
         let mut reader: Reader = Box::new(Cursor::new(codec::frame(request, cap::API).unwrap()));
         let received = receive(&mut reader, budgets).await.unwrap();
         assert!(matches!(peer::receive_length(&mut reader, cap::API).await, Err(LinkError::Ended)));
@@ -91,8 +91,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_requests_use_the_share_of_their_party_and_small_ones_bypass_it() {
-        let [ada, bob] = parties();
+    async fn large_requests_use_the_share_of_their_tenant_and_small_ones_bypass_it() {
+        let [ada, bob] = tenants();
         let object = Document(vec![b'x'; 1 << 20].into());
         let large = Request::Create { request: RequestId(1), object, dry_run: false };
         let mut in_flight = Vec::new();
@@ -112,7 +112,7 @@ mod tests {
 
     #[tokio::test]
     async fn oversized_request_is_rejected_by_length_prefix() {
-        let [ada, _] = parties();
+        let [ada, _] = tenants();
         let length = u32::try_from(cap::API).unwrap() + 1;
         let mut reader: Reader = Box::new(Cursor::new(length.to_be_bytes()));
         let error = receive(&mut reader, &ada).await.unwrap().err().unwrap();

@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use quorate_agent::{Agent, InputStream, client_disconnected};
-use quorate_apiserver::{Api, BudgetExceeded, BudgetPermit, Caller, Party, Resource};
+use quorate_apiserver::{Api, BudgetExceeded, BudgetPermit, Caller, Resource, Tenant};
 use quorate_peer::{self as peer, ConnectionClass, LinkError, PeerTransport, Reader, Writer};
 use quorate_proto::{
     codec::cap,
@@ -94,7 +94,7 @@ impl PodStreams {
         if matches!(caller, Caller::Node { .. }) {
             return Ok(None);
         }
-        let budgets = self.api.access().budgets().for_party(Party::from_caller(caller));
+        let budgets = self.api.access().budgets().for_tenant(Tenant::from_caller(caller));
         budgets.try_acquire(Resource::Streams, 1).map(Some)
     }
 

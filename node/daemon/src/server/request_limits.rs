@@ -9,7 +9,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use quorate_apiserver::{BudgetExceeded, BudgetPermit, LARGE_MESSAGE_SIZE, Party, PartyBudgets, Resource};
+use quorate_apiserver::{BudgetExceeded, BudgetPermit, LARGE_MESSAGE_SIZE, Resource, Tenant, TenantBudgets};
 use quorate_proto::{
     error::{ApiError, Reason},
     limits::fair_share::{FairShareLimiter, Permit},
@@ -23,7 +23,7 @@ pub(crate) const MAX_WATCHES: usize = 200;
 /// A QUIC connection. All those that one worker passes through have the same address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Connection {
-    party: Party,
+    tenant: Tenant,
     address: SocketAddr,
 }
 
@@ -37,18 +37,18 @@ impl Default for WatchLimiter {
     }
 }
 
-/// What one request holds of its party's budgets, released on drop.
+/// What one request holds of its tenant's budgets, released on drop.
 pub(super) struct RequestPermits {
     /// `None` for the request of a node.
-    budgets: Option<PartyBudgets>,
+    budgets: Option<TenantBudgets>,
     _request: Option<BudgetPermit>,
     _watch: Option<Permit<Connection>>,
 }
 
 impl RequestPermits {
     /// Counts a request that has not been read yet.
-    pub(super) fn acquire(budgets: &PartyBudgets) -> Result<Self, BudgetExceeded> {
-        if matches!(budgets.party(), Party::Node(_)) {
+    pub(super) fn acquire(budgets: &TenantBudgets) -> Result<Self, BudgetExceeded> {
+        if matches!(budgets.tenant(), Tenant::Node(_)) {
             return Ok(Self { budgets: None, _request: None, _watch: None });
         }
         let permit = budgets.try_acquire(Resource::Requests, 1)?;
@@ -71,7 +71,7 @@ impl RequestPermits {
         let Some(budgets) = self.budgets.clone() else { return Ok(self) };
         let mut watch = None;
         if let Some(address) = address.filter(|_| resource == Resource::Watches) {
-            let connection = Connection { party: budgets.party().clone(), address };
+            let connection = Connection { tenant: budgets.tenant().clone(), address };
             watch = Some(watches.0.try_acquire_many(&connection, 1).ok_or_else(too_many_watches)?);
         }
         let permit = budgets.try_acquire(resource, 1)?;
@@ -112,20 +112,20 @@ mod tests {
     use crate::testing::watch;
 
     /// Returns the budgets of the users `ada` and `bob`, and of a node.
-    fn parties() -> [PartyBudgets; 3] {
+    fn tenants() -> [TenantBudgets; 3] {
         let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
         let budgets = Budgets::new(&clock);
-        let parties = [Party::User("ada".into()), Party::User("bob".into()), Party::Node(NodeId(1))];
-        parties.map(|party| budgets.for_party(party))
+        let tenants = [Tenant::User("ada".into()), Tenant::User("bob".into()), Tenant::Node(NodeId(1))];
+        tenants.map(|tenant| budgets.for_tenant(tenant))
     }
 
     #[test]
-    fn watch_limit_applies_per_connection_and_party() {
-        let [ada, bob, _] = parties();
+    fn watch_limit_applies_per_connection_and_tenant() {
+        let [ada, bob, _] = tenants();
         let watches = WatchLimiter::default();
         let [one, other] = [1, 2].map(|port| Some(SocketAddr::from(([10, 0, 0, 1], port))));
-        let start = |party: &PartyBudgets, address: Option<SocketAddr>, request: &Request| {
-            RequestPermits::acquire(party).unwrap().classify(request, address, &watches)
+        let start = |tenant: &TenantBudgets, address: Option<SocketAddr>, request: &Request| {
+            RequestPermits::acquire(tenant).unwrap().classify(request, address, &watches)
         };
         let mut open: Vec<_> = (0..MAX_WATCHES).map(|_| start(&ada, one, &watch()).unwrap()).collect();
         let error = start(&ada, one, &watch()).err().unwrap();
@@ -138,10 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn requests_in_flight_are_limited_per_party_and_not_for_nodes() {
-        let [ada, bob, node] = parties();
-        let open = |party: &PartyBudgets| -> Vec<RequestPermits> {
-            (0..10_000).map_while(|_| RequestPermits::acquire(party).ok()).collect()
+    fn requests_in_flight_are_limited_per_tenant_and_not_for_nodes() {
+        let [ada, bob, node] = tenants();
+        let open = |tenant: &TenantBudgets| -> Vec<RequestPermits> {
+            (0..10_000).map_while(|_| RequestPermits::acquire(tenant).ok()).collect()
         };
         let held = [&ada, &bob, &node].map(open);
         assert_eq!(held.each_ref().map(Vec::len), [2048 + 64, 1024 + 64, 10_000]);
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn unread_frames_count_unless_they_are_shared() {
-        let [ada, ..] = parties();
+        let [ada, ..] = tenants();
         let request = RequestPermits::acquire(&ada).unwrap();
         let frame = Bytes::from(vec![0; 1 << 20]);
         let unread: Vec<_> = std::iter::from_fn(|| request.count_frame(&frame).ok().flatten()).collect();

@@ -29,7 +29,7 @@ use thiserror::Error;
 
 use self::{
     replica::{ReplicaCall, ReplicaReply},
-    service::{CallService, Party},
+    service::{CallService, Tenant},
 };
 
 /// Time that a worker waits for its member's answer.
@@ -56,7 +56,7 @@ pub(crate) struct RepositoryAccess {
     pub fingerprint: Option<String>,
 }
 
-/// News about a running step.
+/// A report about a running step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Report {
     /// The step's progress, which also ends a wait. At most one per second is recorded.
@@ -127,19 +127,19 @@ pub struct VolumeCalls(Route);
 
 #[derive(Clone)]
 enum Route {
-    Local { service: CallService, party: Party },
+    Local { service: CallService, tenant: Tenant },
     Member { links: Arc<dyn PeerTransport>, upstream: Upstream },
 }
 
 impl VolumeCalls {
     /// Creates the client for the steps that a member runs as a node.
     pub const fn for_member(service: CallService, own: NodeId) -> Self {
-        Self(Route::Local { service, party: Party::Node(own) })
+        Self(Route::Local { service, tenant: Tenant::Node(own) })
     }
 
     /// Creates the client for the leader's steps.
     pub const fn for_leader(service: CallService) -> Self {
-        Self(Route::Local { service, party: Party::Leader })
+        Self(Route::Local { service, tenant: Tenant::Leader })
     }
 
     /// Creates the client of a worker, which calls the member that serves its view.
@@ -155,7 +155,7 @@ impl VolumeCalls {
         self.call(Call::Begin { id: id.to_owned(), phase }).await?.into_step().ok_or(CallError::Superseded)
     }
 
-    /// Records news about a step, under the conditions of [`Self::begin`]. Long texts are shortened.
+    /// Records a report about a step, under the conditions of [`Self::begin`]. Long texts are shortened.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -175,7 +175,7 @@ impl VolumeCalls {
 
     async fn call(&self, call: Call) -> Answer {
         match &self.0 {
-            Route::Local { service, party } => Box::pin(service.answer(*party, call)).await,
+            Route::Local { service, tenant } => Box::pin(service.answer(*tenant, call)).await,
             Route::Member { links, upstream } => {
                 let member = *upstream.borrow();
                 let unconnected = || CallError::Unavailable("this worker is not connected to any member".to_owned());

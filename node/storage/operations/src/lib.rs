@@ -1,7 +1,7 @@
 //! Moves, backups, restores and clones of volumes, and the copies of replicated ones.
 //!
 //! The leader's controller advances each operation's record. The [`runner`] of a node and the
-//! [`keeper`] of the leader run the steps that fall to them, and the crate `quorate_volume` moves the
+//! [`repository_manager`] of the leader run the steps that fall to them, and the crate `quorate_volume` moves the
 //! bytes. [`site`] backs up the cluster's objects and images, and [`replicated`] keeps a node's copies.
 //!
 //! Invariant: a step starts only on a record that [`calls`] has just read from the quorum.
@@ -10,10 +10,10 @@ mod backup;
 pub mod calls;
 mod checkpoint;
 mod janitor;
-pub mod keeper;
 pub mod mounting_process;
 mod node_steps;
 pub mod replicated;
+pub mod repository_manager;
 pub mod runner;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;

@@ -23,7 +23,7 @@ use super::{
     janitor, node_steps,
     step::{
         Step, StepError, VolumeHost,
-        driver::{self, News},
+        driver::{self, ReportSender},
     },
 };
 use crate::step::Backups;
@@ -89,7 +89,7 @@ fn due_steps(snapshot: &Snapshot, node_uid: &str) -> BTreeMap<String, StepKey> {
 }
 
 async fn drive(host: VolumeHost, backups: Arc<Backups>, id: String, phase: Phase) {
-    let attempt = |assignment, news| attempt(&host, Arc::clone(&backups), assignment, news);
+    let attempt = |assignment, reports| attempt(&host, Arc::clone(&backups), assignment, reports);
     driver::drive(&host.calls, &id, phase, attempt).await;
 }
 
@@ -97,11 +97,11 @@ async fn attempt(
     host: &VolumeHost,
     backups: Arc<Backups>,
     assignment: Assignment,
-    news: News,
+    reports: ReportSender,
 ) -> Result<StepResult, StepError> {
     let Assignment { operation, repository } = assignment;
     let layout = host.layout();
     let work = layout.open_work(&operation.id).await?;
-    let step = Step { host: host.clone(), operation, repository, layout, work, news, backups };
+    let step = Step { host: host.clone(), operation, repository, layout, work, reports, backups };
     node_steps::run(&step).await
 }

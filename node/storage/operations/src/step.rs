@@ -80,8 +80,8 @@ pub(crate) struct Step {
     /// It has what earlier attempts have left, and none of their programs still runs. The janitor
     /// removes the directory.
     pub work: WorkDir,
-    /// The latest news, which the runner reports.
-    pub news: driver::News,
+    /// The latest report, which the runner sends.
+    pub reports: driver::ReportSender,
     pub backups: Arc<Backups>,
 }
 
@@ -298,6 +298,6 @@ impl Step {
     }
 
     fn show(&self, report: Report) {
-        self.news.send_if_modified(|shown| shown.replace(report.clone()) != Some(report));
+        self.reports.send_if_modified(|shown| shown.replace(report.clone()) != Some(report));
     }
 }

@@ -27,7 +27,7 @@ fn spare_node(placement: &Placement) -> &'static str {
 /// Checks that neither the store nor any machine changes for a while, although the pod writes.
 async fn expect_idle(sim: &Sim, slot: Slot) {
     let activity = || (sim.snapshot().revision(), sim.replication().operations());
-    // Reports whose only news is their text come a few seconds late.
+    // Reports whose only change is their text come a few seconds late.
     sim.advance(Duration::from_secs(10)).await;
     let before = activity();
     sim.advance(Duration::from_secs(90)).await;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     backend::{Attributes, User, UserInfo},
-    budgets::{BudgetExceeded, BudgetPermit, Budgets, Party, PartyBudgets, Resource},
+    budgets::{BudgetExceeded, BudgetPermit, Budgets, Resource, Tenant, TenantBudgets},
     errors::{http_status, truncate},
     metrics::RequestTimer,
 };
@@ -38,8 +38,8 @@ pub trait AuditSink: Send + Sync + 'static {
     /// written. Must not block.
     fn record(&self, event: String, permit: BudgetPermit);
 
-    /// Counts an event that its party had no room for in the queue. Must not block.
-    fn count_omitted(&self, party: &Party);
+    /// Counts an event that its tenant had no room for in the queue. Must not block.
+    fn count_omitted(&self, tenant: &Tenant);
 }
 
 /// The audit event and the metrics of a request in progress. It emits the event when it is dropped,
@@ -52,8 +52,8 @@ pub(crate) struct RequestRecord {
 
 struct Pending {
     sink: Arc<dyn AuditSink>,
-    budgets: PartyBudgets,
-    /// The event's place in the queue, if the party had one left.
+    budgets: TenantBudgets,
+    /// The event's place in the queue, if the tenant had one left.
     permit: Option<BudgetPermit>,
     clock: Arc<dyn Clock>,
     random: Arc<dyn Random>,
@@ -76,7 +76,7 @@ impl RequestRecord {
     ) -> Self {
         let is_routine = user.authorized.is_some() && is_routine(attributes);
         let event = sink.filter(|_| !is_routine).map(|sink| {
-            let budgets = budgets.for_party(Party::from_user(user));
+            let budgets = budgets.for_tenant(Tenant::from_user(user));
             let permit = budgets.grant(Resource::AuditEvents, 1);
             Box::new(Pending {
                 sink: Arc::clone(sink),
@@ -94,12 +94,12 @@ impl RequestRecord {
         Self { event, timer: Some(RequestTimer::start(attributes, clock)) }
     }
 
-    /// Returns the record if its request may be executed. A party that has filled its share of the
+    /// Returns the record if its request may be executed. A tenant that has filled its share of the
     /// queue is refused, because it could otherwise act without a trace. An administrator is not,
     /// so that a stalled disk does not prevent the repair.
     pub(crate) fn require_room(self) -> Result<Self, BudgetExceeded> {
         let exceeded = match &self.event {
-            Some(pending) if pending.permit.is_none() && !pending.budgets.party().is_privileged() => {
+            Some(pending) if pending.permit.is_none() && !pending.budgets.tenant().is_privileged() => {
                 pending.budgets.refuse(Resource::AuditEvents)
             }
             _ => return Ok(self),
@@ -128,7 +128,7 @@ impl Drop for Pending {
     fn drop(&mut self) {
         match self.permit.take() {
             Some(permit) => self.sink.record(self.event().to_string(), permit),
-            None => self.sink.count_omitted(self.budgets.party()),
+            None => self.sink.count_omitted(self.budgets.tenant()),
         }
     }
 }

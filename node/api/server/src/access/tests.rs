@@ -53,8 +53,8 @@ impl AuditSink for Mutex<Vec<Value>> {
         self.lock().push(serde_json::from_str(&event).unwrap());
     }
 
-    fn count_omitted(&self, party: &crate::Party) {
-        self.lock().push(json!({"omitted": party.to_string()}));
+    fn count_omitted(&self, tenant: &crate::Tenant) {
+        self.lock().push(json!({"omitted": tenant.to_string()}));
     }
 }
 
@@ -400,11 +400,11 @@ async fn revocation_is_refused_while_a_node_would_ignore_it() {
 }
 
 #[tokio::test]
-async fn party_that_has_filled_its_audit_queue_cannot_act_unrecorded() {
+async fn tenant_that_has_filled_its_audit_queue_cannot_act_unrecorded() {
     let fixture = Fixture::new();
     let flooder = fixture.caller_with_role("eve", "edit", None).await;
     let other = fixture.caller_with_role("ada", "edit", None).await;
-    let budgets = fixture.api.access().budgets().for_party(crate::Party::from_caller(&flooder));
+    let budgets = fixture.api.access().budgets().for_tenant(crate::Tenant::from_caller(&flooder));
     let queued: Vec<_> = std::iter::from_fn(|| budgets.grant(crate::Resource::AuditEvents, 1)).collect();
     let settings = config_map("settings", &json!({}));
 

@@ -1,6 +1,6 @@
 //! The resources of a node that API clients share, and the size of each one's budget.
 //!
-//! A single party gets half of a shared part, so each shared part is twice what one busy client
+//! A single tenant gets half of a shared part, so each shared part is twice what one busy client
 //! may need.
 
 use quorate_proto::limits::budget::BudgetSize;
@@ -11,8 +11,8 @@ const MIB: usize = 1 << 20;
 /// The budgets for requests and streams bound the smaller ones.
 pub const LARGE_MESSAGE_SIZE: usize = 16 << 10;
 
-/// The number of parties that can hold their guaranteed share at one time.
-const GUARANTEED_PARTIES: usize = 32;
+/// The number of tenants that can hold their guaranteed share at one time.
+const GUARANTEED_TENANTS: usize = 32;
 
 /// A resource that has a budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Resource {
     ];
 
     pub(super) const fn size(self) -> BudgetSize {
-        let guaranteed_clients = GUARANTEED_PARTIES;
+        let guaranteed_clients = GUARANTEED_TENANTS;
         match self {
             // With HTTP/1.1, each watch uses a connection.
             Self::Connections => BudgetSize { shared: 20_480, guaranteed: 128, guaranteed_clients, reserved: 2048 },

@@ -56,7 +56,7 @@ use crate::{
     access::volume_attributes,
     authorization::rbac,
     backend::Caller,
-    budgets::Party,
+    budgets::Tenant,
     errors::{contention_error, truncate},
     validation::names,
 };
@@ -77,7 +77,7 @@ const NOT_CANCELLED: &str = "failed to cancel the operation";
 type Planned<T> = Result<(Txn, T), ApiError>;
 
 /// Creates the limiter of the requests that read a backup repository.
-pub(super) fn repository_read_limiter() -> FairShareLimiter<Party> {
+pub(super) fn repository_read_limiter() -> FairShareLimiter<Tenant> {
     FairShareLimiter::new(target::MAX_REPOSITORY_READS).with_max_per_client(target::MAX_REPOSITORY_READS_PER_USER)
 }
 

@@ -30,7 +30,7 @@ use crate::{
 /// The first line of an error that does not depend on the object.
 const WRITE_FAILED: &str = "failed to apply the write";
 
-/// The party that chose the ID of a write.
+/// The tenant that chose the ID of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IdOrigin {
     /// This node drew it for one REST request, so nobody can repeat it later.

@@ -52,7 +52,7 @@ pub struct Client {
     pub address: Option<IpAddr>,
 }
 
-/// A request that is authorized and within its party's budgets.
+/// A request that is authorized and within its tenant's budgets.
 struct Admitted {
     user: Arc<User>,
     attributes: Attributes,

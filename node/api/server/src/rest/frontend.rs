@@ -14,7 +14,7 @@ use quorate_proto::{
 
 use crate::{
     backend::Caller,
-    budgets::{Party, Resource},
+    budgets::{Resource, Tenant},
     oidc::{DeviceAuthorization, DeviceGrant, PollOutcome},
     rest::{handler::RestHandler, response::Reply},
 };
@@ -56,12 +56,12 @@ impl Authenticator {
         })
     }
 
-    /// Returns the party of that user, for a frontend that has budgets of its own.
+    /// Returns the tenant of that user, for a frontend that has budgets of its own.
     ///
     /// # Errors
     /// Fails if there is no valid credential, or the headers request impersonation.
-    pub fn party<'a>(&'a self, headers: &'a HeaderMap) -> BoxFuture<'a, Result<Party, ApiError>> {
-        Box::pin(async move { Ok(Party::from_user(&self.0.client.require_user(headers).await?)) })
+    pub fn tenant<'a>(&'a self, headers: &'a HeaderMap) -> BoxFuture<'a, Result<Tenant, ApiError>> {
+        Box::pin(async move { Ok(Tenant::from_user(&self.0.client.require_user(headers).await?)) })
     }
 
     /// Returns whether the cluster has an identity provider that supports the device flow.

@@ -42,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 use self::write_timeout::WriteTimeout;
 use crate::{
     backend::{Caller, Connection, WriteResult},
-    budgets::{BudgetExceeded, PartyBudgets},
+    budgets::{BudgetExceeded, TenantBudgets},
     errors::StatusError,
     handlers::Api,
     registry::ResourceRegistry,
@@ -85,12 +85,12 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Counts the connection towards the budgets of the party that has sent a request on it, unless
+    /// Counts the connection towards the budgets of the tenant that has sent a request on it, unless
     /// it counts already. The default is for a backend that does not limit connections.
     ///
     /// # Errors
-    /// Fails if the party has too many connections.
-    fn count_connection(&self, _budgets: &PartyBudgets) -> Result<(), BudgetExceeded> {
+    /// Fails if the tenant has too many connections.
+    fn count_connection(&self, _budgets: &TenantBudgets) -> Result<(), BudgetExceeded> {
         Ok(())
     }
 

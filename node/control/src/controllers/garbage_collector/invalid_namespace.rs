@@ -31,8 +31,8 @@ pub(super) fn report(
     let Some(owner) = owners.find(|owner| objects.is_cross_namespace(dependent.namespace(), owner)) else {
         return Txn::new();
     };
-    let is_news = is_collected || was_written_recently(dependent, context.wall);
-    if !is_news || !namespace_accepts_objects(objects, dependent) {
+    let is_unreported = is_collected || was_written_recently(dependent, context.wall);
+    if !is_unreported || !namespace_accepts_objects(objects, dependent) {
         return Txn::new();
     }
     let problem = match dependent.namespace() {

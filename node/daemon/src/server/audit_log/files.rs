@@ -117,7 +117,7 @@ impl RotatedFiles {
     }
 
     /// Removes the events from before `expired_before`, and then as many as `settings` demand. Adds
-    /// to `removed` the events that exceeded their party's share.
+    /// to `removed` the events that exceeded their tenant's share.
     pub(super) fn prune(
         &mut self,
         settings: AuditSettings,
@@ -193,7 +193,7 @@ impl RotatedFiles {
         Ok(())
     }
 
-    /// Removes the oldest events of all parties until the rest fits in `capacity`.
+    /// Removes the oldest events of all tenants until the rest fits in `capacity`.
     fn remove_oldest(&self, capacity: u64, shutdown: &CancellationToken) -> io::Result<()> {
         let files = self.list()?;
         let mut overflow = total_size(&files).saturating_sub(capacity);

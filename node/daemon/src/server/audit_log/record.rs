@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_apiserver::{Party, UserInfo};
+use quorate_apiserver::{Tenant, UserInfo};
 use quorate_proto::clock::Timestamp;
 use serde::Deserialize;
 use serde_json::json;
@@ -13,7 +13,7 @@ const SUMMARY_USER: &str = "system:apiserver";
 /// The events that retention treats alike.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Category {
-    pub(super) party: Party,
+    pub(super) tenant: Tenant,
     /// The verb and the resource, such as `get secrets`, or else how the request failed.
     pub(super) action: String,
 }
@@ -57,7 +57,7 @@ impl Record {
     /// Parses a line. Those that are no event, as after a power loss, form a category of their own.
     pub(super) fn parse(line: &[u8]) -> Self {
         let Ok(event) = serde_json::from_slice::<Event>(line) else {
-            let category = Category { party: Party::User("unknown".into()), action: "unreadable".to_owned() };
+            let category = Category { tenant: Tenant::User("unknown".into()), action: "unreadable".to_owned() };
             return Self { category, time: None };
         };
         let ObjectReference { resource, subresource } = &event.object_ref;
@@ -69,7 +69,7 @@ impl Record {
             _ => format!("{} {resource}/{subresource}", event.verb),
         };
         let time = event.stage_timestamp.parse::<Timestamp>().ok().map(Timestamp::as_second);
-        Self { category: Category { party: Party::from_identity(&event.user), action }, time }
+        Self { category: Category { tenant: Tenant::from_identity(&event.user), action }, time }
     }
 }
 
@@ -90,12 +90,12 @@ mod tests {
     use super::*;
 
     fn category(line: &str) -> String {
-        let Category { party, action } = Record::parse(line.as_bytes()).category;
-        format!("{party}: {action}")
+        let Category { tenant, action } = Record::parse(line.as_bytes()).category;
+        format!("{tenant}: {action}")
     }
 
     #[test]
-    fn category_is_the_authenticated_party_and_what_it_did() {
+    fn category_is_the_authenticated_tenant_and_what_it_did() {
         let event = |code: u16| {
             let event = json!({
                 "user": UserInfo::new("ada", ["dev"]), "impersonatedUser": {"username": "bob"}, "verb": "create",
@@ -117,6 +117,6 @@ mod tests {
         let line = summary("a\nb", Timestamp::from_second(1_800_000_000).unwrap(), "1");
         assert_eq!(line.lines().count(), 1);
         let record = Record::parse(line.as_bytes());
-        assert_eq!((record.category.party, record.time), (Party::User(SUMMARY_USER.into()), Some(1_800_000_000)));
+        assert_eq!((record.category.tenant, record.time), (Tenant::User(SUMMARY_USER.into()), Some(1_800_000_000)));
     }
 }

@@ -1,19 +1,19 @@
 //! Decides whose events a full audit log loses (pure).
 //!
-//! The space is shared max-min fairly between the parties, and each party's share between its
-//! actions. A flood therefore displaces only events like itself, so a party's loop of reads does not
+//! The space is shared max-min fairly between the tenants, and each tenant's share between its
+//! actions. A flood therefore displaces only events like itself, so a tenant's loop of reads does not
 //! erase its own `exec` either.
 //!
-//! Invariant: a category loses nothing while its party has less than an equal share of the space.
+//! Invariant: a category loses nothing while its tenant has less than an equal share of the space.
 
 use std::collections::BTreeMap;
 
-use quorate_apiserver::Party;
+use quorate_apiserver::Tenant;
 
 use super::record::{Category, CategoryCounts};
 
-/// No party is cut to less than one part in this many of the space. Beyond that, the caller removes
-/// the oldest events of all. Otherwise the parties of past years would crowd out the present ones.
+/// No tenant is cut to less than one part in this many of the space. Beyond that, the caller removes
+/// the oldest events of all. Otherwise the tenants of past years would crowd out the present ones.
 const MIN_SHARE_DIVISOR: u64 = 32;
 
 /// Maximum number of actions that one summary lists.
@@ -21,12 +21,12 @@ const MAX_LISTED_ACTIONS: usize = 16;
 
 /// Returns the bytes that each category has beyond its share of `capacity`.
 pub(super) fn excess(sizes: &CategoryCounts, capacity: u64) -> CategoryCounts {
-    let parties = group_by_party(sizes);
-    let totals = parties.values().map(|own| own.iter().map(|(_, size)| size).sum::<u64>());
-    let party_limit = fair_limit(totals.collect(), capacity).max(capacity / MIN_SHARE_DIVISOR);
+    let tenants = group_by_tenant(sizes);
+    let totals = tenants.values().map(|own| own.iter().map(|(_, size)| size).sum::<u64>());
+    let tenant_limit = fair_limit(totals.collect(), capacity).max(capacity / MIN_SHARE_DIVISOR);
     let mut excess = CategoryCounts::new();
-    for own in parties.values() {
-        let limit = fair_limit(own.iter().map(|(_, size)| *size).collect(), party_limit);
+    for own in tenants.values() {
+        let limit = fair_limit(own.iter().map(|(_, size)| *size).collect(), tenant_limit);
         for &(category, size) in own {
             if size > limit {
                 excess.insert(category.clone(), size - limit);
@@ -36,10 +36,10 @@ pub(super) fn excess(sizes: &CategoryCounts, capacity: u64) -> CategoryCounts {
     excess
 }
 
-/// Returns one message for each party that has lost events. `removed` counts the events.
+/// Returns one message for each tenant that has lost events. `removed` counts the events.
 pub(super) fn describe_removal(removed: &CategoryCounts) -> Vec<String> {
     let mut messages = Vec::new();
-    for (party, own) in group_by_party(removed) {
+    for (tenant, own) in group_by_tenant(removed) {
         let total: u64 = own.iter().map(|(_, count)| count).sum();
         let listed = own.iter().take(MAX_LISTED_ACTIONS);
         let mut actions: Vec<String> = listed.map(|(category, count)| format!("{count} {}", category.action)).collect();
@@ -47,17 +47,17 @@ pub(super) fn describe_removal(removed: &CategoryCounts) -> Vec<String> {
             actions.push("and others".to_owned());
         }
         let actions = actions.join(", ");
-        messages.push(format!("removed {total} old events of {party}, whose share of the log was full: {actions}"));
+        messages.push(format!("removed {total} old events of {tenant}, whose share of the log was full: {actions}"));
     }
     messages
 }
 
-fn group_by_party(counts: &CategoryCounts) -> BTreeMap<&Party, Vec<(&Category, u64)>> {
-    let mut parties: BTreeMap<&Party, Vec<(&Category, u64)>> = BTreeMap::new();
+fn group_by_tenant(counts: &CategoryCounts) -> BTreeMap<&Tenant, Vec<(&Category, u64)>> {
+    let mut tenants: BTreeMap<&Tenant, Vec<(&Category, u64)>> = BTreeMap::new();
     for (category, count) in counts {
-        parties.entry(&category.party).or_default().push((category, *count));
+        tenants.entry(&category.tenant).or_default().push((category, *count));
     }
-    parties
+    tenants
 }
 
 /// Returns the largest limit at which `sizes`, each cut to it, fit in `capacity`.
@@ -81,7 +81,7 @@ mod tests {
     fn counts(rows: &[(&str, &str, u64)]) -> CategoryCounts {
         let mut counts = CategoryCounts::new();
         for &(user, action, count) in rows {
-            counts.insert(Category { party: Party::User(user.into()), action: action.to_owned() }, count);
+            counts.insert(Category { tenant: Tenant::User(user.into()), action: action.to_owned() }, count);
         }
         counts
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn flood_displaces_neither_other_parties_nor_other_actions_of_its_own() {
+    fn flood_displaces_neither_other_tenants_nor_other_actions_of_its_own() {
         let sizes = counts(&[("ada", "get secrets", 400), ("eve", "get secrets", 9000), ("eve", "create pods", 10)]);
         assert_eq!(excess(&sizes, 1000), counts(&[("eve", "get secrets", 9000 - 590)]));
     }
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn many_small_parties_do_not_shrink_a_share_to_nothing() {
+    fn many_small_tenants_do_not_shrink_a_share_to_nothing() {
         let names: Vec<String> = (0..400).map(|number| format!("ci-{number}")).collect();
         let mut rows: Vec<_> = names.iter().map(|name| (name.as_str(), "a", 10)).collect();
         rows.push(("ada", "a", 150));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn summary_names_the_party_and_its_actions() {
+    fn summary_names_the_tenant_and_its_actions() {
         assert_eq!(
             describe_removal(&counts(&[("eve", "refused", 7), ("eve", "get secrets", 2)])),
             ["removed 9 old events of user `eve`, whose share of the log was full: 2 get secrets, 7 refused"]

@@ -66,7 +66,7 @@ fn object_names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn rotation_keeps_the_newest_events_of_a_single_party() {
+fn rotation_keeps_the_newest_events_of_a_single_tenant() {
     let directory = tempfile::tempdir().unwrap();
     let log = log_in(directory.path());
     for file in 0..7 {
@@ -106,7 +106,7 @@ fn flood_removes_only_events_like_its_own_and_each_is_accounted_for() {
 }
 
 #[test]
-fn oldest_events_go_when_no_party_exceeds_its_share() {
+fn oldest_events_go_when_no_tenant_exceeds_its_share() {
     let directory = tempfile::tempdir().unwrap();
     let log = log_in(directory.path());
     for file in 0..4 {
@@ -150,7 +150,7 @@ fn defaults_apply_only_once_the_store_has_caught_up() {
 
 #[tokio::test]
 async fn queued_events_are_written_at_shutdown_and_none_when_idle() {
-    let budgets = Budgets::new(&clock()).for_party(Party::User("ada".into()));
+    let budgets = Budgets::new(&clock()).for_tenant(Tenant::User("ada".into()));
     for events in [&[][..], &["{}", "[]"]] {
         let (parent, shutdown) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         let log = log_in(&parent.path().join("audit"));
@@ -172,7 +172,7 @@ async fn omitted_and_lost_events_are_summarised() {
     let directory = parent.path().join("audit");
     let (log, shutdown) = (log_in(&directory), CancellationToken::new());
     let registry = quorate_task::TaskRegistry::new(clock());
-    let eve = Party::User("eve".into());
+    let eve = Tenant::User("eve".into());
     let requests = async {
         // A file in place of the directory makes every write fail, also for root.
         fs::write(&directory, "").unwrap();

@@ -48,7 +48,7 @@ const MAX_ATTEMPTS: u32 = 8;
 
 /// The sender of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Party {
+pub(super) enum Tenant {
     /// The leader's tasks in this process.
     Leader,
     /// An authenticated node.
@@ -84,7 +84,7 @@ impl CallService {
         Box::pin(async move {
             let request = peer::receive_bytes(&mut reader, MAX_CALL).await?;
             let answer = match serde_json::from_slice::<Call>(&request) {
-                Ok(call) => self.answer(Party::Node(from), call).await,
+                Ok(call) => self.answer(Tenant::Node(from), call).await,
                 Err(error) => Err(unavailable(&error)),
             };
             let response = serde_json::to_vec(&answer).map_err(|error| LinkError::Broken(error.into()))?;
@@ -93,19 +93,21 @@ impl CallService {
         })
     }
 
-    pub(super) async fn answer(&self, party: Party, call: Call) -> Answer {
+    pub(super) async fn answer(&self, tenant: Tenant, call: Call) -> Answer {
         match call {
-            Call::Begin { id, phase } => begin(&*self.read().await?, party, &id, phase).map(Some).map(Reply::from_step),
-            Call::Confirm { id } => confirm(&*self.read().await?, party, &id).map(Reply::from_step),
-            Call::Report { id, phase, report } => {
-                self.report(party, &id, phase, bounded(report)).await.map(|()| Reply::Empty)
+            Call::Begin { id, phase } => {
+                begin(&*self.read().await?, tenant, &id, phase).map(Some).map(Reply::from_step)
             }
-            Call::Replica(call) => self.answer_replica(party, &call).await.map(Reply::Replica),
+            Call::Confirm { id } => confirm(&*self.read().await?, tenant, &id).map(Reply::from_step),
+            Call::Report { id, phase, report } => {
+                self.report(tenant, &id, phase, bounded(report)).await.map(|()| Reply::Empty)
+            }
+            Call::Replica(call) => self.answer_replica(tenant, &call).await.map(Reply::Replica),
         }
     }
 
-    async fn answer_replica(&self, party: Party, call: &ReplicaCall) -> Result<replica::ReplicaReply, CallError> {
-        let Party::Node(node) = party else { return Err(CallError::Refused("only a node has copies".to_owned())) };
+    async fn answer_replica(&self, tenant: Tenant, call: &ReplicaCall) -> Result<replica::ReplicaReply, CallError> {
+        let Tenant::Node(node) = tenant else { return Err(CallError::Refused("only a node has copies".to_owned())) };
         for _ in 0..MAX_ATTEMPTS {
             let replica::Plan { txn, reply } = replica::plan(&*self.read().await?, node, call)?;
             let Some(txn) = txn else { return Ok(reply) };
@@ -117,13 +119,13 @@ impl CallService {
         Err(CallError::Unavailable(format!("the record changed during each of {MAX_ATTEMPTS} attempts")))
     }
 
-    async fn report(&self, party: Party, id: &str, phase: Phase, report: Report) -> Result<(), CallError> {
+    async fn report(&self, tenant: Tenant, id: &str, phase: Phase, report: Report) -> Result<(), CallError> {
         let is_progress = matches!(report, Report::Progress(_));
         if is_progress && self.recent_progress().contains_key(id) {
             return Ok(());
         }
         for _ in 0..MAX_ATTEMPTS {
-            let Some(txn) = plan_report(&*self.read().await?, party, id, phase, &report)? else { return Ok(()) };
+            let Some(txn) = plan_report(&*self.read().await?, tenant, id, phase, &report)? else { return Ok(()) };
             let outcome = self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
             if let Outcome::Applied(_) = outcome {
                 if is_progress {
@@ -158,31 +160,32 @@ fn node_uid(snapshot: &Snapshot, node: NodeId) -> Result<&str, CallError> {
     uid.ok_or_else(|| CallError::Unavailable("this node is not registered".to_owned()))
 }
 
-/// Finds an operation that is in `phase` and has `party` as its actor.
+/// Finds an operation that is in `phase` and has `tenant` as its actor.
 fn own_step<'a>(
     snapshot: &'a Snapshot,
-    party: Party,
+    tenant: Tenant,
     id: &str,
     phase: Phase,
 ) -> Result<(&'a Stored, Operation), CallError> {
     let (stored, operation) = Operation::find(snapshot, id)?.ok_or(CallError::Superseded)?;
-    let is_actor = match (operation.actor(), party) {
-        (Some(Actor::Leader), Party::Leader) => true,
-        (Some(Actor::Node(actor)), Party::Node(node)) => actor.uid == node_uid(snapshot, node)?,
+    let is_actor = match (operation.actor(), tenant) {
+        (Some(Actor::Leader), Tenant::Leader) => true,
+        (Some(Actor::Node(actor)), Tenant::Node(node)) => actor.uid == node_uid(snapshot, node)?,
         _ => false,
     };
     if is_actor && operation.phase == phase { Ok((stored, operation)) } else { Err(CallError::Superseded) }
 }
 
-fn begin(snapshot: &Snapshot, party: Party, id: &str, phase: Phase) -> Result<Assignment, CallError> {
-    let (_, operation) = own_step(snapshot, party, id, phase)?;
+fn begin(snapshot: &Snapshot, tenant: Tenant, id: &str, phase: Phase) -> Result<Assignment, CallError> {
+    let (_, operation) = own_step(snapshot, tenant, id, phase)?;
     if operation.outcome.is_some() {
         return Err(CallError::Superseded);
     }
-    let needs_repository = party != Party::Leader && phase == Phase::Copying && operation.uses_repository();
+    let needs_repository = tenant != Tenant::Leader && phase == Phase::Copying && operation.uses_repository();
     let repository = if needs_repository {
         Some(repository(snapshot, &operation)?)
-    } else if party != Party::Leader && phase == Phase::Aborting && matches!(operation.action, Action::Backup { .. }) {
+    } else if tenant != Tenant::Leader && phase == Phase::Aborting && matches!(operation.action, Action::Backup { .. })
+    {
         // The node removes its locks. The step must also end if the target is gone.
         repository(snapshot, &operation).ok()
     } else {
@@ -206,9 +209,9 @@ fn repository(snapshot: &Snapshot, operation: &Operation) -> Result<RepositoryAc
     Ok(RepositoryAccess { location, credentials, fingerprint })
 }
 
-fn confirm(snapshot: &Snapshot, party: Party, id: &str) -> Result<Option<Assignment>, CallError> {
+fn confirm(snapshot: &Snapshot, tenant: Tenant, id: &str) -> Result<Option<Assignment>, CallError> {
     let mut operation = Operation::find(snapshot, id)?.map(|(_, operation)| operation);
-    if let Party::Node(node) = party {
+    if let Tenant::Node(node) = tenant {
         let uid = node_uid(snapshot, node)?;
         operation = operation.filter(|operation| operation.involves(uid));
     }
@@ -218,12 +221,12 @@ fn confirm(snapshot: &Snapshot, party: Party, id: &str) -> Result<Option<Assignm
 /// Returns the transaction that records a report, or `None` if the record already has it.
 fn plan_report(
     snapshot: &Snapshot,
-    party: Party,
+    tenant: Tenant,
     id: &str,
     phase: Phase,
     report: &Report,
 ) -> Result<Option<Txn>, CallError> {
-    let (stored, before) = own_step(snapshot, party, id, phase)?;
+    let (stored, before) = own_step(snapshot, tenant, id, phase)?;
     let mut after = Operation { waiting: None, ..before.clone() };
     match (report, &before.outcome) {
         (Report::Outcome(repeated), Some(recorded)) if repeated == recorded => return Ok(None),

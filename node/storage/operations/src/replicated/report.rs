@@ -17,7 +17,7 @@ use crate::calls::VolumeCalls;
 
 /// The least time between two reports. Each one makes the other node's pending proposal conflict.
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// The least time before a report whose only news is its text, such as the progress of a resynchronisation.
+/// The least time before a report whose only change is its text, such as the progress of a resynchronisation.
 const TEXT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns the state of a copy. `failed` is the operation that has just failed, if any.

@@ -24,22 +24,22 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// meanwhile, and can start again on their old volumes once it has failed.
 const MAX_FINISHING_ATTEMPTS: u32 = 10;
 
-/// The latest news of a step, which are reported at intervals.
-pub(crate) type News = watch::Sender<Option<Report>>;
+/// The latest report of a step, which is reported at intervals.
+pub(crate) type ReportSender = watch::Sender<Option<Report>>;
 
 /// Repeats `attempt` until the step's outcome is recorded, or the step is superseded.
 pub(crate) async fn drive<Attempt>(
     calls: &VolumeCalls,
     id: &str,
     phase: Phase,
-    attempt: impl Fn(Assignment, News) -> Attempt,
+    attempt: impl Fn(Assignment, ReportSender) -> Attempt,
 ) where
     Attempt: Future<Output = Result<StepResult, StepError>>,
 {
-    let (news, latest) = watch::channel(None);
+    let (reports, latest) = watch::channel(None);
     let outcome = tokio::select! {
-        outcome = attempt_until_decided(calls, id, phase, &news, attempt) => outcome,
-        () = report_news(calls, id, phase, latest) => None,
+        outcome = attempt_until_decided(calls, id, phase, &reports, attempt) => outcome,
+        () = send_reports(calls, id, phase, latest) => None,
     };
     let Some(outcome) = outcome else { return };
     tracing::info!(?outcome, "volume step has ended");
@@ -58,8 +58,8 @@ async fn attempt_until_decided<Attempt>(
     calls: &VolumeCalls,
     id: &str,
     phase: Phase,
-    news: &News,
-    attempt: impl Fn(Assignment, News) -> Attempt,
+    reports: &ReportSender,
+    attempt: impl Fn(Assignment, ReportSender) -> Attempt,
 ) -> Option<StepOutcome>
 where
     Attempt: Future<Output = Result<StepResult, StepError>>,
@@ -72,7 +72,7 @@ where
             Ok(assignment) => {
                 let can_abort = matches!(assignment.operation.action, Action::Move { .. } | Action::Migrate { .. });
                 finishing_attempts += u32::from(can_abort && phase == Phase::Finishing);
-                Box::pin(attempt(assignment, news.clone())).await
+                Box::pin(attempt(assignment, reports.clone())).await
             }
             Err(CallError::Superseded) => return None,
             Err(error) => Err(error.into()),
@@ -83,10 +83,12 @@ where
                 tracing::debug!(%because, "volume step was interrupted; retrying");
                 // The target has answered, or was not needed.
                 headway.at = Instant::now();
-                news.send_replace(Some(Report::Waiting(Some(because))));
+                reports.send_replace(Some(Report::Waiting(Some(because))));
             }
-            Err(StepError::Unreachable { because, patience }) if headway.continues(news, patience, Instant::now()) => {
-                news.send_replace(Some(Report::Waiting(Some(because))));
+            Err(StepError::Unreachable { because, patience })
+                if headway.continues(reports, patience, Instant::now()) =>
+            {
+                reports.send_replace(Some(Report::Waiting(Some(because))));
             }
             Err(error) => return Some(StepOutcome::Failed { error: error.to_string() }),
         }
@@ -102,8 +104,8 @@ struct Headway {
 
 impl Headway {
     /// Returns whether an interrupted transfer gets another attempt.
-    fn continues(&mut self, news: &News, patience: Duration, now: Instant) -> bool {
-        if let Some(Report::Progress(progress)) = *news.borrow()
+    fn continues(&mut self, reports: &ReportSender, patience: Duration, now: Instant) -> bool {
+        if let Some(Report::Progress(progress)) = *reports.borrow()
             && progress.done_bytes > self.bytes
         {
             *self = Self { bytes: progress.done_bytes, at: now };
@@ -112,12 +114,12 @@ impl Headway {
     }
 }
 
-/// Reports the latest news at intervals. Returns if the step turns out to be superseded.
-async fn report_news(calls: &VolumeCalls, id: &str, phase: Phase, mut latest: watch::Receiver<Option<Report>>) {
+/// Sends the latest report at intervals. Returns if the step turns out to be superseded.
+async fn send_reports(calls: &VolumeCalls, id: &str, phase: Phase, mut latest: watch::Receiver<Option<Report>>) {
     while latest.changed().await.is_ok() {
         sleep(REPORT_INTERVAL).await;
-        let news = latest.borrow_and_update().clone();
-        let Some(report) = news else { continue };
+        let reports = latest.borrow_and_update().clone();
+        let Some(report) = reports else { continue };
         match calls.report(id, phase, report).await {
             Ok(()) => {}
             Err(CallError::Superseded) => return,
@@ -138,9 +140,11 @@ mod tests {
         let (start, minute) = (Instant::now(), Duration::from_mins(1));
         let mut headway = Headway { bytes: 0, at: start };
         let mut continues = |done_bytes: u64, minutes: u32| {
-            let news =
-                News::new(Some(Report::Progress(quorate_proto::rpc::volume::Progress { done_bytes, total_bytes: 9 })));
-            headway.continues(&news, minute, start + minute * minutes)
+            let reports = ReportSender::new(Some(Report::Progress(quorate_proto::rpc::volume::Progress {
+                done_bytes,
+                total_bytes: 9,
+            })));
+            headway.continues(&reports, minute, start + minute * minutes)
         };
         let attempts = [continues(0, 0), continues(0, 1), continues(5, 600), continues(4, 614), continues(5, 615)];
         assert_eq!(attempts, [true, false, true, true, false]);

@@ -20,7 +20,7 @@ use quorate_storage::{
 };
 
 use super::{check_release, internal, may_see_site, short_id};
-use crate::{backend::Caller, budgets::Party, handlers::Shared};
+use crate::{backend::Caller, budgets::Tenant, handlers::Shared};
 
 /// Maximum number of restic processes that requests run on one member. Each takes about 100 MiB.
 pub(super) const MAX_REPOSITORY_READS: usize = 4;
@@ -170,11 +170,11 @@ impl Shared {
         &self,
         what: &str,
         caller: &Caller,
-    ) -> Result<(Arc<Snapshot>, Permit<Party>), ApiError> {
+    ) -> Result<(Arc<Snapshot>, Permit<Tenant>), ApiError> {
         self.check_real_volumes(what)?;
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
         require_credentials(what, &snapshot)?;
-        let permit = self.repository_reads.try_acquire_many(&Party::from_caller(caller), 1).ok_or_else(|| {
+        let permit = self.repository_reads.try_acquire_many(&Tenant::from_caller(caller), 1).ok_or_else(|| {
             let because = format!(
                 "this node reads at most {MAX_REPOSITORY_READS} backup repositories at a time, and \
                  {MAX_REPOSITORY_READS_PER_USER} for one user"

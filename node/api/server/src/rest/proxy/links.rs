@@ -13,7 +13,7 @@ use regex::bytes::{Captures, Regex};
 
 use super::unavailable;
 use crate::{
-    budgets::{PartyBudgets, Resource},
+    budgets::{Resource, TenantBudgets},
     rest::status::HttpError,
 };
 
@@ -31,7 +31,7 @@ static LINK: LazyLock<Option<Regex>> =
 pub(super) async fn rewrite(
     response: Response<Body>,
     prefix: &str,
-    budgets: &PartyBudgets,
+    budgets: &TenantBudgets,
 ) -> Result<Response<Body>, HttpError> {
     let (mut head, mut body) = response.into_parts();
     let location = head.headers.get(LOCATION).and_then(|location| location.to_str().ok());

@@ -8,19 +8,19 @@ use hyper::body::Body as _;
 
 use crate::{
     backend::{Attributes, User},
-    budgets::{BudgetExceeded, BudgetPermit, Party, PartyBudgets, Resource},
+    budgets::{BudgetExceeded, BudgetPermit, Resource, Tenant, TenantBudgets},
     rest::{handler::RestHandler, response::Reply},
 };
 
 impl RestHandler {
     /// Returns the budgets of the user whom this request is authorized for.
-    pub(crate) fn budgets(&self) -> PartyBudgets {
-        self.backend.api().access().budgets().for_party(Party::from_caller(&self.user))
+    pub(crate) fn budgets(&self) -> TenantBudgets {
+        self.backend.api().access().budgets().for_tenant(Tenant::from_caller(&self.user))
     }
 
     /// Counts a request of `user`, and the connection if this is its first.
     pub(crate) fn count_request(&self, user: &User, resource: Resource) -> Result<BudgetPermit, BudgetExceeded> {
-        let budgets = self.backend.api().access().budgets().for_party(Party::from_user(user));
+        let budgets = self.backend.api().access().budgets().for_tenant(Tenant::from_user(user));
         self.backend.count_connection(&budgets)?;
         budgets.try_acquire(resource, 1)
     }

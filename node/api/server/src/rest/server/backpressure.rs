@@ -1,7 +1,7 @@
 //! Backpressure: bounds the memory that responses to slow clients hold.
 //!
 //! hyper takes a chunk of a response and keeps it until the client has read it. Large chunks count
-//! towards their party's budget for that time. From half of its share on, the party's large reads
+//! towards their tenant's budget for that time. From half of its share on, the tenant's large reads
 //! get status 429, and beyond the share its running responses are aborted. A connection that holds
 //! a chunk of an API response for too long is closed.
 
@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::{
-    budgets::{BudgetPermit, LARGE_MESSAGE_SIZE, PartyBudgets, Resource},
+    budgets::{BudgetPermit, LARGE_MESSAGE_SIZE, Resource, TenantBudgets},
     rest::{
         response::{self, Encodable, JSON, Reply},
         status::HttpError,
@@ -43,8 +43,8 @@ struct Deadline {
 }
 
 impl UnreadChunks {
-    /// Counts the chunks of a response, or replaces the response if the party has too much unread.
-    pub(crate) fn track(self: &Arc<Self>, method: &Method, reply: Reply, budgets: PartyBudgets) -> Reply {
+    /// Counts the chunks of a response, or replaces the response if the tenant has too much unread.
+    pub(crate) fn track(self: &Arc<Self>, method: &Method, reply: Reply, budgets: TenantBudgets) -> Reply {
         let is_api_response = reply.extensions().get::<Encodable>().is_some();
         let size = reply.body().size_hint().upper();
         // Other responses of a known size keep their `Content-Length`, and only their number is limited.
@@ -90,7 +90,7 @@ impl UnreadChunks {
 }
 
 /// Counts a large chunk until it is dropped. With a `connection`, the chunk also has a deadline.
-fn count(bytes: Bytes, budgets: &PartyBudgets, connection: Option<&Arc<UnreadChunks>>) -> io::Result<Bytes> {
+fn count(bytes: Bytes, budgets: &TenantBudgets, connection: Option<&Arc<UnreadChunks>>) -> io::Result<Bytes> {
     if bytes.len() < LARGE_MESSAGE_SIZE {
         return Ok(bytes);
     }

@@ -18,7 +18,7 @@ use quorate_proto::{
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
-    budgets::{BudgetExceeded, BudgetPermit, LARGE_MESSAGE_SIZE, PartyBudgets, Resource},
+    budgets::{BudgetExceeded, BudgetPermit, LARGE_MESSAGE_SIZE, Resource, TenantBudgets},
     rest::status::{HttpError, HttpErrorKind},
 };
 
@@ -29,8 +29,8 @@ const MAX_HEAD: usize = 48 << 10;
 /// Bodies of at least this many bytes need a processing slot.
 const LARGE_BODY_SIZE: usize = 64 << 10;
 
-/// Limits the number of large bodies that ordinary parties process concurrently. Parsed JSON can
-/// take 100 times the size of its text. There is one slot more than a party can hold.
+/// Limits the number of large bodies that ordinary tenants process concurrently. Parsed JSON can
+/// take 100 times the size of its text. There is one slot more than a tenant can hold.
 static LARGE_BODY_SLOTS: Semaphore = Semaphore::const_new(5);
 
 /// Time that a body waits for memory, during which it stays unread in its connection. Over HTTP/2
@@ -72,21 +72,21 @@ pub(crate) fn check_head(uri: &Uri, headers: &HeaderMap) -> Result<(), HttpError
 }
 
 /// Waits for a processing slot. Small bodies need none.
-pub(crate) async fn acquire_slot(body: &[u8], budgets: &PartyBudgets) -> Option<ProcessingSlot> {
+pub(crate) async fn acquire_slot(body: &[u8], budgets: &TenantBudgets) -> Option<ProcessingSlot> {
     if body.len() < LARGE_BODY_SIZE {
         return None;
     }
-    // The semaphore serves in order of arrival, and the share keeps one party from filling its queue.
+    // The semaphore serves in order of arrival, and the share keeps one tenant from filling its queue.
     let share = budgets.acquire(Resource::BodyProcessing, 1).await;
-    if budgets.party().is_privileged() {
+    if budgets.tenant().is_privileged() {
         return Some(ProcessingSlot { _share: share, _slot: None });
     }
     // The semaphore is never closed.
     Some(ProcessingSlot { _share: share, _slot: LARGE_BODY_SLOTS.acquire().await.ok() })
 }
 
-/// Waits until `size` bytes fit in the party's share of the memory. Small bodies need no permit.
-async fn reserve_memory(size: usize, budgets: &PartyBudgets) -> Result<Option<BudgetPermit>, BudgetExceeded> {
+/// Waits until `size` bytes fit in the tenant's share of the memory. Small bodies need no permit.
+async fn reserve_memory(size: usize, budgets: &TenantBudgets) -> Result<Option<BudgetPermit>, BudgetExceeded> {
     if size < LARGE_MESSAGE_SIZE {
         return Ok(None);
     }
@@ -101,7 +101,7 @@ async fn reserve_memory(size: usize, budgets: &PartyBudgets) -> Result<Option<Bu
 }
 
 /// Reads a body once memory is available for it.
-pub(crate) async fn read_body(body: Incoming, budgets: &PartyBudgets) -> Result<RequestBody, HttpError> {
+pub(crate) async fn read_body(body: Incoming, budgets: &TenantBudgets) -> Result<RequestBody, HttpError> {
     let too_large = || {
         let because = format!("the request body exceeds the limit of {MAX_TXN} bytes (1.5 MiB)");
         HttpError::from(ApiError::new(Reason::TooLarge, "request failed", because))
@@ -131,19 +131,20 @@ mod tests {
     use quorate_proto::{clock::Clock, testing::FakeClock};
 
     use super::*;
-    use crate::budgets::{Budgets, Party};
+    use crate::budgets::{Budgets, Tenant};
 
     /// Returns the budgets of two tenants and of an administrator.
-    fn parties() -> [PartyBudgets; 3] {
+    fn tenants() -> [TenantBudgets; 3] {
         let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
         let budgets = Budgets::new(&clock);
-        let parties = [Party::Namespace("shop".into()), Party::User("ada".into()), Party::Administrator("root".into())];
-        parties.map(|party| budgets.for_party(party))
+        let tenants =
+            [Tenant::Namespace("shop".into()), Tenant::User("ada".into()), Tenant::Administrator("root".into())];
+        tenants.map(|tenant| budgets.for_tenant(tenant))
     }
 
     #[test]
-    fn party_gets_four_slots_and_delays_neither_others_nor_small_bodies() {
-        let [shop, ada, root] = parties();
+    fn tenant_gets_four_slots_and_delays_neither_others_nor_small_bodies() {
+        let [shop, ada, root] = tenants();
         let large = vec![0; LARGE_BODY_SIZE];
         let mut slots: Vec<_> = (0..4).map(|_| acquire_slot(&large, &shop).now_or_never()).collect();
         assert!(slots.iter().all(Option::is_some));
@@ -157,8 +158,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_bodies_wait_for_the_memory_of_their_own_party_only() {
-        let [shop, ada, _] = parties();
+    async fn large_bodies_wait_for_the_memory_of_their_own_tenant_only() {
+        let [shop, ada, _] = tenants();
         let mut permits: Vec<_> = std::iter::from_fn(|| shop.grant(Resource::RequestBodies, MAX_TXN)).collect();
         assert!(permits.len() * MAX_TXN >= 32 << 20);
         assert!(reserve_memory(MAX_TXN, &shop).now_or_never().is_none());

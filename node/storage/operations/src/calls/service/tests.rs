@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const ACTOR: Party = Party::Node(NodeId(1));
-const OTHER: Party = Party::Node(NodeId(2));
+const ACTOR: Tenant = Tenant::Node(NodeId(1));
+const OTHER: Tenant = Tenant::Node(NodeId(2));
 
 fn put(snapshot: &mut Snapshot, kind: &Kind, name: &str, spec: &Value) {
     let metadata = json!({"name": name, "uid": format!("uid-{name}")});
@@ -54,14 +54,14 @@ fn node_gets_only_the_password_of_its_namespace() {
 #[test]
 fn only_the_actor_of_the_current_phase_may_begin_or_report() {
     let (snapshot, report) = (backup_in(Phase::Copying), Report::Waiting(Some("a lock".to_owned())));
-    for (party, id, phase) in [
+    for (tenant, id, phase) in [
         (OTHER, "op", Phase::Copying),
-        (Party::Leader, "op", Phase::Copying),
+        (Tenant::Leader, "op", Phase::Copying),
         (ACTOR, "op", Phase::Stopping),
         (ACTOR, "gone", Phase::Copying),
     ] {
-        assert_eq!(begin(&snapshot, party, id, phase), Err(CallError::Superseded));
-        assert_eq!(plan_report(&snapshot, party, id, phase, &report), Err(CallError::Superseded));
+        assert_eq!(begin(&snapshot, tenant, id, phase), Err(CallError::Superseded));
+        assert_eq!(plan_report(&snapshot, tenant, id, phase, &report), Err(CallError::Superseded));
     }
 }
 
@@ -82,7 +82,7 @@ fn operation_is_confirmed_only_to_its_nodes() {
     let snapshot = backup_in(Phase::Copying);
     assert_eq!(confirm(&snapshot, ACTOR, "op").unwrap().unwrap().repository, None);
     assert_eq!(confirm(&snapshot, OTHER, "op"), Ok(None));
-    assert!(matches!(confirm(&snapshot, Party::Node(NodeId(9)), "op"), Err(CallError::Unavailable(_))));
+    assert!(matches!(confirm(&snapshot, Tenant::Node(NodeId(9)), "op"), Err(CallError::Unavailable(_))));
 }
 
 #[test]

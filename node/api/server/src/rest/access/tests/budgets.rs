@@ -1,17 +1,17 @@
-//! The budgets of parties, through the real handlers.
+//! The budgets of tenants, through the real handlers.
 
 use super::*;
-use crate::{Party, Resource};
+use crate::{Resource, Tenant};
 
 #[tokio::test]
-async fn party_beyond_its_share_gets_429_also_when_it_impersonates() {
+async fn tenant_beyond_its_share_gets_429_also_when_it_impersonates() {
     let fixture = Fixture::new();
     let eve = fixture.add_user("eve", "edit", Some("shop")).await;
     let ada = TestClient::new(&fixture, Some(fixture.add_user("ada", "edit", Some("shop")).await));
     let as_account =
         TestClient::new(&fixture, Some(eve.clone())).header("impersonate-user", "system:serviceaccount:shop:web");
     let eve = TestClient::new(&fixture, Some(eve));
-    let budgets = fixture.api.access().budgets().for_party(Party::User("eve".into()));
+    let budgets = fixture.api.access().budgets().for_tenant(Tenant::User("eve".into()));
     let (list, watch) = ("/api/v1/namespaces/shop/pods", "/api/v1/namespaces/shop/pods?watch=true");
 
     let mut held: Vec<_> = std::iter::from_fn(|| budgets.grant(Resource::Watches, 1)).collect();

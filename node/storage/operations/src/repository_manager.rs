@@ -36,7 +36,7 @@ use super::{
 const MAX_CONCURRENT: usize = 4;
 
 /// The dependencies of the task.
-pub struct Keeper {
+pub struct RepositoryManager {
     /// The client from [`VolumeCalls::for_leader`].
     pub calls: VolumeCalls,
     /// The cluster's objects.
@@ -55,7 +55,7 @@ pub struct Keeper {
 
 /// What the steps of one term share.
 struct Shared {
-    keeper: Keeper,
+    manager: RepositoryManager,
     pass: Pass,
     /// Pruning can take long, and a check of all data even longer, so each has permits of its own.
     opening: Semaphore,
@@ -69,14 +69,14 @@ struct Running {
 }
 
 /// Starts the task that runs the leader's steps. Its end cancels them.
-pub fn spawn(name: &'static str, keeper: Keeper, runner: &Runner) {
-    runner.spawn_server(name, |pass| supervise(keeper, pass));
+pub fn spawn(name: &'static str, manager: RepositoryManager, runner: &Runner) {
+    runner.spawn_server(name, |pass| supervise(manager, pass));
 }
 
-async fn supervise(keeper: Keeper, pass: Pass) {
-    let mut snapshots = keeper.snapshots.clone();
+async fn supervise(manager: RepositoryManager, pass: Pass) {
+    let mut snapshots = manager.snapshots.clone();
     let [opening, pruning, checking] = std::array::from_fn(|_| Semaphore::new(MAX_CONCURRENT));
-    let shared = Arc::new(Shared { keeper, pass, opening, pruning, checking });
+    let shared = Arc::new(Shared { manager, pass, opening, pruning, checking });
     let tracker = TaskTracker::new();
     let mut running = BTreeMap::<String, Running>::new();
     let mut turns = BTreeMap::<Option<String>, Arc<Mutex<()>>>::new();
@@ -114,8 +114,8 @@ fn due_steps(snapshot: &Snapshot) -> BTreeMap<String, Operation> {
 }
 
 async fn drive(shared: Arc<Shared>, turn: Arc<Mutex<()>>, id: String, phase: Phase) {
-    let attempt = |assignment: Assignment, news| {
-        steps::run(LeaderStep { shared: &shared, turn: &turn, operation: assignment.operation, news })
+    let attempt = |assignment: Assignment, reports| {
+        steps::run(LeaderStep { shared: &shared, turn: &turn, operation: assignment.operation, reports })
     };
-    driver::drive(&shared.keeper.calls, &id, phase, attempt).await;
+    driver::drive(&shared.manager.calls, &id, phase, attempt).await;
 }

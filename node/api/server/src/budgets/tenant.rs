@@ -1,7 +1,7 @@
-//! Parties: the groups of identities between which budgets are shared.
+//! Tenants: the groups of identities between which budgets are shared.
 //!
-//! Invariant: a tenant cannot create a party. The service accounts and tokens of its namespace are
-//! one party, and impersonation does not change the party.
+//! Invariant: the editor of a namespace cannot create a tenant. Its service accounts and their tokens are
+//! one tenant, and impersonation does not change the tenant.
 
 use std::{fmt, sync::Arc};
 
@@ -12,7 +12,7 @@ use crate::backend::{Caller, User, UserInfo};
 
 /// The identities whose use of a budget counts together. Cheap to clone.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Party {
+pub enum Tenant {
     /// A member of `system:masters`.
     Administrator(Arc<str>),
     /// A node of this cluster.
@@ -21,26 +21,26 @@ pub enum Party {
     User(Arc<str>),
     /// All service accounts of a namespace.
     Namespace(Arc<str>),
-    /// The holders of a party's revoked credentials, who must not use the share of its valid ones.
-    Revoked(Arc<Party>),
+    /// The holders of a tenant's revoked credentials, who must not use the share of its valid ones.
+    Revoked(Arc<Tenant>),
 }
 
-impl Party {
-    /// Returns the party of an authenticated identity, which is not an impersonated one.
+impl Tenant {
+    /// Returns the tenant of an authenticated identity, which is not an impersonated one.
     #[must_use]
     pub fn from_identity(user: &UserInfo) -> Self {
         if user.is_administrator() {
             return Self::Administrator(user.username.as_str().into());
         }
-        let party = match parse_service_account_user(&user.username) {
+        let tenant = match parse_service_account_user(&user.username) {
             Some((namespace, _)) => Self::Namespace(namespace.into()),
             None => Self::User(user.username.as_str().into()),
         };
         // Authentication adds a group to every identity that it accepts.
-        if user.groups.is_empty() { Self::Revoked(Arc::new(party)) } else { party }
+        if user.groups.is_empty() { Self::Revoked(Arc::new(tenant)) } else { tenant }
     }
 
-    /// Returns the party that a caller's requests count for.
+    /// Returns the tenant that a caller's requests count for.
     #[must_use]
     pub fn from_caller(caller: &Caller) -> Self {
         match caller {
@@ -53,21 +53,21 @@ impl Party {
         Self::from_identity(user.impersonator.as_ref().unwrap_or(&user.info))
     }
 
-    /// Returns whether the party may use the reserves.
+    /// Returns whether the tenant may use the reserves.
     #[must_use]
     pub const fn is_privileged(&self) -> bool {
         matches!(self, Self::Administrator(_) | Self::Node(_))
     }
 }
 
-impl fmt::Display for Party {
+impl fmt::Display for Tenant {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Administrator(name) => write!(formatter, "administrator `{name}`"),
             Self::Node(id) => write!(formatter, "node {id}"),
             Self::User(name) => write!(formatter, "user `{name}`"),
             Self::Namespace(name) => write!(formatter, "namespace `{name}`"),
-            Self::Revoked(party) => write!(formatter, "a revoked credential of {party}"),
+            Self::Revoked(tenant) => write!(formatter, "a revoked credential of {tenant}"),
         }
     }
 }
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn service_accounts_of_a_namespace_are_one_party() {
+    fn service_accounts_of_a_namespace_are_one_tenant() {
         let revoked = UserInfo { groups: Vec::new(), ..identity("system:serviceaccount:shop:web") };
         for (user, expected, is_privileged) in [
             (identity("system:serviceaccount:shop:web"), "namespace `shop`", false),
@@ -91,8 +91,8 @@ mod tests {
             (UserInfo::administrator("root"), "administrator `root`", true),
             (revoked, "a revoked credential of namespace `shop`", false),
         ] {
-            let party = Party::from_identity(&user);
-            assert_eq!((party.to_string().as_str(), party.is_privileged()), (expected, is_privileged));
+            let tenant = Tenant::from_identity(&user);
+            assert_eq!((tenant.to_string().as_str(), tenant.is_privileged()), (expected, is_privileged));
         }
     }
 
@@ -100,6 +100,6 @@ mod tests {
     fn impersonator_counts_as_itself() {
         let mut user = User::new(UserInfo::administrator("root"), Credential::Anonymous, None);
         user.impersonator = Some(Arc::new(identity("ada")));
-        assert_eq!(Party::from_user(&user), Party::User("ada".into()));
+        assert_eq!(Tenant::from_user(&user), Tenant::User("ada".into()));
     }
 }

@@ -54,12 +54,12 @@ async fn run_for_site(step: &LeaderStep<'_>) -> Result<StepResult, StepError> {
     let opened = target.open_for_writing(None).await.map_err(|error| step.target_error(error))?;
     step.record(&opened.record, |_| {}).await?;
     let Opened { repository, .. } = &opened;
-    let keeper = &step.shared.keeper;
-    let on_progress = |progress: Progress| drop(step.news.send_replace(Some(Report::Progress(progress))));
+    let manager = &step.shared.manager;
+    let on_progress = |progress: Progress| drop(step.reports.send_replace(Some(Report::Progress(progress))));
     let site_step = SiteStep {
-        sources: &keeper.site,
-        objects: &*keeper.objects,
-        clock: &*keeper.clock,
+        sources: &manager.site,
+        objects: &*manager.objects,
+        clock: &*manager.clock,
         operation: &step.operation,
         repository,
         on_progress: &on_progress,

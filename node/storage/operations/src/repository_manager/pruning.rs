@@ -134,7 +134,7 @@ impl Deletion {
 async fn wait_for_repository(step: &LeaderStep<'_>) -> Result<(), StepError> {
     if is_in_use(&step.snapshot(), &step.operation) {
         step.waiting(Some("waiting for the other backups and restores in the repository, to delete from it"));
-        await_unused(step.shared.keeper.snapshots.clone(), &step.operation, MAX_PRUNING_WAIT).await?;
+        await_unused(step.shared.manager.snapshots.clone(), &step.operation, MAX_PRUNING_WAIT).await?;
         step.waiting(None);
     }
     Ok(())

@@ -15,7 +15,7 @@ use super::Shared;
 use crate::{
     backup::access,
     calls::Report,
-    step::{StepError, driver::News},
+    step::{StepError, driver::ReportSender},
     target::{Target, TargetError},
 };
 
@@ -25,7 +25,7 @@ pub(super) struct LeaderStep<'a> {
     /// Makes the steps that change the operation's repository take turns.
     pub turn: &'a Mutex<()>,
     pub operation: Operation,
-    pub news: News,
+    pub reports: ReportSender,
 }
 
 impl LeaderStep<'_> {
@@ -36,17 +36,17 @@ impl LeaderStep<'_> {
 
     /// Returns this node's snapshot, which may lack the latest writes.
     pub(super) fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.shared.keeper.snapshots.borrow())
+        Arc::clone(&self.shared.manager.snapshots.borrow())
     }
 
     pub(super) async fn latest_snapshot(&self) -> Result<Arc<Snapshot>, StepError> {
-        let read = self.shared.keeper.objects.snapshot(ReadConsistency::Linearizable).await;
+        let read = self.shared.manager.objects.snapshot(ReadConsistency::Linearizable).await;
         read.map_err(|error| StepError::Transient(error.because))
     }
 
     pub(super) async fn target(&self) -> Result<Target, StepError> {
         let snapshot = self.latest_snapshot().await?;
-        Target::read(&snapshot, &self.shared.keeper.data_dir).map_err(|error| self.target_error(error))
+        Target::read(&snapshot, &self.shared.manager.data_dir).map_err(|error| self.target_error(error))
     }
 
     /// Edits the stored record of the repository that `opened` describes, or stores `opened` if there is none.
@@ -67,10 +67,10 @@ impl LeaderStep<'_> {
         if stored.as_ref() == Some(&record) {
             return Ok(());
         }
-        let keeper = &self.shared.keeper;
+        let manager = &self.shared.manager;
         let txn =
             Record::write(&record, &snapshot, Txn::new()).map_err(|error| StepError::Failed(error.to_string()))?;
-        match keeper.objects.propose(keeper.random.request_id(), txn).await {
+        match manager.objects.propose(manager.random.request_id(), txn).await {
             Ok(Outcome::Applied(_)) => Ok(()),
             Ok(Outcome::Stale(_)) => Err(changed()),
             Err(error) => Err(StepError::Transient(error.because)),
@@ -79,7 +79,7 @@ impl LeaderStep<'_> {
 
     /// Shows what the step waits for, or with `None` that it continues.
     pub(super) fn waiting(&self, reason: Option<&str>) {
-        self.news.send_replace(Some(Report::Waiting(reason.map(str::to_owned))));
+        self.reports.send_replace(Some(Report::Waiting(reason.map(str::to_owned))));
     }
 
     pub(super) fn error(&self, error: &RepositoryError) -> StepError {
@@ -95,6 +95,6 @@ impl LeaderStep<'_> {
     }
 
     pub(super) fn now(&self) -> i64 {
-        self.shared.keeper.clock.wall().as_second()
+        self.shared.manager.clock.wall().as_second()
     }
 }

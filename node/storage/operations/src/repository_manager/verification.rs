@@ -51,7 +51,7 @@ pub(super) async fn check_share(step: &LeaderStep<'_>, target: &Target, opened: 
     let mut record = opened.record.clone();
     let is_due = share_bytes > 0 && record.verification.is_due(target.settings.configured, step.now());
     if operation.action.is_scheduled() && operation.snapshot.is_some() && is_due {
-        let mut snapshots = step.shared.keeper.snapshots.clone();
+        let mut snapshots = step.shared.manager.snapshots.clone();
         let awaited = async { snapshots.wait_for(|snapshot| is_awaited(snapshot, operation)).await.is_ok() };
         let checked = tokio::select! {
             checked = Box::pin(check_next_share(step, target, opened, share_bytes)) => Some(checked),
