@@ -25,12 +25,9 @@ pub struct Allocatable {
 /// Returns the amounts that a pod's limits and its downward API depend on.
 pub(crate) fn machine_capacity(info: &RuntimeInfo) -> MachineCapacity {
     let Allocatable { cpu, memory, storage } = Allocatable::from_info(info);
-    MachineCapacity {
-        memory: info.memory,
-        allocatable_cpu: cpu,
-        allocatable_memory: memory,
-        allocatable_storage: storage,
-    }
+    // The Node reports whole KiB.
+    let [allocatable_memory, allocatable_storage] = [memory, storage].map(|bytes| bytes / 1024 * 1024);
+    MachineCapacity { memory: info.memory, allocatable_cpu: cpu, allocatable_memory, allocatable_storage }
 }
 
 impl Allocatable {

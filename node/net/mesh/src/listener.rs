@@ -72,7 +72,7 @@ pub(crate) struct RelayedConnection {
     pub(crate) alpn: Alpn,
 }
 
-/// The remote tenant that opened a stream.
+/// The peer that opened a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// Subject of the caller's certificate, or `None` if it presented none.

@@ -143,7 +143,8 @@ fn resize(before: &PodSpec, after: &PodSpec, errors: &mut Vec<FieldError>) {
     let new_class = QosClass::from_pod_spec(after);
     if old_class != new_class {
         let message = format!("must not change the pod's QoS class from {} to {}", old_class.name(), new_class.name());
-        let problem = FieldError::invalid("resources", message);
+        let problem = FieldError::invalid("resources", message)
+            .with_standard_detail("Pod QOS Class may not change as a result of resizing");
         errors.push(problem.hint("a pod is Guaranteed if the requests of all its containers equal their limits"));
     }
 }
