@@ -4,13 +4,40 @@
 //! with reason `Deferred` until capacity is free.
 //!
 //! Invariant: a resize that increases no request is never deferred. Concurrent resizes are granted
-//! only as far as they fit together.
+//! only as far as they fit together, in the order of [`Precedence`].
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
-use quorate_objects::{kinds::NODES, pod::node_capacity::NodeCapacity, snapshot::Snapshot};
+use quorate_objects::{
+    kinds::NODES,
+    pod::{RESIZE_PENDING, node_capacity::NodeCapacity},
+    snapshot::Snapshot,
+};
 
 use crate::pod::BoundPod;
+
+/// The kubelet's order of competing resizes. The least value is granted first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Precedence<'a> {
+    priority: Reverse<i32>,
+    is_guaranteed: Reverse<bool>,
+    is_waiting: Reverse<bool>,
+    /// An RFC 3339 time in UTC, so the order of the texts is that of the times.
+    waiting_since: Option<&'a str>,
+}
+
+impl<'a> Precedence<'a> {
+    fn of(pod: &'a BoundPod) -> Self {
+        let mut conditions = pod.status["conditions"].as_array().into_iter().flatten();
+        let pending = conditions.find(|condition| condition["type"] == RESIZE_PENDING);
+        Self {
+            priority: Reverse(pod.spec.priority.unwrap_or(0)),
+            is_guaranteed: Reverse(pod.status["qosClass"] == "Guaranteed"),
+            is_waiting: Reverse(pending.is_some()),
+            waiting_since: pending.and_then(|condition| condition["lastTransitionTime"].as_str()),
+        }
+    }
+}
 
 /// Returns the pods whose resize is deferred, by UID, each with the reason.
 pub(crate) fn deferred_resizes<'a>(
@@ -23,12 +50,14 @@ pub(crate) fn deferred_resizes<'a>(
     }
     let pods = pods.filter(|pod| !pod.is_finished());
     let resizing = pods.clone().filter_map(|pod| Some((pod, &pod.pre_resize.as_ref()?.requests)));
+    let mut resizing: Vec<_> = resizing.collect();
+    resizing.sort_by_key(|(pod, _)| Precedence::of(pod));
     let Some(node) = snapshot.find(&NODES, None, node) else {
         return BTreeMap::new();
     };
     let mut capacity = NodeCapacity::from_node(&node.object);
     pods.for_each(|pod| capacity.allocate(pod.pre_resize.as_ref().map_or(&pod.requests, |before| &before.requests)));
-    let deferred = resizing.filter_map(|(pod, current)| {
+    let deferred = resizing.into_iter().filter_map(|(pod, current)| {
         let shortfall = capacity.resize(current, &pod.requests).err()?;
         Some((pod.reference.uid.clone(), shortfall.to_string()))
     });
@@ -86,6 +115,22 @@ mod tests {
         let pods = ["a", "b"].map(|name| pod(name, "2Gi", Some("1Gi")));
         let waits = deferred_resizes("n1", &node("3Gi"), pods.iter());
         assert_eq!(waits.into_keys().collect::<Vec<_>>(), ["uid-b"]);
+    }
+
+    #[test]
+    fn resizes_are_granted_by_priority_then_qos_class_then_waiting_time() {
+        let mut pods = ["new", "later", "earlier", "guaranteed", "urgent"].map(|name| pod(name, "2Gi", Some("1Gi")));
+        let pending = |since: &str| json!([{"type": RESIZE_PENDING, "status": "True", "lastTransitionTime": since}]);
+        pods[1].status["conditions"] = pending("2026-01-01T00:00:02Z");
+        pods[2].status["conditions"] = pending("2026-01-01T00:00:01Z");
+        pods[3].status["qosClass"] = json!("Guaranteed");
+        pods[4].spec.priority = Some(1000);
+        for granted in 1..pods.len() {
+            let waits = deferred_resizes("n1", &node(&format!("{}Gi", pods.len() + granted)), pods.iter());
+            let last = &pods[..pods.len() - granted];
+            assert_eq!(waits.len(), last.len());
+            assert!(last.iter().all(|pod| waits.contains_key(&pod.reference.uid)), "{granted} fit: {waits:?}");
+        }
     }
 
     #[test]
