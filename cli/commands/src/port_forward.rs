@@ -174,7 +174,9 @@ async fn wait_for_pod_exit(watcher: &mut ObjectWatcher, pod: &Object) -> ApiErro
                 Ok(now) => now,
                 Err(error) => return error,
             };
-            if *kind == EventKind::Deleted || now.uid() != pod.uid() {
+            // A deleted pod gets a final phase just before it disappears.
+            let has_ended_by_deletion = now.is_terminating() && now.as_pod().is_finished();
+            if *kind == EventKind::Deleted || has_ended_by_deletion || now.uid() != pod.uid() {
                 return lost("the pod was deleted");
             }
             if let Some(phase @ ("Succeeded" | "Failed")) = now.as_pod().status().phase() {
