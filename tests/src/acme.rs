@@ -35,7 +35,7 @@ pub const EXTERNAL_HMAC_KEY: &str = "cXVvcmF0ZS10ZXN0LWVhYi1rZXktMDEyMzQ1Njc4OTA
 /// Pebble and Knot.
 ///
 /// Apply [`Self::manifests`] before any Ingress, so that the default ACME server is never contacted.
-/// In the zone, `_acme-challenge.delegated` is a CNAME for `challenges`.
+/// In the zone, `_acme-challenge.a.delegated` is a CNAME for `challenges`.
 pub struct AcmeServers {
     // Declared first, so that the servers are killed before their directory is removed.
     pebble: Option<Process>,
@@ -189,7 +189,7 @@ impl AcmeServers {
 
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 fn start_knot(directory: &Path, address: SocketAddr, zone: &str) -> Process {
-    let records = "@ 60 SOA ns admin 1 60 60 600 1\n@ 60 NS ns\n_acme-challenge.delegated 60 CNAME challenges\n";
+    let records = "@ 60 SOA ns admin 1 60 60 600 1\n@ 60 NS ns\n_acme-challenge.a.delegated 60 CNAME challenges\n";
     fs::write(directory.join("zone"), format!("{records}ns 60 A 127.0.0.1\n")).unwrap();
     let path = directory.display();
     let listen = format!("{}@{}", address.ip(), address.port());
