@@ -195,7 +195,7 @@ async fn check_runtime(settings: &RuntimeSettings, data: &Path, tries_container:
             findings.push(checks::cgroups(requirements::machine_cgroups(&[])));
         }
         RuntimeKind::Native => {
-            findings.extend(requirements::inspect(settings, data).into_iter().map(native::requirement))
+            findings.extend(requirements::inspect(settings, data).into_iter().map(native::requirement));
         }
     }
     // The probes need what the requirements do, and would only repeat a failure.
