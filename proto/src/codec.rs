@@ -1,6 +1,6 @@
 //! The wire codec: frames and envelopes.
 //!
-//! This is the only file that uses bincode, so the encoding can be replaced in one place. A frame
+//! Only this file calls bincode, but its bytes are stored, so a replacement needs a migration. A frame
 //! is `u32 length (big endian) | version byte | bincode`, where the length covers the version byte
 //! and the body. An envelope, used for stored values, omits the length. Types may only be extended
 //! by appending enum variants. Golden encodings are in `tests/golden`.
