@@ -15,23 +15,23 @@ pub const SERVICE_LABEL: &str = "quorate.dev/compose-service";
 /// The label on a pod of `quorate compose run`. Its value is the service's name as a DNS label.
 pub const ONE_OFF_LABEL: &str = "quorate.dev/compose-one-off";
 
-/// On a claim, the kind of the source of a fill that has begun. It also marks the pods that copy.
-pub const FILL_SOURCE: &str = "quorate.dev/compose-fill";
+/// On a claim, the kind of the source of a population that has begun. It also marks the pods that copy.
+pub const POPULATION_SOURCE: &str = "quorate.dev/compose-fill";
 
 /// The port of a Service that has no other, because a cluster IP needs one. It is that of Discard (RFC 863).
 pub const PLACEHOLDER_PORT: u16 = 9;
 
-/// Marks a claim that needs no further fill. Release 0.2 reads and writes it too.
+/// Marks a claim that needs no further population. Release 0.2 reads and writes it too.
 pub const POPULATED: &str = "quorate.dev/compose-populated";
 
-/// The value of [`FILL_SOURCE`] on a claim that `quorate volume import` has written to.
+/// The value of [`POPULATION_SOURCE`] on a claim that `quorate volume import` has written to.
 pub const VOLUME_IMPORT: &str = "volume-import";
 
 /// The image of a pod that copies files and runs no program. A node resolves it to its sandbox
 /// image, so no registry is needed. The domain `invalid` is reserved.
 pub const COPY_IMAGE: &str = "quorate.invalid/copy:0";
 
-/// The command of the containers through which volumes are filled and exported. No image has it, so they
+/// The command of the containers through which volumes are populated and exported. No image has it, so they
 /// never run. Only in such a container does a node copy files as root.
 pub const COPY_PROGRAM: &str = "/.quorate-volumes/no-program-is-needed";
 
@@ -52,7 +52,7 @@ pub const PIN_ROLE: &str = "pin";
 
 /// The claim that every service with data lists, so that all data of a project is on one node, and is backed up and
 /// moved together. If `up` has run on that node, the claim holds the project's files in place.
-pub const HOME_CLAIM: &str = "compose-home";
+pub const PROJECT_CLAIM: &str = "compose-home";
 
 /// The storage request of a claim whose size the file does not give.
 pub const DEFAULT_SIZE: &str = "1Gi";
@@ -84,10 +84,10 @@ pub fn name_hash(name: &str) -> u32 {
     name.bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Returns whether a claim is the [`HOME_CLAIM`] of a project.
+/// Returns whether a claim is the [`PROJECT_CLAIM`] of a project.
 #[must_use]
-pub fn is_home_claim(claim: &Object) -> bool {
-    claim.name() == HOME_CLAIM && claim.label(PROJECT_LABEL).is_some()
+pub fn is_project_claim(claim: &Object) -> bool {
+    claim.name() == PROJECT_CLAIM && claim.label(PROJECT_LABEL).is_some()
 }
 
 /// Returns whether a claim is the [`PIN_CLAIM`] of a project. Release 0.2 wrote no role.
@@ -100,7 +100,7 @@ pub fn is_pin_claim(claim: &Object) -> bool {
 /// Returns whether a pod is that of an export: it runs no program, and mounts its volumes read-only.
 #[must_use]
 pub fn is_export_pod(pod: &Object) -> bool {
-    pod.annotation(FILL_SOURCE).is_some()
+    pod.annotation(POPULATION_SOURCE).is_some()
         && pod.as_pod().spec().all_containers().all(|container| {
             let has_no_program = matches!(container.command(), [program] if program == COPY_PROGRAM);
             has_no_program && container.volume_mounts().all(|mount| mount.read_only())
@@ -110,5 +110,5 @@ pub fn is_export_pod(pod: &Object) -> bool {
 /// Returns whether an import into a claim is running or was interrupted, so that its data is incomplete.
 #[must_use]
 pub fn is_import_unfinished(claim: &Object) -> bool {
-    claim.annotation(FILL_SOURCE) == Some(VOLUME_IMPORT) && claim.annotation(POPULATED).is_none()
+    claim.annotation(POPULATION_SOURCE) == Some(VOLUME_IMPORT) && claim.annotation(POPULATED).is_none()
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    compose::{self, FILL_SOURCE},
+    compose::{self, POPULATION_SOURCE},
     diagnosis::{Finding, Inspector},
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
@@ -169,7 +169,7 @@ fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     if !compose::is_import_unfinished(claim) {
         return None;
     }
-    if inspector.snapshot.pods_using_claim(claim).any(|pod| pod.object.annotation(FILL_SOURCE).is_some()) {
+    if inspector.snapshot.pods_using_claim(claim).any(|pod| pod.object.annotation(POPULATION_SOURCE).is_some()) {
         return None; // The import is running.
     }
     let finding = Finding::warning("ImportInterrupted", "an import was interrupted, so its data is incomplete");

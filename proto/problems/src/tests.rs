@@ -1,7 +1,7 @@
 //! Tests of the problems that states of a cluster yield.
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, ONE_OFF_LABEL, PLACEHOLDER_PORT, PROJECT_LABEL, SERVICE_LABEL},
+    compose::{ONE_OFF_LABEL, PLACEHOLDER_PORT, POPULATION_SOURCE, PROJECT_LABEL, SERVICE_LABEL},
     kinds::Kind,
     object::Object,
     snapshot::Snapshot,
@@ -415,7 +415,7 @@ fn working_compose_project_has_no_problem() {
     assert_eq!(summary(std::slice::from_ref(&failed)), "Warning Pod PodFailed");
     let one_off = with(failed, &json!({"metadata": {"labels": {ONE_OFF_LABEL: "web"}}}));
     let copy = pod("a", false, 90, &waiting("ErrImageNeverPull"));
-    let copy = with(copy, &json!({"metadata": {"annotations": {FILL_SOURCE: "pod"}}}));
+    let copy = with(copy, &json!({"metadata": {"annotations": {POPULATION_SOURCE: "pod"}}}));
     let host_gateway = object("service", "host", &json!({"spec": {"type": "ExternalName", "externalName": "n1"}}));
     for (case, mut objects) in [
         ("no workload", Vec::new()),

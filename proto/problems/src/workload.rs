@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, ONE_OFF_LABEL},
+    compose::{ONE_OFF_LABEL, POPULATION_SOURCE},
     diagnosis::{Finding, Inspector, explain_command},
     kinds::{
         CRONJOBS, DAEMONSETS, DEPLOYMENTS, HORIZONTALPODAUTOSCALERS, JOBS, Kind, PODS, REPLICASETS,
@@ -124,8 +124,8 @@ fn matters_to(pod: &Object, owner: &Object) -> bool {
     if owner.is_terminating() {
         return false;
     }
-    // `quorate compose` reports the outcome of its own pods, and a pod that fills a volume fails on purpose.
-    if !pod.has_controller() && (pod.label(ONE_OFF_LABEL).is_some() || pod.annotation(FILL_SOURCE).is_some()) {
+    // `quorate compose` reports the outcome of its own pods, and a pod that populates a volume fails on purpose.
+    if !pod.has_controller() && (pod.label(ONE_OFF_LABEL).is_some() || pod.annotation(POPULATION_SOURCE).is_some()) {
         return false;
     }
     if pod.as_pod().is_finished() {

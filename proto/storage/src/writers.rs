@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_objects::{
     accessors::PodSpec,
-    compose::{HOME_CLAIM, ONE_OFF_LABEL, PROJECT_LABEL},
+    compose::{ONE_OFF_LABEL, PROJECT_CLAIM, PROJECT_LABEL},
     host_paths::{WrittenPath, written_paths},
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, PERSISTENTVOLUMECLAIMS},
     object::Object,
@@ -135,14 +135,14 @@ pub struct ProjectWriter {
 /// Returns the writers of all Compose projects.
 #[must_use]
 pub fn of_projects(snapshot: &Snapshot) -> Vec<ProjectWriter> {
-    let home_node = |namespace: &str| {
-        let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), HOME_CLAIM)?;
+    let project_node = |namespace: &str| {
+        let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), PROJECT_CLAIM)?;
         persistent_volume::node_name(&snapshot.named_volume(&claim.object)?.object).map(str::to_owned)
     };
     let workloads = [&DEPLOYMENTS, &DAEMONSETS, &JOBS].into_iter().flat_map(|kind| snapshot.list(kind));
     let of_projects = workloads.filter(|stored| stored.object.label(PROJECT_LABEL).is_some());
     let writers = of_projects.flat_map(|stored| Writer::all_in(&stored.object, |_| None));
-    writers.map(|writer| ProjectWriter { node: home_node(&writer.namespace), writer }).collect()
+    writers.map(|writer| ProjectWriter { node: project_node(&writer.namespace), writer }).collect()
 }
 
 #[cfg(test)]

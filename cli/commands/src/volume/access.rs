@@ -7,7 +7,7 @@ use quorate_args::volume::TransferArgs;
 use quorate_client::{error::CliError, session::Session, terminal};
 use quorate_compose::dns_label;
 use quorate_objects::{
-    compose::{COPY_IMAGE, FILL_SOURCE},
+    compose::{COPY_IMAGE, POPULATION_SOURCE},
     json_list::items,
     kinds::{DEPLOYMENTS, PODS},
     object::Object,
@@ -96,7 +96,7 @@ pub(super) async fn with_files(
     let name = dns_label(&format!("{}-volume-{suffix}", claim.name()));
     // An interrupted command may have left its pod behind.
     let existing = Box::pin(session.find(&PODS, &name)).await?;
-    let mut leftover = existing.filter(|pod| pod.annotation(FILL_SOURCE).is_some());
+    let mut leftover = existing.filter(|pod| pod.annotation(POPULATION_SOURCE).is_some());
     // That pod may be all that keeps a deleted claim and its data.
     let reused = leftover.take_if(|pod| claim.is_terminating() && pod.as_pod().is_active());
     if let Some(leftover) = leftover {

@@ -6,7 +6,7 @@ use quorate_client::{
 };
 use quorate_compose::dns_label;
 use quorate_objects::{
-    compose::FILL_SOURCE,
+    compose::POPULATION_SOURCE,
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
 };
@@ -49,7 +49,7 @@ pub(super) async fn get(session: &Session<'_>, name: &str) -> Result<Object, Api
 pub(super) async fn users(session: &Session<'_>, claim: &Object) -> Result<Vec<Object>, ApiError> {
     let mut pods = session.list(&PODS, &Filter::default()).await?;
     pods.retain(|pod| pod.as_pod().uses_claim(claim) && !pod.as_pod().is_finished());
-    pods.retain(|pod| pod.annotation(FILL_SOURCE).is_none());
+    pods.retain(|pod| pod.annotation(POPULATION_SOURCE).is_none());
     Ok(pods)
 }
 

@@ -19,7 +19,7 @@ use quorate_client::{
     terminal::blocking_io::{ChannelWriter, chunk_channel},
 };
 use quorate_objects::{
-    compose::{FILL_SOURCE, POPULATED, VOLUME_IMPORT, is_import_unfinished},
+    compose::{POPULATED, POPULATION_SOURCE, VOLUME_IMPORT, is_import_unfinished},
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
 };
@@ -130,7 +130,7 @@ async fn mark(session: &Session<'_>, claim: &Object, is_complete: bool, what: &s
             return Err(ApiError::new(Reason::Conflict, what, "another command has replaced the claim"));
         }
         let mut marked = stored.clone();
-        marked.set(&["metadata", "annotations", FILL_SOURCE], VOLUME_IMPORT);
+        marked.set(&["metadata", "annotations", POPULATION_SOURCE], VOLUME_IMPORT);
         if is_complete {
             marked.set(&["metadata", "annotations", POPULATED], "true");
         } else {

@@ -13,7 +13,7 @@ use quorate_client::{
     volumes,
 };
 use quorate_objects::{
-    compose::{HOME_CLAIM, is_import_unfinished},
+    compose::{PROJECT_CLAIM, is_import_unfinished},
     kinds::PERSISTENTVOLUMECLAIMS,
 };
 use quorate_proto::{
@@ -89,14 +89,14 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
 }
 
 fn volume_row(summary: &VolumeSummary, now: Timestamp) -> Vec<String> {
-    let is_empty_home = summary.claim == HOME_CLAIM && summary.host_path.is_none();
+    let is_empty_project_claim = summary.claim == PROJECT_CLAIM && summary.host_path.is_none();
     let used = match (summary.used_bytes, &summary.volume) {
         (Some(bytes), _) => format::size(bytes),
-        (None, Some(_)) if !is_empty_home => "<unknown>".to_owned(),
+        (None, Some(_)) if !is_empty_project_claim => "<unknown>".to_owned(),
         (None, _) => NONE.to_owned(),
     };
     // The request of these is nominal.
-    let has_request = summary.host_path.is_none() && !is_empty_home;
+    let has_request = summary.host_path.is_none() && !is_empty_project_claim;
     vec![
         summary.namespace.clone(),
         summary.claim.clone(),

@@ -14,7 +14,7 @@ use quorate_client::{
     volumes,
 };
 use quorate_objects::{
-    compose::{HOME_CLAIM, PIN_CLAIM, PROJECT_LABEL, is_pin_claim},
+    compose::{PIN_CLAIM, PROJECT_CLAIM, PROJECT_LABEL, is_pin_claim},
     kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
     pod::container_options::{PodDefinition, PodOptions},
@@ -72,9 +72,9 @@ impl Project {
         self.volumes.iter().find(|volume| volume.claim == claim)
     }
 
-    /// Returns the volume that has the project's directory: the home, or that of a service which mounts `.`.
+    /// Returns the volume that has the project's directory: the project claim, or that of a service which mounts `.`.
     fn directory_volume(&self) -> Option<&VolumeSummary> {
-        [HOME_CLAIM, "bind"].into_iter().filter_map(|claim| self.volume(claim)).find(|it| it.host_path.is_some())
+        [PROJECT_CLAIM, "bind"].into_iter().filter_map(|claim| self.volume(claim)).find(|it| it.host_path.is_some())
     }
 
     /// Names the paths of the project's volumes in place among these claims.

@@ -1,4 +1,4 @@
-//! The tar archives that fill a volume. Each has one top-level directory, `root`, which stands for it.
+//! The tar archives that populate a volume. Each has one top-level directory, `root`, which stands for it.
 //!
 //! Invariant: entries keep their numeric owners, modes, modification times and links, and an
 //! archive that was written without an error has every file in full.
@@ -81,7 +81,7 @@ pub(crate) fn first_metadata(from: impl Read) -> io::Result<Metadata> {
 }
 
 /// Copies an archive of `DIRECTORY/.` to one of `root`, without the `excluded` paths. The copy has only
-/// what the engine can extract, so the holes of a sparse file are filled. The root of an export is `.`.
+/// what the engine can extract, so the holes of a sparse file are written out. The root of an export is `.`.
 pub(crate) fn rename_root(
     from: impl Read,
     root: &str,

@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate_client::{error::CliError, output::progress::Progress, session::Session};
 use quorate_compose::dns_label;
 use quorate_objects::{
-    compose::{COPY_PROGRAM, FILL_SOURCE},
+    compose::{COPY_PROGRAM, POPULATION_SOURCE},
     json_list::items,
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
@@ -81,7 +81,7 @@ impl CopyPod {
         let manifest = json!({
             "apiVersion": "v1",
             "kind": "Pod",
-            "metadata": {"name": name, "namespace": namespace, "annotations": {FILL_SOURCE: "pod"}},
+            "metadata": {"name": name, "namespace": namespace, "annotations": {POPULATION_SOURCE: "pod"}},
             "spec": pod_spec(model.spec, model.container, &claims, model.is_running),
         });
         let subject = Vec::from_iter(claims).join(", ");
@@ -169,7 +169,7 @@ fn mount_path(claim: &str) -> String {
     format!("{MOUNT_PREFIX}{name}")
 }
 
-fn pod_spec(template: &Value, container: &str, filled: &BTreeSet<&str>, is_running: bool) -> Value {
+fn pod_spec(template: &Value, container: &str, populated: &BTreeSet<&str>, is_running: bool) -> Value {
     // The pod lists all claims of the service, so that they are bound to one node.
     let claims: BTreeSet<&str> = items(&template["volumes"])
         .iter()
@@ -180,7 +180,7 @@ fn pod_spec(template: &Value, container: &str, filled: &BTreeSet<&str>, is_runni
     for (index, claim) in claims.into_iter().enumerate() {
         let name = format!("claim-{index}");
         volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": claim}}));
-        if filled.contains(claim) {
+        if populated.contains(claim) {
             mounts.push(json!({"name": name, "mountPath": mount_path(claim)}));
         }
     }
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pod_is_placed_like_the_service_and_mounts_only_the_filled_claims() {
+    fn pod_is_placed_like_the_service_and_mounts_only_the_populated_claims() {
         let claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
         let resources = json!({"requests": {"memory": "1Gi"}});
         let template = json!({

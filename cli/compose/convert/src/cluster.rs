@@ -8,7 +8,7 @@ use std::{
     fmt,
 };
 
-pub use quorate_objects::compose::{HOME_CLAIM, PIN_CLAIM, RECORD_LABEL, ROLE_ANNOTATION};
+pub use quorate_objects::compose::{PIN_CLAIM, PROJECT_CLAIM, RECORD_LABEL, ROLE_ANNOTATION};
 use quorate_storage::in_place::InPlace;
 use serde::{Deserialize, Serialize};
 
@@ -112,8 +112,8 @@ pub enum ClaimRole {
     Directory,
     /// [`PIN_CLAIM`].
     Pin,
-    /// [`HOME_CLAIM`].
-    Home,
+    /// [`PROJECT_CLAIM`].
+    Project,
     /// A named volume that the file no longer defines, or now marks as external.
     Retained,
 }
@@ -128,7 +128,7 @@ impl ClaimRole {
             ("named", _) => Self::Named,
             ("directory", _) => Self::Directory,
             ("pin", _) => Self::Pin,
-            ("home", _) => Self::Home,
+            ("home", _) => Self::Project,
             _ => Self::Retained,
         }
     }
@@ -141,7 +141,7 @@ impl fmt::Display for ClaimRole {
             Self::Anonymous { service, path } => write!(formatter, "anonymous:{service}:{path}"),
             Self::Directory => formatter.write_str("directory"),
             Self::Pin => formatter.write_str("pin"),
-            Self::Home => formatter.write_str("home"),
+            Self::Project => formatter.write_str("home"),
             Self::Retained => formatter.write_str("retained"),
         }
     }
@@ -151,7 +151,7 @@ impl fmt::Display for ClaimRole {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MountRecord {
-    /// The relative paths, which start with `.` for the project's directory or `~` for the home.
+    /// The relative paths, which start with `.` for the project's directory or `~` for the home directory.
     pub(crate) directories: BTreeMap<String, Directory>,
     /// The nodes on which each absolute path has been mounted. Constraints can select several.
     pub(crate) host_paths: BTreeMap<String, BTreeSet<Pin>>,

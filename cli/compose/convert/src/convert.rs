@@ -17,7 +17,6 @@ mod external;
 mod file_mount;
 mod graph;
 mod health_check;
-mod home;
 mod host_gateway;
 mod host_path;
 mod images;
@@ -34,6 +33,7 @@ mod pinning;
 mod placement;
 mod pod;
 mod ports;
+mod project_claim;
 mod proxy;
 pub(crate) mod render;
 mod secret_variables;
@@ -78,7 +78,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     // The new binding shortens the context's lifetime to that of the groups, which plans borrow.
     let mut context = context;
     let mut definitions = context.recorder.read_paths();
-    definitions.extend(home::env_files(context.root));
+    definitions.extend(project_claim::env_files(context.root));
     if options.env_files.is_empty() {
         // A project without one can get it in an edit.
         definitions.insert(context.directory.join(".env"));

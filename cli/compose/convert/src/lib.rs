@@ -29,7 +29,7 @@ mod units;
 mod yaml;
 
 pub use cluster::{
-    ClaimRole, Cluster, DeployedService, ExistingClaim, HOME_CLAIM, MountRecord, PIN_CLAIM, RECORD_LABEL,
+    ClaimRole, Cluster, DeployedService, ExistingClaim, MountRecord, PIN_CLAIM, PROJECT_CLAIM, RECORD_LABEL,
     ROLE_ANNOTATION,
 };
 pub use convert::{

@@ -44,7 +44,7 @@ mod takeover;
 pub mod unattended;
 mod up;
 mod views;
-mod volume_fill;
+mod volume_population;
 mod write;
 
 pub use self::dispatch::{run, run_offline, run_without_files};

@@ -15,7 +15,8 @@ use quorate_commands::compose_state::{
     record,
 };
 use quorate_compose::{
-    ClaimOrigin, ClaimRole, Cluster, HOME_CLAIM, PIN_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service, dns_label,
+    ClaimOrigin, ClaimRole, Cluster, PIN_CLAIM, PROJECT_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service,
+    dns_label,
 };
 use quorate_objects::kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS};
 use quorate_proto::{
@@ -39,7 +40,7 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<()
         match session.get(&NODES, node, ReadConsistency::Linearizable).await {
             Err(error) if error.reason == Reason::NotFound => {
                 let because = format!("its data is in {path} on node {node}, which is not in the cluster");
-                let hint = if project.storage.placements.is_empty() && lists_home(service) {
+                let hint = if project.storage.placements.is_empty() && lists_project_claim(service) {
                     "run `quorate compose restore`, which brings the project back on another node".to_owned()
                 } else {
                     format!(
@@ -59,8 +60,8 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<()
     CliError::if_any(errors)
 }
 
-fn lists_home(service: &Service) -> bool {
-    listed_claims(service).any(|claim| claim == HOME_CLAIM)
+fn lists_project_claim(service: &Service) -> bool {
+    listed_claims(service).any(|claim| claim == PROJECT_CLAIM)
 }
 
 /// Returns the claims in a service's template, also those that no container mounts.
@@ -179,7 +180,7 @@ pub(crate) async fn print_summary(
 fn unmounted_claims<'a>(project: &Project, cluster: &'a Cluster) -> Vec<&'a str> {
     let in_file = project.volumes.iter().filter_map(|volume| volume.object["metadata"]["name"].as_str());
     let in_cluster = cluster.services.values().flat_map(|service| &service.claims).map(String::as_str);
-    let mounted: BTreeSet<&str> = in_file.chain(in_cluster).chain([PIN_CLAIM, HOME_CLAIM]).collect();
+    let mounted: BTreeSet<&str> = in_file.chain(in_cluster).chain([PIN_CLAIM, PROJECT_CLAIM]).collect();
     let own = cluster.claims.iter().filter(|(_, claim)| claim.is_own).map(|(name, _)| name.as_str());
     own.filter(|name| !mounted.contains(name)).collect()
 }

@@ -23,7 +23,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use crate::{prepare::selected, volume_fill::docker};
+use crate::{prepare::selected, volume_population::docker};
 
 /// Timeout for listing the containers of an engine that the user has not asked to use.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -50,7 +50,7 @@ use crate::{
     namesakes, port_ranges, prepare, ps,
     readiness::{self, Phase},
     shared_data, site, storage, takeover,
-    volume_fill::{self, FillSettings},
+    volume_population::{self, PopulationSettings},
     write,
 };
 
@@ -269,13 +269,13 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
         if is_deployment {
             // Obsolete workloads go first, because they may hold ports and volumes that new ones need. The
-            // predecessors of a service stay until the fill has saved the data in their containers.
+            // predecessors of a service stay until the population has saved the data in their containers.
             let mut spared = spared.clone();
             spared.extend(updated.iter().copied().flat_map(prepare::container_names));
             write::prune(session, &project, WORKLOAD_KINDS, &spared).await?;
         }
-        // The other objects follow the fill, because a changed ConfigMap can replace the pods of `quorate apply`.
-        Box::pin(fill_volumes(session, &project, &updated, &options, settings)).await?;
+        // The other objects follow the population, because a changed ConfigMap can replace the pods of `quorate apply`.
+        Box::pin(populate_volumes(session, &project, &updated, &options, settings)).await?;
         if settings.no_start {
             return Box::pin(create_stopped(session, &rollout, &options)).await;
         }
@@ -402,9 +402,9 @@ pub(crate) async fn orphans(
     Ok(orphans)
 }
 
-/// Creates and fills the volumes. Only the named services lose their anonymous volumes to a renewal,
+/// Creates and populates the volumes. Only the named services lose their anonymous volumes to a renewal,
 /// so that `up -V web` keeps the database that `web` depends on.
-async fn fill_volumes(
+async fn populate_volumes(
     session: &mut Session<'_>,
     project: &Project,
     services: &[&Service],
@@ -422,14 +422,14 @@ async fn fill_volumes(
         if services.is_empty() {
             continue;
         }
-        let fill = FillSettings {
+        let population = PopulationSettings {
             import_volumes: settings.import_volumes,
             renew_anon_volumes,
             one_off: settings.one_off.clone(),
             ignores_this_machine: options.recorded_files.is_some(),
         };
         let deadline = Instant::now() + settings.wait_timeout;
-        Box::pin(volume_fill::run(session, project, &services, &fill, deadline)).await?;
+        Box::pin(volume_population::run(session, project, &services, &population, deadline)).await?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, HOME_CLAIM, is_home_claim, is_import_unfinished},
+    compose::{POPULATION_SOURCE, PROJECT_CLAIM, is_import_unfinished, is_project_claim},
     k8s::api::core::v1 as core,
     kinds::{CSINODES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
@@ -69,7 +69,7 @@ pub(crate) fn is_replicated(volume: &Object) -> bool {
 /// container mounts it.
 pub(crate) fn stands_for_host_paths(snapshot: &Snapshot, bound: &BoundPod, volume: &core::Volume) -> bool {
     find_claim(snapshot, bound, volume)
-        .is_some_and(|claim| is_home_claim(claim) || claim.annotation(HOST_PATH).is_some())
+        .is_some_and(|claim| is_project_claim(claim) || claim.annotation(HOST_PATH).is_some())
 }
 
 /// Returns the source of the volume that is bound to the claim `name` of `pod_volume`.
@@ -92,7 +92,7 @@ pub(crate) fn resolve_claim(
     if let Some(reason) = held_reason(claim) {
         return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason: reason.to_owned() });
     }
-    let is_copy_pod = bound.metadata.annotations.as_ref().is_some_and(|keys| keys.contains_key(FILL_SOURCE));
+    let is_copy_pod = bound.metadata.annotations.as_ref().is_some_and(|keys| keys.contains_key(POPULATION_SOURCE));
     if is_import_unfinished(claim) && !is_copy_pod {
         let reason = "an import is running or was interrupted; run `quorate volume import` again".to_owned();
         return Err(VolumeError::ClaimHeld { claim: name.to_owned(), reason });
@@ -233,12 +233,12 @@ impl TerminatingPod {
     }
 }
 
-/// Returns the claims through which a pod can share data. The unmounted home claim of a project only keeps it on its node.
+/// Returns the claims through which a pod can share data. The unmounted project claim only keeps a project on its node.
 fn claims(bound: &BoundPod) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for volume in bound.spec.volumes.iter().flatten() {
         let Some(claim) = &volume.persistent_volume_claim else { continue };
-        if claim.claim_name != HOME_CLAIM || bound.uses_volume(&volume.name) {
+        if claim.claim_name != PROJECT_CLAIM || bound.uses_volume(&volume.name) {
             names.insert(claim.claim_name.clone());
         }
     }

@@ -64,8 +64,8 @@ pub(super) fn check_claim(snapshot: &Snapshot, before: Option<&Object>, after: &
         return Err(PlaceError::NotLocal);
     }
     let was_in_place = before.is_some_and(|claim| claim.annotation(HOST_PATH).is_some());
-    // No container mounts a home claim, so its volume is empty.
-    if after.as_claim().bound_volume().is_some() && !was_in_place && !compose::is_home_claim(after) {
+    // No container mounts a project claim, so its volume is empty.
+    if after.as_claim().bound_volume().is_some() && !was_in_place && !compose::is_project_claim(after) {
         return Err(PlaceError::HidesData);
     }
     // The scheduler does not keep the claim's pods away from an older worker.
@@ -128,7 +128,7 @@ mod tests {
         let annotated = |key: &str, value: &str| claim(&json!({"metadata": {"annotations": {key: value}}}));
         let bound = claim(&json!({"spec": {"volumeName": "pv"}}));
         let mut home = bound.clone();
-        home.merge(&json!({"metadata": {"name": compose::HOME_CLAIM, "labels": {compose::PROJECT_LABEL: "shop"}}}));
+        home.merge(&json!({"metadata": {"name": compose::PROJECT_CLAIM, "labels": {compose::PROJECT_LABEL: "shop"}}}));
         let mut ordinary = bound.clone();
         ordinary.unset(&["metadata", "annotations", HOST_PATH]);
 

@@ -232,7 +232,7 @@ fn volume_above_its_request_is_listed() {
 
 #[test]
 fn interrupted_import_is_listed() {
-    let mut annotations = json!({FILL_SOURCE: quorate_objects::compose::VOLUME_IMPORT});
+    let mut annotations = json!({POPULATION_SOURCE: quorate_objects::compose::VOLUME_IMPORT});
     assert_eq!(reasons(&cluster(&claim(&annotations), 0)), ["ImportInterrupted"]);
     annotations[quorate_objects::compose::POPULATED] = json!("true");
     assert!(reasons(&cluster(&claim(&annotations), 0)).is_empty());

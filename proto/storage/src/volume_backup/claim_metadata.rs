@@ -1,7 +1,7 @@
 //! The labels, annotations and class of a claim that its backups record.
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, RESTORED_FROM},
+    compose::{POPULATION_SOURCE, RESTORED_FROM},
     object::Object,
 };
 use quorate_proto::rpc::volume::ClaimMetadata;
@@ -24,7 +24,7 @@ const MAX_BYTES: usize = 8 << 10;
 /// The annotations that describe one claim's volume or history, and would be false on another claim.
 const STATE: [&str; 9] = [
     FAILURE,
-    FILL_SOURCE,
+    POPULATION_SOURCE,
     HOLD,
     LAST_BACKUP,
     LOCK,

@@ -46,8 +46,8 @@ pub fn unprotected(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Unprotec
     let mut found = never_backed_up(snapshot, namespace);
     for claim in list(snapshot, &PERSISTENTVOLUMECLAIMS, namespace) {
         // The directories for which a pin claim stands are listed as host paths.
-        let is_empty_home = compose::is_home_claim(&claim) && claim.annotation(HOST_PATH).is_none();
-        if local_volume(snapshot, &claim).is_none() || compose::is_pin_claim(&claim) || is_empty_home {
+        let is_empty_project_claim = compose::is_project_claim(&claim) && claim.annotation(HOST_PATH).is_none();
+        if local_volume(snapshot, &claim).is_none() || compose::is_pin_claim(&claim) || is_empty_project_claim {
             continue;
         }
         let has_backup = |target: &&BackupTarget| last_backup(&claim).is_some_and(|time| time >= target.created);

@@ -164,8 +164,9 @@ impl<'a> Restoration<'a> {
             let next = "`quorate compose ps` shows its services as they start";
             return Ok(writeln!(session.console.out, "Project {name} is restored. {next}.")?);
         }
-        let home = project.directory_volume().and_then(|home| home.host_path.as_ref().zip(home.node.as_ref()));
-        let place = match home {
+        let location =
+            project.directory_volume().and_then(|volume| volume.host_path.as_ref().zip(volume.node.as_ref()));
+        let place = match location {
             Some((directory, node)) => format!("in {directory} on node/{node}"),
             None => "with its files".to_owned(),
         };

@@ -21,7 +21,7 @@ use super::{
     ports::{Port, Publication},
 };
 use crate::{
-    cluster::{ANY_PATH, Cluster, HOME_CLAIM, MountRecord, PIN_CLAIM, Pin},
+    cluster::{ANY_PATH, Cluster, MountRecord, PIN_CLAIM, PROJECT_CLAIM, Pin},
     diagnostic::{Diagnostic, Result},
     node::Node,
     project::ClaimOrigin,
@@ -158,8 +158,8 @@ impl<'a, 'b> Planner<'a, 'b> {
             self.record.host_paths.retain(|path, _| !taken.iter().any(|parent| Path::new(path).starts_with(parent)));
         }
         for (name, service) in &cluster.services {
-            let follows_home = service.claims.contains(HOME_CLAIM);
-            if follows_home || matches!(self.record.services.get(name), Some(Pin::Node(_) | Pin::Claim)) {
+            let follows_project_claim = service.claims.contains(PROJECT_CLAIM);
+            if follows_project_claim || matches!(self.record.services.get(name), Some(Pin::Node(_) | Pin::Claim)) {
                 continue;
             }
             let pin = match &service.node {
@@ -253,16 +253,16 @@ impl<'a, 'b> Planner<'a, 'b> {
         };
         let mut anchors: Vec<_> = component.claims.values().filter_map(anchor).collect();
         if anchors.is_empty() {
-            anchors.extend(self.home_anchor(component));
+            anchors.extend(self.project_anchor(component));
         }
         anchors
     }
 
     /// Returns the anchor of services that have followed the project's data, and may stay with it.
-    fn home_anchor(&self, component: &Component<'a, 'b>) -> Option<Anchor<'a>> {
-        let pin = Pin::Node(self.cluster.claims.get(HOME_CLAIM)?.node.clone()?);
+    fn project_anchor(&self, component: &Component<'a, 'b>) -> Option<Anchor<'a>> {
+        let pin = Pin::Node(self.cluster.claims.get(PROJECT_CLAIM)?.node.clone()?);
         let follower = component.workloads.iter().find(|workload| {
-            self.cluster.services.get(workload.group.name()).is_some_and(|it| it.claims.contains(HOME_CLAIM))
+            self.cluster.services.get(workload.group.name()).is_some_and(|it| it.claims.contains(PROJECT_CLAIM))
         })?;
         let anchor = Anchor { pin, subject: "the project's data".to_owned(), origin: follower.group.node() };
         self.suits_all(component, &anchor.pin).then_some(anchor)

@@ -19,7 +19,6 @@ use super::{
     external::external_name,
     file_mount,
     graph::{Group, Member},
-    home::{self, Home, ListedClaim},
     host_path,
     mount_source::{Claim, Mount, Nfs, Source},
     mounts::{self, Sources},
@@ -28,10 +27,11 @@ use super::{
     placement::{self, Constraints},
     pod::Pod,
     ports::Port,
+    project_claim::{self, DataLayout, ListedClaim},
     workload::{Controller, Replication},
 };
 use crate::{
-    cluster::{ClaimRole, HOME_CLAIM, PIN_CLAIM, Pin, ROLE_ANNOTATION},
+    cluster::{ClaimRole, PIN_CLAIM, PROJECT_CLAIM, Pin, ROLE_ANNOTATION},
     diagnostic::Result,
     names::dns_label,
     node::Node,
@@ -50,7 +50,7 @@ pub(super) struct Storage<'a> {
     mounts: BTreeMap<&'a str, Vec<Mount<'a>>>,
     /// By the name of the group.
     ties: BTreeMap<String, Tie<'a>>,
-    home: Home,
+    layout: DataLayout,
     choices: PathChoices,
     claims: Claims,
     project: ProjectStorage,
@@ -92,26 +92,26 @@ impl<'a> Storage<'a> {
         project.record = context.site.record().cloned().unwrap_or_default();
         project.record.directories = sources.directories.into_record(context);
         let ties = pinning::plan(context, &workloads, &mut project.record)?;
-        let mut home = Home::default();
+        let mut layout = DataLayout::default();
         let site = context.site;
         if let Some(cluster) = &site.cluster {
             let record = &project.record;
-            home =
-                home::Planner { cluster, workloads: &workloads, ties: &ties, choices: &choices, record }.plan(context);
+            layout = project_claim::Planner { cluster, workloads: &workloads, ties: &ties, choices: &choices, record }
+                .plan(context);
         }
-        project.record.services.retain(|service, _| !home.unpinned.contains(service));
-        project.released.clone_from(&home.released);
-        Ok(Self { mounts, ties, home, choices, claims: Claims::default(), project })
+        project.record.services.retain(|service, _| !layout.unpinned.contains(service));
+        project.released.clone_from(&layout.released);
+        Ok(Self { mounts, ties, layout, choices, claims: Claims::default(), project })
     }
 
     /// Returns the path on the node that a service mounts in place of a copy, because it is tied to that node anyway.
     fn real_path(&self, context: &Context<'_>, service: &str, copied_from: Option<&Path>) -> Option<String> {
         let path = copied_from.filter(|path| self.choices.of(path) != Some(Choice::Copy))?.to_str()?;
         let local_node = context.site.local_node.as_deref().filter(|_| context.site.allows_paths_in_place())?;
-        let is_here = if self.home.unpinned.contains(service) {
+        let is_here = if self.layout.unpinned.contains(service) {
             // The path must follow the service to another node.
-            self.home.claims[HOME_CLAIM].node.as_deref() == Some(local_node)
-                && self.home.contains(Some(local_node), path)
+            self.layout.claims[PROJECT_CLAIM].node.as_deref() == Some(local_node)
+                && self.layout.contains(Some(local_node), path)
         } else {
             matches!(&self.ties.get(service)?.anchor.as_ref()?.pin, Pin::Node(node) if node == local_node)
         };
@@ -178,7 +178,7 @@ impl<'a> Storage<'a> {
                     // A node would create a directory in place of a missing one.
                     if host_path::is_docker_socket(path) {
                         source["hostPath"]["type"] = json!("Socket");
-                    } else if self.home.is_root(path) {
+                    } else if self.layout.is_root(path) {
                         // An empty one would take the place of a disk that has not been mounted. `up` creates it.
                         source["hostPath"]["type"] = json!("Directory");
                     } else if options.copied_from.is_some() && options.is_file {
@@ -239,7 +239,7 @@ impl<'a> Storage<'a> {
             if let Source::PerNode { path, .. } = &mount.source {
                 storage.host_paths.insert(path.clone());
             }
-            let Some(path) = home::data_path(mount) else { continue };
+            let Some(path) = project_claim::data_path(mount) else { continue };
             storage.host_paths.insert(path.to_owned());
             if self.choices.of(Path::new(path)) == Some(Choice::Host) {
                 storage.excluded_paths.insert(path.to_owned());
@@ -250,8 +250,8 @@ impl<'a> Storage<'a> {
         storage.copies = copies.map(str::to_owned).collect();
 
         // No container mounts these claims.
-        for name in self.home.listed.get(group.name()).into_iter().flatten() {
-            let claim = &self.home.claims[name];
+        for name in self.layout.listed.get(group.name()).into_iter().flatten() {
+            let claim = &self.layout.claims[name];
             self.claims.list(context, name, claim, group.node())?;
             pod.add_volume(name, json!({"persistentVolumeClaim": {"claimName": name}}));
             let is_here = claim.node.is_some() && claim.node == context.site.local_node;
@@ -269,8 +269,8 @@ impl<'a> Storage<'a> {
             storage.pinned_by = Some("its constraints".to_owned());
         }
         let anchor = tie.and_then(|tie| tie.anchor.as_ref());
-        if self.home.unpinned.contains(group.name()) {
-            storage.node = storage.node.or_else(|| self.home.claims[HOME_CLAIM].node.clone());
+        if self.layout.unpinned.contains(group.name()) {
+            storage.node = storage.node.or_else(|| self.layout.claims[PROJECT_CLAIM].node.clone());
             storage.pinned_by = Some(anchor.map_or("the project's data", |it| &it.subject).to_owned());
             return Ok(storage);
         }
@@ -318,9 +318,9 @@ impl Claims {
         self.create(context, &claim.name, role, &claim.description, claim.definition, Some(claim))
     }
 
-    /// Creates the home, or the claim of a directory in place.
+    /// Creates the project claim, or the claim of a directory in place.
     fn list(&mut self, context: &mut Context<'_>, name: &str, claim: &ListedClaim, node: &Node) -> Result<()> {
-        let role = if name == HOME_CLAIM { ClaimRole::Home } else { ClaimRole::Directory };
+        let role = if name == PROJECT_CLAIM { ClaimRole::Project } else { ClaimRole::Directory };
         let description = claim.place.as_ref().map_or("the project's home", |place| &place.directory);
         self.create(context, name, &role, description, node, None)?;
         for Resource { object, .. } in self.0.get_mut(name).into_iter().flat_map(|created| &mut created.resources) {

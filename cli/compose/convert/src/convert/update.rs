@@ -67,7 +67,8 @@ pub(super) fn await_port(pod: &mut Pod, port: u16) {
 pub(super) fn roll_back_without_data(context: &Context<'_>, groups: &[Group<'_>], services: &mut [Service]) {
     // Those of other files and profiles count too.
     let mut claims = context.site.cluster.iter().flat_map(|cluster| cluster.claims.values());
-    let has_claim = claims.any(|claim| claim.is_own && !matches!(claim.role, Some(ClaimRole::Home | ClaimRole::Pin)));
+    let has_claim =
+        claims.any(|claim| claim.is_own && !matches!(claim.role, Some(ClaimRole::Project | ClaimRole::Pin)));
     let writes = |it: &Service| written_data(&it.workload.object["spec"]["template"]["spec"], &it.storage).is_some();
     if has_claim || services.iter().any(writes) {
         return;

@@ -1,8 +1,9 @@
 //! Tests of sequences of `up`, `down` and edits: every mount stays with its data.
 //!
-//! These show the pins, with which a cluster that has a node of release 0.3 is left. `home` has a current cluster.
+//! These show the pins, with which a cluster that has a node of release 0.3 is left. `project_claim` has a
+//! current cluster.
 
-mod home;
+mod project_claim;
 
 use std::collections::BTreeMap;
 

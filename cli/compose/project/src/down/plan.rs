@@ -230,7 +230,7 @@ enum Role {
     Volume,
     /// A claim that holds the data of a bind mount.
     Directory,
-    /// A claim whose deletion deletes no data: the home, or a directory in place.
+    /// A claim whose deletion deletes no data: the project claim, or a directory in place.
     Marker,
     Pin,
     Retained,
@@ -250,7 +250,7 @@ fn role(claim: &Object, declared: Option<&Declarations>) -> Role {
         }
         Some(ClaimRole::Directory) if claim.annotation(HOST_PATH).is_some() => Role::Marker,
         Some(ClaimRole::Directory) => Role::Directory,
-        Some(ClaimRole::Home) => Role::Marker,
+        Some(ClaimRole::Project) => Role::Marker,
         Some(ClaimRole::Pin) => Role::Pin,
         Some(ClaimRole::Retained) => Role::Retained,
         // Release 0.2 recorded no role, so the name has to tell. `bind` is the project's own directory.

@@ -1,7 +1,7 @@
 //! The transaction with which an operation takes effect. It also releases the claims.
 
 use quorate_objects::{
-    compose::{FILL_SOURCE, POPULATED},
+    compose::{POPULATED, POPULATION_SOURCE},
     snapshot::{Snapshot, Stored},
 };
 use quorate_policy::admission::admit_writes;
@@ -130,8 +130,8 @@ fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
         let next = change.edit(claim);
         next.unset(&["metadata", "annotations", HOLD]);
         // An interrupted import would keep pods waiting, and Compose would replace the claim.
-        if next.annotation(FILL_SOURCE).is_some() {
-            next.unset(&["metadata", "annotations", FILL_SOURCE]);
+        if next.annotation(POPULATION_SOURCE).is_some() {
+            next.unset(&["metadata", "annotations", POPULATION_SOURCE]);
             next.set(&["metadata", "annotations", POPULATED], "true");
         }
     }

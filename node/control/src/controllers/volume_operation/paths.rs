@@ -22,7 +22,7 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
     let Some(place) = place else { return Ok(None) };
     if !security_settings::allows_host_paths(change.objects, claim) {
         // It holds no data, so the project's volumes go on without its files, as if `up` had run on another machine.
-        if compose::is_home_claim(claim) {
+        if compose::is_project_claim(claim) {
             return Ok(None);
         }
         return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));

@@ -59,7 +59,7 @@ struct Placement<'a> {
     claims: Vec<&'a Object>,
     pods: Vec<Stored>,
     /// The node that has or will have the data of each other claim.
-    homes: BTreeMap<Key, String>,
+    data_nodes: BTreeMap<Key, String>,
 }
 
 /// Returns the best node for an operation's volumes. `source` is the node that a move leaves.
@@ -188,36 +188,36 @@ impl<'a> Placement<'a> {
     fn new(change: &Change<'a>, all: &[Operation]) -> Self {
         let objects = change.objects;
         let claims = objects_of(&change.claims());
-        let mut homes = BTreeMap::new();
+        let mut data_nodes = BTreeMap::new();
         for claim in objects.list_in(&PERSISTENTVOLUMECLAIMS, change.operation.namespace.as_deref().unwrap_or_default())
         {
             if let Ok(ClaimData::Present { node, .. }) = create::claim_data(objects, &claim.object) {
-                homes.insert(claim.key.clone(), node.object.name().to_owned());
+                data_nodes.insert(claim.key.clone(), node.object.name().to_owned());
             }
         }
         for other in all {
             let Some(node) = destination(other) else { continue };
             for volume in &other.volumes {
                 if let Some(claim) = objects.find(&PERSISTENTVOLUMECLAIMS, other.namespace.as_deref(), &volume.claim) {
-                    homes.insert(claim.key.clone(), node.name.clone());
+                    data_nodes.insert(claim.key.clone(), node.name.clone());
                 }
             }
         }
         for claim in change.claims() {
-            homes.remove(&claim.key);
+            data_nodes.remove(&claim.key);
         }
         let mut pods = consumers(objects, &claims);
         if matches!(change.operation.action, Action::Move { .. }) {
             // These are deleted for good.
             pods.retain(|pod| pod.object.has_controller() || pod.object.as_pod().node_name().is_none());
         }
-        Self { objects, fit_nodes: change.fit_nodes, claims, pods, homes }
+        Self { objects, fit_nodes: change.fit_nodes, claims, pods, data_nodes }
     }
 
     /// Returns the scheduler's verdict on each node.
     fn simulate(&self) -> BTreeMap<String, Result<usize, String>> {
         let mut assumed = Vec::new();
-        for (key, node) in &self.homes {
+        for (key, node) in &self.data_nodes {
             let Some(claim) = self.objects.get(key) else { continue };
             for pod in consumers(self.objects, &[&claim.object]) {
                 if pod.object.as_pod().node_name() != Some(node.as_str()) {
@@ -254,10 +254,10 @@ impl<'a> Placement<'a> {
     }
 
     fn is_available(&self, claim: &Stored, node: &Object) -> bool {
-        if let Some(home) = self.homes.get(&claim.key) {
-            return home == node.name();
+        if let Some(data_node) = self.data_nodes.get(&claim.key) {
+            return data_node == node.name();
         }
-        // A provisioned volume without a home is part of this operation, or of a later restore.
+        // A provisioned volume without a node is part of this operation, or of a later restore.
         let volume = self.objects.named_volume(&claim.object);
         volume.is_none_or(|volume| {
             persistent_volume::is_provisioned(&volume.object)

@@ -1,7 +1,7 @@
 //! Scheduling of pods with CSI volumes, and with claims that are being deleted.
 
 use quorate_objects::{
-    compose::{COPY_PROGRAM, FILL_SOURCE},
+    compose::{COPY_PROGRAM, POPULATION_SOURCE},
     kinds::NODES,
 };
 use quorate_proto::kv::key::Key;
@@ -191,7 +191,7 @@ fn only_an_export_starts_on_a_deleted_claim_and_keeps_it() {
     let pods = [("export", COPY_PROGRAM, true), ("import", COPY_PROGRAM, false), ("reader", "/bin/cat", true)];
     let [export, import, reader] = pods.map(|(name, program, is_read_only)| {
         let mut copier = pod_with_claim(name, "data");
-        copier["metadata"]["annotations"] = json!({FILL_SOURCE: "pod"});
+        copier["metadata"]["annotations"] = json!({POPULATION_SOURCE: "pod"});
         let mounts = json!([{"name": "data", "mountPath": "/data", "readOnly": is_read_only}]);
         copier["spec"]["containers"] =
             json!([{"name": "main", "image": "copy:0", "command": [program], "volumeMounts": mounts}]);

@@ -190,7 +190,7 @@ pub fn backup_group<'a>(
 ) -> Result<Vec<&'a Object>, CreateError> {
     match follow_ties(snapshot, claims, node, |_| true, MAX_VOLUMES) {
         Err(CreateError::TooManyVolumes { .. }) => {
-            follow_ties(snapshot, claims, node, |claim| !compose::is_home_claim(claim), MAX_VOLUMES)
+            follow_ties(snapshot, claims, node, |claim| !compose::is_project_claim(claim), MAX_VOLUMES)
         }
         whole => whole,
     }
@@ -224,7 +224,7 @@ fn follow_ties<'a>(
     Ok(group)
 }
 
-/// Returns the claims that share a pod with a claim. A project's home claim is also tied to each of its local claims,
+/// Returns the claims that share a pod with a claim. A project claim is also tied to each of its local claims,
 /// so that they stay together while the project has no pods.
 fn tied_claims<'a>(snapshot: &'a Snapshot, claim: &'a Object) -> Vec<&'a Object> {
     let mut tied = Vec::new();
@@ -241,9 +241,9 @@ fn tied_claims<'a>(snapshot: &'a Snapshot, claim: &'a Object) -> Vec<&'a Object>
     };
     for stored in snapshot.list_in(&PERSISTENTVOLUMECLAIMS, claim.namespace().unwrap_or_default()) {
         let other = &stored.object;
-        let includes_home = compose::is_home_claim(claim) || compose::is_home_claim(other);
+        let includes_project_claim = compose::is_project_claim(claim) || compose::is_project_claim(other);
         let is_same_project = other.label(compose::PROJECT_LABEL) == Some(project);
-        if includes_home && is_same_project && is_local_data(claim) && is_local_data(other) {
+        if includes_project_claim && is_same_project && is_local_data(claim) && is_local_data(other) {
             tied.push(other);
         }
     }

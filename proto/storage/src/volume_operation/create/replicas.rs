@@ -77,7 +77,7 @@ pub fn check_migration(snapshot: &Snapshot, claims: &[&Object], node: &Object, c
         if compose::is_pin_claim(claim) {
             return Err(CreateError::PinClaim { claim: name, node: node.name().to_owned() });
         }
-        if compose::is_home_claim(claim) || claim.annotation(HOST_PATH).is_some() {
+        if compose::is_project_claim(claim) || claim.annotation(HOST_PATH).is_some() {
             return Err(CreateError::NotReplicable { claim: name });
         }
         let requested_bytes = volume_space::requested_bytes(claim);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    compose::{HOME_CLAIM, PIN_CLAIM},
+    compose::{PIN_CLAIM, PROJECT_CLAIM},
     object::Object,
 };
 use quorate_proto::{
@@ -142,7 +142,7 @@ impl Situation<'_> {
         let mut wanted: BTreeSet<&str> = self.project.volumes.iter().map(|volume| volume.claim.as_str()).collect();
         wanted.extend(objects.iter().flat_map(|objects| objects.claims.keys()).map(String::as_str));
         if self.project.workloads.is_empty() && !self.is_point_in_time {
-            // A backup with the home claim has the whole project. Without one, each service was backed up apart.
+            // A backup with the project claim has the whole project. Without one, each service was backed up apart.
             let mut relevant: Vec<&BackupSnapshot> = backups.iter().collect();
             let identity = objects.as_ref().and_then(|objects| objects.namespace_identity.as_deref());
             let is_own = |backup: &&BackupSnapshot| !backup.is_of_earlier_namespace && backup.may_be_of(identity);
@@ -150,7 +150,7 @@ impl Situation<'_> {
             if relevant.iter().any(is_own) {
                 relevant.retain(is_own);
             }
-            let whole = relevant.iter().copied().rfind(|backup| selection::volume_of(backup, HOME_CLAIM).is_some());
+            let whole = relevant.iter().copied().rfind(|backup| selection::volume_of(backup, PROJECT_CLAIM).is_some());
             if let Some(backup) = named.as_ref().or(whole) {
                 relevant = vec![backup];
             }
@@ -213,7 +213,8 @@ mod tests {
                 ..BackupSnapshot::default()
             }
         };
-        let volumes = vec![backup("a", &[HOME_CLAIM, "db", "removed"]), backup("b", &[HOME_CLAIM, PIN_CLAIM, "db"])];
+        let volumes =
+            vec![backup("a", &[PROJECT_CLAIM, "db", "removed"]), backup("b", &[PROJECT_CLAIM, PIN_CLAIM, "db"])];
         let sources = Sources { volumes, named: None, objects: None, is_tenant: false, scope: None };
         let nodes = [("n1", "Unknown"), ("n2", "True"), ("n3", "True")].map(|(name, ready)| {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
@@ -236,19 +237,19 @@ mod tests {
 
     #[test]
     fn deleted_project_gets_the_claims_of_its_latest_backup() {
-        assert_eq!(json!(plan(&[], None).unwrap().restores), json!({"b": [HOME_CLAIM, "db"]}));
+        assert_eq!(json!(plan(&[], None).unwrap().restores), json!({"b": [PROJECT_CLAIM, "db"]}));
     }
 
     #[test]
     fn only_a_named_node_gives_up_data_and_only_on_a_node_that_is_not_ready() {
-        let on = |node| [(HOME_CLAIM, node), ("db", node)];
+        let on = |node| [(PROJECT_CLAIM, node), ("db", node)];
         assert!(plan(&on("n1"), None).unwrap_err().hint.unwrap().contains("--node"));
         assert!(plan(&on("n3"), Some("n2")).unwrap_err().hint.unwrap().contains("compose move n2"));
         assert_eq!(plan(&on("n2"), None).unwrap().replaced.len(), 2);
 
         let lost = plan(&on("n1"), Some("n2")).unwrap();
         assert_eq!((lost.restores["b"].len(), lost.replaced.len(), lost.warnings.len()), (2, 0, 2));
-        let spread = plan(&[(HOME_CLAIM, "n1"), ("db", "n3")], Some("n2")).unwrap();
-        assert_eq!(json!(spread.restores), json!({"b": [HOME_CLAIM]}));
+        let spread = plan(&[(PROJECT_CLAIM, "n1"), ("db", "n3")], Some("n2")).unwrap();
+        assert_eq!(json!(spread.restores), json!({"b": [PROJECT_CLAIM]}));
     }
 }

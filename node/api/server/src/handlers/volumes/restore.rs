@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use quorate_objects::{
-    compose::{HOME_CLAIM, RESTORED_FROM},
+    compose::{PROJECT_CLAIM, RESTORED_FROM},
     kinds::{PERSISTENTVOLUMECLAIMS, STORAGECLASSES},
     object::Object,
     snapshot::Snapshot,
@@ -224,7 +224,7 @@ fn claim_manifest(
     let ClaimMetadata { labels, mut annotations, mut access_modes, .. } = metadata.cloned().unwrap_or_default();
     // A node wrote them, and could have added any.
     annotations.retain(|key, _| claim_metadata::is_portable(key));
-    if name == HOME_CLAIM && !security_settings::allows_host_paths_in(snapshot, Some(namespace)) {
+    if name == PROJECT_CLAIM && !security_settings::allows_host_paths_in(snapshot, Some(namespace)) {
         annotations.retain(|key, _| key != HOST_PATH && key != HOST_FILES);
     }
     annotations.insert(RESTORED_FROM.to_owned(), backup.to_owned());

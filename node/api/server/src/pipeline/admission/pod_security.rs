@@ -81,7 +81,7 @@ fn existing_pod_warnings(
 /// Says what becomes of a volume in place when its namespace stops allowing host paths.
 fn in_place_warning(claim: &Object) -> Option<String> {
     let path = claim.annotation(HOST_PATH)?;
-    Some(if compose::is_home_claim(claim) {
+    Some(if compose::is_project_claim(claim) {
         format!("the project's files in {path} are no longer saved and restored together with its volumes")
     } else {
         format!(

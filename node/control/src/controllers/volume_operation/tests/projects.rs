@@ -1,6 +1,6 @@
 //! Compose projects: volumes in place, the claims that stay together, and the restore after the loss of a machine.
 
-use quorate_objects::compose::{HOME_CLAIM, PROJECT_LABEL};
+use quorate_objects::compose::{PROJECT_CLAIM, PROJECT_LABEL};
 use quorate_policy::pod_security::ENFORCE;
 use quorate_proto::rpc::volume::MAX_VOLUMES;
 use quorate_storage::{
@@ -11,10 +11,10 @@ use quorate_storage::{
 use super::*;
 use crate::controllers::persistent_volume::SELECTED_NODE;
 
-/// Returns a cluster in which a project without pods has its home claim and `count` volumes in place on n1.
+/// Returns a cluster in which a project without pods has its project claim and `count` volumes in place on n1.
 fn project(count: usize) -> Cluster {
     let mut cluster = empty_cluster();
-    for name in (0..count).map(|number| format!("bind-{number}")).chain([HOME_CLAIM.to_owned()]) {
+    for name in (0..count).map(|number| format!("bind-{number}")).chain([PROJECT_CLAIM.to_owned()]) {
         let mut own = claim(&name);
         own["metadata"]["labels"] = json!({PROJECT_LABEL: "shop"});
         own["metadata"]["annotations"] = json!({SELECTED_NODE: "n1", HOST_PATH: format!("/srv/{name}")});
@@ -137,7 +137,7 @@ fn project_without_bind_mounts_is_backed_up_once_its_namespace_forbids_host_path
     let mut cluster = project(0);
     let metadata = json!({"name": "default", "labels": {ENFORCE: "baseline"}});
     cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}));
-    let id = cluster.start_operation(cluster.plan_backup(HOME_CLAIM, false));
+    let id = cluster.start_operation(cluster.plan_backup(PROJECT_CLAIM, false));
     let backup = cluster.operation(&id);
     assert_eq!((backup.phase, &backup.volumes[0].in_place), (Phase::Opening, &None));
 }

@@ -72,7 +72,7 @@ fn backup_includes_the_claims_that_pods_tie_together() {
         cluster.run();
     }
     assert_eq!(cluster.plan_backup("c", false).unwrap().status().claims, ["a", "b", "c"]);
-    cluster.patch(&claim_key("d"), &annotation(compose::FILL_SOURCE, compose::VOLUME_IMPORT));
+    cluster.patch(&claim_key("d"), &annotation(compose::POPULATION_SOURCE, compose::VOLUME_IMPORT));
     assert!(matches!(cluster.plan_backup("d", false), Err(CreateError::UnfinishedImport { .. })));
     let removal = BackupTarget::remove(&cluster.objects, Txn::new()).unwrap();
     cluster.commit(&removal).unwrap();

@@ -113,7 +113,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
         for stored in of_namespace.filter(|stored| is_wanted(kind, &stored.object)) {
             let object = &stored.object;
             let mut manifest = clean(kind, object);
-            if kind == &PERSISTENTVOLUMECLAIMS && compose::is_home_claim(object) && !allows_host_paths {
+            if kind == &PERSISTENTVOLUMECLAIMS && compose::is_project_claim(object) && !allows_host_paths {
                 manifest.unset(&["metadata", "annotations", HOST_PATH]);
                 manifest.unset(&["metadata", "annotations", HOST_FILES]);
             }
@@ -165,7 +165,7 @@ fn is_restored(kind: &Kind, object: &Object) -> bool {
     } else if kind == &PODS {
         // These belong to a command, which must not run a second time.
         let is_one_off =
-            object.label(compose::ONE_OFF_LABEL).is_some() || object.annotation(compose::FILL_SOURCE).is_some();
+            object.label(compose::ONE_OFF_LABEL).is_some() || object.annotation(compose::POPULATION_SOURCE).is_some();
         !is_one_off && !object.as_pod().is_finished()
     } else if kind == &JOBS {
         !object.is_true("Complete") && !object.is_true("Failed")

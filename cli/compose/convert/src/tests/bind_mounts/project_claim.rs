@@ -1,9 +1,9 @@
-//! Tests of a project's home and its volumes in place.
+//! Tests of the project claim and of volumes in place.
 
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::HOME_CLAIM;
+use crate::PROJECT_CLAIM;
 
 fn world(files: &[&'static str]) -> World {
     World { supports_projects: true, ..World::new(files) }
@@ -20,8 +20,8 @@ impl World {
         self.cluster.follow_moves();
     }
 
-    fn files_of_home(&self) -> String {
-        let place = self.cluster.claims[HOME_CLAIM].in_place.as_ref();
+    fn files_of_project_claim(&self) -> String {
+        let place = self.cluster.claims[PROJECT_CLAIM].in_place.as_ref();
         place.and_then(|place| place.files.as_ref()).map(|files| files.join(" ")).unwrap_or_default()
     }
 }
@@ -67,8 +67,8 @@ fn new_volume_joins_the_others_unless_its_service_selects_a_node() {
     let own = "c: <volumes: [/v], deploy: {placement: {constraints: [node.hostname == n3]}}>";
     let project = world.up("n1", &format!("a: <volumes: ['x:/x']>, b: <volumes: ['db-data:/d']>, {own}")).unwrap();
     assert_eq!(describe(&project), "x compose-home; db-data compose-home; c-v @n3");
-    assert_eq!(project.storage.placements, BTreeMap::from([(HOME_CLAIM.to_owned(), "n2".to_owned())]));
-    assert_eq!(world.files_of_home(), "", "the files are on another node");
+    assert_eq!(project.storage.placements, BTreeMap::from([(PROJECT_CLAIM.to_owned(), "n2".to_owned())]));
+    assert_eq!(world.files_of_project_claim(), "", "the files are on another node");
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn moved_project_stays_moved_whichever_machine_runs_up() {
         assert_eq!(describe(&project), before, "{machine}");
         assert_eq!(project.services[0].storage.node.as_deref(), Some("n2"), "{machine}");
         assert_eq!(has_warning(&project, "the files here are not used"), machine != "n2", "{machine}");
-        assert_eq!(world.files_of_home(), ".env compose.yaml db.env", "{machine}");
+        assert_eq!(world.files_of_project_claim(), ".env compose.yaml db.env", "{machine}");
     }
 }
 
@@ -105,7 +105,7 @@ fn project_of_release_0_3_keeps_its_paths_and_its_copies() {
     let project = world.up("n1", services).unwrap();
     assert_eq!(describe(&project), "/shop/conf/a /shop/pg bind-pg compose-home; copy");
     assert!(has_warning(&project, "`./html` stays a copy"));
-    assert_eq!(world.files_of_home(), "compose.yaml conf/a html");
+    assert_eq!(world.files_of_project_claim(), "compose.yaml conf/a html");
 
     world.choices = "./html: volume";
     assert!(world.storage("n1", services).ends_with("; /shop/html bind-html compose-home"));

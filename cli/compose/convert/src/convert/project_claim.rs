@@ -1,9 +1,10 @@
-//! The project's home: the one node of its data, and the claims that make that data a unit.
+//! The project claim: the one node of a project's data, and the claims that make that data a unit.
 //!
-//! A service with local data lists [`HOME_CLAIM`], and the claims in place of its bind mounts. These take the place of
+//! A service with local data lists [`PROJECT_CLAIM`], and the claims in place of its bind mounts. These take
+//! the place of
 //! a node affinity, so the service follows when a move or a restore brings them to another node.
 //!
-//! Invariant: a service joins the home only if that cannot separate it from its data or from its constraints.
+//! Invariant: a service joins the project claim only if that cannot separate it from its data or from its constraints.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +23,7 @@ use super::{
     pinning::{Tie, Workload},
 };
 use crate::{
-    cluster::{Cluster, HOME_CLAIM, MountRecord, Pin, Place},
+    cluster::{Cluster, MountRecord, PROJECT_CLAIM, Pin, Place},
     files::resolve,
     names::dns_label,
     node::Node,
@@ -31,14 +32,14 @@ use crate::{
 /// A claim that pods list without mounting it.
 #[derive(Debug, Clone)]
 pub(super) struct ListedClaim {
-    /// `None` for a home without files, or one whose node is left to the scheduler.
+    /// `None` for a project claim without files, or one whose node is left to the scheduler.
     pub(super) place: Option<InPlace>,
     pub(super) node: Option<String>,
 }
 
 /// The claims that hold a project together.
 #[derive(Debug, Default)]
-pub(super) struct Home {
+pub(super) struct DataLayout {
     /// By name.
     pub(super) claims: BTreeMap<String, ListedClaim>,
     /// The claims that each service lists.
@@ -56,7 +57,7 @@ struct DataPath<'b> {
     node: Option<&'b str>,
 }
 
-/// The decisions about mounts and pins from which the home follows.
+/// The decisions about mounts and pins from which the project claim follows.
 pub(super) struct Planner<'a, 'b> {
     pub(super) cluster: &'b Cluster,
     pub(super) workloads: &'b [Workload<'a>],
@@ -65,7 +66,7 @@ pub(super) struct Planner<'a, 'b> {
     pub(super) record: &'b MountRecord,
 }
 
-impl Home {
+impl DataLayout {
     /// Returns whether a path on `node` belongs to one of the claims.
     pub(super) fn contains(&self, node: Option<&str>, path: &str) -> bool {
         self.claim_of(node, path).is_some()
@@ -88,29 +89,30 @@ impl Home {
 }
 
 impl<'a, 'b> Planner<'a, 'b> {
-    pub(super) fn plan(&self, context: &mut Context<'_>) -> Home {
-        let mut home = Home::default();
+    pub(super) fn plan(&self, context: &mut Context<'_>) -> DataLayout {
+        let mut layout = DataLayout::default();
         let paths = self.data_paths();
-        self.place_directories(context, &paths, &mut home);
+        self.place_directories(context, &paths, &mut layout);
 
-        let node = self.home_node(context, &paths);
+        let node = self.project_node(context, &paths);
         let members = self.members(context, node.as_deref(), &paths);
         if !members.is_empty() {
-            let place = self.project_files(context, node.as_deref(), &paths, &home);
-            home.claims.insert(HOME_CLAIM.to_owned(), ListedClaim { place, node });
+            let place = self.project_files(context, node.as_deref(), &paths, &layout);
+            layout.claims.insert(PROJECT_CLAIM.to_owned(), ListedClaim { place, node });
         }
         for DataPath { service, path, node } in &paths {
-            let claim = home.claim_of(*node, path).map(|(name, _)| name.to_owned()).filter(|name| name != HOME_CLAIM);
-            home.listed.entry((*service).to_owned()).or_default().extend(claim);
+            let claim =
+                layout.claim_of(*node, path).map(|(name, _)| name.to_owned()).filter(|name| name != PROJECT_CLAIM);
+            layout.listed.entry((*service).to_owned()).or_default().extend(claim);
         }
         for member in members {
-            home.listed.entry(member.to_owned()).or_default().insert(HOME_CLAIM.to_owned());
+            layout.listed.entry(member.to_owned()).or_default().insert(PROJECT_CLAIM.to_owned());
             let mut own_paths = paths.iter().filter(|path| path.service == member);
-            if !self.ties[member].needs_machine && own_paths.all(|it| home.contains(it.node, it.path)) {
-                home.unpinned.insert(member.to_owned());
+            if !self.ties[member].needs_machine && own_paths.all(|it| layout.contains(it.node, it.path)) {
+                layout.unpinned.insert(member.to_owned());
             }
         }
-        home
+        layout
     }
 
     /// Returns the mounts of a node's data, a directory before its children.
@@ -126,7 +128,7 @@ impl<'a, 'b> Planner<'a, 'b> {
     }
 
     /// Adds a claim in place for each mounted directory that has one, or that belongs to the project.
-    fn place_directories(&self, context: &Context<'_>, paths: &[DataPath<'_>], home: &mut Home) {
+    fn place_directories(&self, context: &Context<'_>, paths: &[DataPath<'_>], layout: &mut DataLayout) {
         let site = context.site;
         for &DataPath { path, node, .. } in paths {
             let is_local = node.is_some() && site.local_node.as_deref() == node;
@@ -135,21 +137,21 @@ impl<'a, 'b> Planner<'a, 'b> {
                 let mut between = Path::new(path).ancestors().take_while(|it| *it != Path::new(&place.directory));
                 !is_local || !between.any(|it| context.files.system.metadata(it).is_ok_and(|found| found.is_symlink))
             };
-            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != HOME_CLAIM);
+            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != PROJECT_CLAIM);
             let existing = existing.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(holds));
             let is_exact =
                 existing.and_then(|(_, claim)| claim.in_place.as_ref()).is_some_and(|it| it.directory == path);
-            if !is_exact && home.claim_of(node, path).is_some_and(|(_, place)| holds(place)) {
+            if !is_exact && layout.claim_of(node, path).is_some_and(|(_, place)| holds(place)) {
                 continue;
             }
             let choice = self.choices.of(Path::new(path));
             if let Some((name, claim)) = existing {
                 if choice == Some(Choice::Host) && is_exact {
-                    home.released.insert(name.to_owned());
+                    layout.released.insert(name.to_owned());
                     continue;
                 }
                 let node = claim.node.clone().or_else(|| node.map(str::to_owned));
-                home.claims.insert(name.to_owned(), ListedClaim { place: claim.in_place.clone(), node });
+                layout.claims.insert(name.to_owned(), ListedClaim { place: claim.in_place.clone(), node });
                 continue;
             }
             let Some(node) = node.filter(|_| site.allows_paths_in_place()) else { continue };
@@ -159,19 +161,19 @@ impl<'a, 'b> Planner<'a, 'b> {
             };
             let is_file = is_local && Local::inspect(context.files, Path::new(path)) == Local::File;
             let Some(place) = InPlace::parse(path, None).ok().filter(|_| is_wanted && !is_file) else { continue };
-            let name = self.free_name(context, path, node, home);
-            home.claims.insert(name, ListedClaim { place: Some(place), node: Some(node.to_owned()) });
+            let name = self.free_name(context, path, node, layout);
+            layout.claims.insert(name, ListedClaim { place: Some(place), node: Some(node.to_owned()) });
         }
     }
 
     /// Returns the name for a new claim in place. It is that of an existing one whose directory has been renamed.
-    fn free_name(&self, context: &Context<'_>, path: &str, node: &str, home: &Home) -> String {
+    fn free_name(&self, context: &Context<'_>, path: &str, node: &str, layout: &DataLayout) -> String {
         let is_recorded = |place: &InPlace| {
             let mut places = self.record.directories.values().map(|directory| &directory.place);
             places.any(|recorded| matches!(recorded, Place::Host { path, .. } if place.contains(path)))
         };
         let is_free = |name: &str| match self.cluster.claims.get(name) {
-            _ if home.claims.contains_key(name) || self.mounts_claim(name) => false,
+            _ if layout.claims.contains_key(name) || self.mounts_claim(name) => false,
             Some(claim) => {
                 let is_abandoned = claim.in_place.as_ref().is_some_and(|place| !is_recorded(place));
                 claim.is_own && is_abandoned && claim.node.as_deref() == Some(node)
@@ -193,9 +195,9 @@ impl<'a, 'b> Planner<'a, 'b> {
         mounts.any(|mount| matches!(&mount.source, Source::Claim(claim) if claim.name == name))
     }
 
-    /// Returns the node of the home, unless it is unknown or left to the scheduler.
-    fn home_node(&self, context: &Context<'_>, paths: &[DataPath<'_>]) -> Option<String> {
-        if let Some(claim) = self.cluster.claims.get(HOME_CLAIM).filter(|claim| claim.is_bound) {
+    /// Returns the project's node, unless it is unknown or left to the scheduler.
+    fn project_node(&self, context: &Context<'_>, paths: &[DataPath<'_>]) -> Option<String> {
+        if let Some(claim) = self.cluster.claims.get(PROJECT_CLAIM).filter(|claim| claim.is_bound) {
             return claim.node.clone();
         }
         let own_claims = self.cluster.claims.values().filter(|it| it.is_own && it.replicated_class.is_none());
@@ -207,18 +209,18 @@ impl<'a, 'b> Planner<'a, 'b> {
         candidates.find(exists).map(str::to_owned)
     }
 
-    /// Returns the services that list the home. There are none if none of them would have data.
+    /// Returns the services that list the project claim. There are none if none of them would have data.
     fn members(&self, context: &Context<'_>, node: Option<&str>, paths: &[DataPath<'_>]) -> Vec<&'b str> {
-        let exists = self.cluster.claims.contains_key(HOME_CLAIM);
+        let exists = self.cluster.claims.contains_key(PROJECT_CLAIM);
         if !exists && context.site.lacks_project_support {
             return Vec::new();
         }
         let mut members = Vec::new();
         let mut has_data = exists;
         for (service, tie) in self.ties {
-            let is_keeper = tie.has_local_claim || paths.iter().any(|path| path.service == service);
-            if (is_keeper || tie.needs_company) && self.may_join(tie, node, paths) {
-                has_data |= is_keeper;
+            let has_own_data = tie.has_local_claim || paths.iter().any(|path| path.service == service);
+            if (has_own_data || tie.needs_company) && self.may_join(tie, node, paths) {
+                has_data |= has_own_data;
                 members.push(service.as_str());
             }
         }
@@ -226,24 +228,24 @@ impl<'a, 'b> Planner<'a, 'b> {
     }
 
     /// The answer must not change once the services have a node, or the second `up` would replace their pods.
-    fn may_join(&self, tie: &Tie<'_>, home_node: Option<&str>, paths: &[DataPath<'_>]) -> bool {
+    fn may_join(&self, tie: &Tie<'_>, project_node: Option<&str>, paths: &[DataPath<'_>]) -> bool {
         let is_member = |service: &str| tie.component.iter().any(|name| name == service);
         let mut workloads = self.workloads.iter().filter(|workload| is_member(workload.group.name()));
-        let lists_home =
-            |name: &String| self.cluster.services.get(name).is_some_and(|it| it.claims.contains(HOME_CLAIM));
-        let has_joined = tie.component.iter().any(lists_home);
+        let lists_project_claim =
+            |name: &String| self.cluster.services.get(name).is_some_and(|it| it.claims.contains(PROJECT_CLAIM));
+        let has_joined = tie.component.iter().any(lists_project_claim);
         let has_paths = paths.iter().any(|path| is_member(path.service));
         let has_affinity = tie.anchor.as_ref().is_some_and(|anchor| anchor.pin != Pin::Claim);
         let runs_anywhere = !tie.needs_machine && workloads.all(|workload| self.runs_anywhere(workload));
 
-        if let Some((own, home_node)) = tie.node.as_deref().zip(home_node) {
-            return own == home_node && (has_joined || has_paths || has_affinity || runs_anywhere);
+        if let Some((own, project_node)) = tie.node.as_deref().zip(project_node) {
+            return own == project_node && (has_joined || has_paths || has_affinity || runs_anywhere);
         }
         if has_joined {
             // A user who may not read volumes learns no node from the claims of a project without pods.
-            return tie.is_bound || home_node.is_none() || runs_anywhere;
+            return tie.is_bound || project_node.is_none() || runs_anywhere;
         }
-        // Otherwise their node is settled or about to be, and nothing tells whether it is the home's.
+        // Otherwise their node is settled or about to be, and nothing tells whether it is the project's.
         let is_open = !tie.is_bound && tie.node.is_none() && !has_paths && !has_affinity;
         is_open && runs_anywhere
     }
@@ -267,10 +269,10 @@ impl<'a, 'b> Planner<'a, 'b> {
         context: &mut Context<'_>,
         node: Option<&str>,
         paths: &[DataPath<'_>],
-        home: &Home,
+        layout: &DataLayout,
     ) -> Option<InPlace> {
         let site = context.site;
-        let existing = site.claim(HOME_CLAIM).and_then(|claim| claim.in_place.clone());
+        let existing = site.claim(PROJECT_CLAIM).and_then(|claim| claim.in_place.clone());
         let local_files = context.files;
         let is_present = |path: &Path| Local::inspect(local_files, path) != Local::Missing;
         // Another directory may hold a second part of the project. If these files have all of it, they take over.
@@ -303,7 +305,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         // The services of other profiles need theirs too.
         wanted.extend(existing.iter().flat_map(InPlace::paths).filter(|path| is_present(path)));
         wanted.retain(|path| self.choices.of(path) != Some(Choice::Host));
-        wanted.retain(|path| !home.contains(node, &path.to_string_lossy()));
+        wanted.retain(|path| !layout.contains(node, &path.to_string_lossy()));
 
         let mut files = BTreeSet::new();
         for path in &wanted {

@@ -1,4 +1,5 @@
-//! The sources of fills: checks that one can be read and that Docker is not writing to it, and access to its files.
+//! The sources of populations: checks that one can be read and that Docker is not writing to it, and access
+//! to its files.
 
 use std::io::Write;
 
@@ -13,12 +14,12 @@ use quorate_proto::error::{ApiError, Reason};
 
 use super::{
     engine::{self, VolumeReader},
-    plan::{Fill, Source},
+    plan::{Population, Source},
 };
 
 /// Fails if a container of the local engine uses the source, because the copy would be inconsistent.
-pub(super) async fn ensure_source_is_idle(fill: &Fill<'_>) -> Result<(), ApiError> {
-    let source = match fill.source {
+pub(super) async fn ensure_source_is_idle(population: &Population<'_>) -> Result<(), ApiError> {
+    let source = match population.source {
         Source::Engine(volume) => volume.to_owned(),
         Source::Directory(directory) => directory.display().to_string(),
         Source::Image | Source::Container(_) => return Ok(()),
@@ -27,18 +28,21 @@ pub(super) async fn ensure_source_is_idle(fill: &Fill<'_>) -> Result<(), ApiErro
     if users.is_empty() {
         return Ok(());
     }
-    let error = fill.target.error(&format!("{} is in use by Docker: {}", fill.source, users.join(", ")));
+    let error = population.target.error(&format!("{} is in use by Docker: {}", population.source, users.join(", ")));
     Err(error.hint("run `docker compose stop` first"))
 }
 
 /// Fails if the data of a finished Job cannot be copied, because running the Job again deletes it. The node
 /// has removed such a pod's volumes, and the engine may refuse to read a container without them.
-pub(super) async fn ensure_finished_source_is_readable(session: &Session<'_>, fill: &Fill<'_>) -> Result<(), ApiError> {
-    let Source::Container(pod) = fill.source else { return Ok(()) };
+pub(super) async fn ensure_finished_source_is_readable(
+    session: &Session<'_>,
+    population: &Population<'_>,
+) -> Result<(), ApiError> {
+    let Source::Container(pod) = population.source else { return Ok(()) };
     if !pod.as_pod().is_finished() {
         return Ok(());
     }
-    let source = container_directory(pod, fill.target.mount);
+    let source = container_directory(pod, population.target.mount);
     match source.contents(&session.client).await {
         // A conflict means that the container is gone, so nothing is left to lose.
         Err(error) if error.reason != Reason::Conflict => {
@@ -50,7 +54,7 @@ pub(super) async fn ensure_finished_source_is_readable(session: &Session<'_>, fi
                  `quorate delete job {job} -n {}`, which discards it",
                 session.namespace()
             );
-            Err(fill.target.error(&cause).hint(hint))
+            Err(population.target.error(&cause).hint(hint))
         }
         _ => Ok(()),
     }

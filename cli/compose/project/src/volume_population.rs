@@ -52,7 +52,7 @@ pub(crate) use self::engine::docker;
 use self::{
     addition::{Addition, UNFINISHED_KEY},
     engine::EngineVolumes,
-    plan::{FILL_SOURCE, Facts, Fill, POPULATED, Plan, Source, Target},
+    plan::{Facts, POPULATED, POPULATION_SOURCE, Plan, Population, Source, Target},
     source::{container_directory, copy_engine_volume, ensure_finished_source_is_readable, ensure_source_is_idle},
 };
 use crate::replicas;
@@ -62,7 +62,7 @@ const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The flags of `up` that concern the contents of volumes.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FillSettings {
+pub(crate) struct PopulationSettings {
     /// Whether to copy the project's volumes from the local Docker Engine.
     pub(crate) import_volumes: bool,
     /// Whether to discard the data of anonymous volumes.
@@ -73,13 +73,13 @@ pub(crate) struct FillSettings {
     pub(crate) ignores_this_machine: bool,
 }
 
-/// Fills the claims of `services`. The time until `deadline` limits each wait, but not a copy that
+/// Populates the claims of `services`. The time until `deadline` limits each wait, but not a copy that
 /// makes progress. Deletes the workloads that cannot keep running, which the caller writes again.
 pub(crate) async fn run(
     session: &mut Session<'_>,
     project: &Project,
     services: &[&Service],
-    settings: &FillSettings,
+    settings: &PopulationSettings,
     deadline: Instant,
 ) -> Result<(), CliError> {
     let mut targets = Vec::new();
@@ -121,55 +121,55 @@ pub(crate) async fn run(
         writeln!(session.console.err, "warning: {warning}")?;
     }
     if engine.is_some() {
-        for fill in &plan.fills {
-            ensure_source_is_idle(fill).await?;
+        for population in &plan.populations {
+            ensure_source_is_idle(population).await?;
         }
     }
 
-    for fill in &plan.fills {
-        Box::pin(ensure_finished_source_is_readable(session, fill)).await?;
+    for population in &plan.populations {
+        Box::pin(ensure_finished_source_is_readable(session, population)).await?;
     }
 
-    let mut filler = Filler {
+    let mut populator = Populator {
         project,
         step_timeout: deadline.saturating_duration_since(Instant::now()).max(MIN_STEP_TIMEOUT),
         claims: BTreeMap::new(),
     };
-    Box::pin(filler.prepare_claims(session, &plan, &pods)).await?;
+    Box::pin(populator.prepare_claims(session, &plan, &pods)).await?;
     for service in services {
-        Box::pin(filler.fill_service(session, service, &plan, &pods)).await?;
+        Box::pin(populator.populate_service(session, service, &plan, &pods)).await?;
     }
-    // This follows all fills, which take any file in a claim for the user's data.
+    // This follows all populations, which take any file in a claim for the user's data.
     for service in services {
-        Box::pin(filler.add_to_claims(session, service, &claims, &pods)).await?;
+        Box::pin(populator.add_to_claims(session, service, &claims, &pods)).await?;
     }
     let mut written = services.to_vec();
     written.retain(|service| settings.one_off.as_ref() != Some(&service.name));
-    Box::pin(filler.remove_stopped_services(session, &written)).await
+    Box::pin(populator.remove_stopped_services(session, &written)).await
 }
 
 /// The progress of one claim in this command.
 struct ClaimProgress {
     /// Detects that another command has replaced the claim.
     uid: String,
-    /// The fills that have yet to run. Those that follow a copy with files are dropped.
-    remaining_fills: usize,
+    /// The populations that have yet to run. Those that follow a copy with files are dropped.
+    remaining_populations: usize,
     is_started: bool,
 }
 
 /// The executor of a [`Plan`].
-struct Filler<'a> {
+struct Populator<'a> {
     project: &'a Project,
     step_timeout: Duration,
     claims: BTreeMap<String, ClaimProgress>,
 }
 
-impl Filler<'_> {
+impl Populator<'_> {
     fn step_deadline(&self) -> Instant {
         Instant::now() + self.step_timeout
     }
 
-    /// Creates and replaces claims, and records the identity of those that will be filled.
+    /// Creates and replaces claims, and records the identity of those that will be populated.
     async fn prepare_claims(
         &mut self,
         session: &mut Session<'_>,
@@ -186,8 +186,8 @@ impl Filler<'_> {
         for target in &plan.replaced_claims {
             self.replace_claim(session, target).await?;
         }
-        for target in &plan.abandoned_fills {
-            let patch = json!({"metadata": {"annotations": {FILL_SOURCE: null}}});
+        for target in &plan.abandoned_populations {
+            let patch = json!({"metadata": {"annotations": {POPULATION_SOURCE: null}}});
             session.patch(&PERSISTENTVOLUMECLAIMS, target.claim(), &patch, false).await?;
         }
         for target in &plan.created_claims {
@@ -202,18 +202,18 @@ impl Filler<'_> {
                 compose::to_manifest(&Resource { object, location: target.mount.location.clone() }, "create")?;
             apply::write(session, Registry::builtin(), WriteMode::Create, &manifest, false).await?;
         }
-        for fill in &plan.fills {
-            let name = fill.target.claim();
+        for population in &plan.populations {
+            let name = population.target.claim();
             if let Some(progress) = self.claims.get_mut(name) {
-                progress.remaining_fills += 1;
+                progress.remaining_populations += 1;
                 continue;
             }
             let claim = session.get(&PERSISTENTVOLUMECLAIMS, name, ReadConsistency::Linearizable).await?;
-            let progress = ClaimProgress { uid: claim.uid().to_owned(), remaining_fills: 1, is_started: false };
+            let progress = ClaimProgress { uid: claim.uid().to_owned(), remaining_populations: 1, is_started: false };
             self.claims.insert(name.to_owned(), progress);
             // A later `up` must know the source even if this one ends before the copy begins.
-            if fill.is_known_empty && matches!(fill.source, Source::Engine(_) | Source::Container(_)) {
-                self.mark_started(session, fill).await?;
+            if population.is_known_empty && matches!(population.source, Source::Engine(_) | Source::Container(_)) {
+                self.mark_started(session, population).await?;
             }
         }
         Ok(())
@@ -234,34 +234,34 @@ impl Filler<'_> {
         apply::write(session, Registry::builtin(), WriteMode::Apply, &manifest, false).await.map(drop)
     }
 
-    /// Runs the fills of a service, with one copy pod for each of its containers that has some.
-    async fn fill_service(
+    /// Runs the populations of a service, with one copy pod for each of its containers that has some.
+    async fn populate_service(
         &mut self,
         session: &mut Session<'_>,
         service: &Service,
         plan: &Plan<'_>,
         pods: &[Object],
     ) -> Result<(), CliError> {
-        let mut by_container: BTreeMap<&str, Vec<&Fill<'_>>> = BTreeMap::new();
-        for fill in &plan.fills {
-            if fill.target.service == service.name && self.is_pending(fill) {
-                by_container.entry(fill.target.mount.container.as_str()).or_default().push(fill);
+        let mut by_container: BTreeMap<&str, Vec<&Population<'_>>> = BTreeMap::new();
+        for population in &plan.populations {
+            if population.target.service == service.name && self.is_pending(population) {
+                by_container.entry(population.target.mount.container.as_str()).or_default().push(population);
             }
         }
         let is_running = pods.iter().any(|pod| service_of(pod) == Some(service.name.as_str()));
-        for (container, fills) in by_container {
-            let claims: Vec<&str> = fills.iter().map(|fill| fill.target.claim()).collect();
+        for (container, populations) in by_container {
+            let claims: Vec<&str> = populations.iter().map(|population| population.target.claim()).collect();
             let copier = self.copy_pod(service, container, &claims, is_running);
             let pod = self.create_copy_pod(session, service, &copier).await?;
-            let filled = Box::pin(self.fill_through(session, &copier, &fills)).await;
+            let populated = Box::pin(self.populate_through(session, &copier, &populations)).await;
             let removed = self.remove(session, &pod, Propagation::Background).await;
-            filled?;
+            populated?;
             removed?;
         }
         Ok(())
     }
 
-    /// Builds the pod that fills `claims`, which `container` of `service` mounts. `is_running` tells
+    /// Builds the pod that populates `claims`, which `container` of `service` mounts. `is_running` tells
     /// whether the service's own pods already reserve its resources.
     fn copy_pod(&self, service: &Service, container: &str, claims: &[&str], is_running: bool) -> CopyPod {
         let model = PodModel { spec: &service.workload.object["spec"]["template"]["spec"], container, is_running };
@@ -345,38 +345,38 @@ impl Filler<'_> {
         Ok(())
     }
 
-    fn is_pending(&self, fill: &Fill<'_>) -> bool {
-        self.claims.get(fill.target.claim()).is_some_and(|claim| claim.remaining_fills > 0)
+    fn is_pending(&self, population: &Population<'_>) -> bool {
+        self.claims.get(population.target.claim()).is_some_and(|claim| claim.remaining_populations > 0)
     }
 
-    async fn fill_through(
+    async fn populate_through(
         &mut self,
         session: &mut Session<'_>,
         copier: &CopyPod,
-        fills: &[&Fill<'_>],
+        populations: &[&Population<'_>],
     ) -> Result<(), CliError> {
         copier.wait_until_usable(session, self.step_deadline()).await?;
-        for fill in fills {
-            if !self.is_pending(fill) {
+        for population in populations {
+            if !self.is_pending(population) {
                 continue;
             }
-            let name = fill.target.claim();
+            let name = population.target.claim();
             let is_started = self.claims.get(name).is_some_and(|claim| claim.is_started);
-            let must_check = !is_started && !fill.is_known_empty && !fill.is_interrupted;
+            let must_check = !is_started && !population.is_known_empty && !population.is_interrupted;
             let is_complete = if must_check && copier.volume(name).contents(&session.client).await? == Contents::Files {
-                fill.accept_existing_data(&self.project.id)?;
+                population.accept_existing_data(&self.project.id)?;
                 true
             } else {
                 if !is_started {
-                    self.mark_started(session, fill).await?;
+                    self.mark_started(session, population).await?;
                 }
-                Box::pin(self.copy(session, copier, fill)).await? == Contents::Files
+                Box::pin(self.copy(session, copier, population)).await? == Contents::Files
             };
             let Some(progress) = self.claims.get_mut(name) else { continue };
             // Like Docker, try the image of each container that mounts the volume until one has files.
-            progress.remaining_fills = if is_complete { 0 } else { progress.remaining_fills - 1 };
-            if progress.remaining_fills == 0 {
-                self.annotate(session, fill, |claim| claim.set(&["metadata", "annotations", POPULATED], "true"))
+            progress.remaining_populations = if is_complete { 0 } else { progress.remaining_populations - 1 };
+            if progress.remaining_populations == 0 {
+                self.annotate(session, population, |claim| claim.set(&["metadata", "annotations", POPULATED], "true"))
                     .await?;
             }
         }
@@ -384,12 +384,17 @@ impl Filler<'_> {
     }
 
     /// Copies the source into the claim. Returns what the source held, which is only known for an image.
-    async fn copy(&self, session: &mut Session<'_>, copier: &CopyPod, fill: &Fill<'_>) -> Result<Contents, CliError> {
-        let (client, mount) = (session.client.clone(), fill.target.mount);
+    async fn copy(
+        &self,
+        session: &mut Session<'_>,
+        copier: &CopyPod,
+        population: &Population<'_>,
+    ) -> Result<Contents, CliError> {
+        let (client, mount) = (session.client.clone(), population.target.mount);
         let destination = copier.volume(&mount.claim);
-        let label = format!("Copying {} into volume {}", fill.source, mount.claim);
+        let label = format!("Copying {} into volume {}", population.source, mount.claim);
         let upload = Upload { client: &client, destination, label, stall_timeout: self.step_timeout };
-        match fill.source {
+        match population.source {
             Source::Directory(directory) => {
                 upload.announce(session.console.err)?;
                 Box::pin(upload.copy_local(directory, None, session.console.err)).await?;
@@ -398,7 +403,7 @@ impl Filler<'_> {
             Source::Engine(volume) => {
                 upload.announce(session.console.err)?;
                 Box::pin(copy_engine_volume(&upload, volume, session.console.err)).await?;
-                ensure_source_is_idle(fill).await?;
+                ensure_source_is_idle(population).await?;
                 return Ok(Contents::Files);
             }
             Source::Container(pod) => {
@@ -484,13 +489,13 @@ impl Filler<'_> {
         inventory::wait_until_gone(session, object, self.step_deadline()).await
     }
 
-    async fn mark_started(&mut self, session: &Session<'_>, fill: &Fill<'_>) -> Result<(), ApiError> {
+    async fn mark_started(&mut self, session: &Session<'_>, population: &Population<'_>) -> Result<(), ApiError> {
         let mark = |claim: &mut Object| {
             claim.unset(&["metadata", "annotations", POPULATED]);
-            claim.set(&["metadata", "annotations", FILL_SOURCE], fill.source.kind());
+            claim.set(&["metadata", "annotations", POPULATION_SOURCE], population.source.kind());
         };
-        self.annotate(session, fill, mark).await?;
-        if let Some(progress) = self.claims.get_mut(fill.target.claim()) {
+        self.annotate(session, population, mark).await?;
+        if let Some(progress) = self.claims.get_mut(population.target.claim()) {
             progress.is_started = true;
         }
         Ok(())
@@ -500,13 +505,13 @@ impl Filler<'_> {
     async fn annotate(
         &self,
         session: &Session<'_>,
-        fill: &Fill<'_>,
+        population: &Population<'_>,
         change: impl Fn(&mut Object),
     ) -> Result<(), ApiError> {
-        let name = fill.target.claim();
+        let name = population.target.claim();
         let edit = |stored: &Object| {
             if self.claims.get(name).is_none_or(|progress| progress.uid != stored.uid()) {
-                let error = fill.target.error("another command has replaced its claim");
+                let error = population.target.error("another command has replaced its claim");
                 return Err(error.hint("run `quorate compose up` again when that command has ended"));
             }
             let mut claim = stored.clone();

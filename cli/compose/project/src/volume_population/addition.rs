@@ -1,4 +1,4 @@
-//! The paths inside a claimed directory that may have appeared after its fill (pure).
+//! The paths inside a claimed directory that may have appeared after its population (pure).
 //!
 //! The node mounts an empty directory for a path that the claim lacks, so `up` copies such a path before
 //! a pod mounts it on its own. A path that the claim has is the service's data, and stays.

@@ -1,6 +1,6 @@
-//! The choice of the claims to fill, and of their sources (pure).
+//! The choice of the claims to populate, and of their sources (pure).
 //!
-//! Invariant: a claim is discarded only if its fill was interrupted, or if it is anonymous and the
+//! Invariant: a claim is discarded only if its population was interrupted, or if it is anonymous and the
 //! user asked to renew it. Any other claim is written only if it is known or found to be empty.
 
 use std::{
@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, ProjectId, SERVICE_LABEL, dns_label};
-pub(super) use quorate_objects::compose::{FILL_SOURCE, POPULATED};
+pub(super) use quorate_objects::compose::{POPULATED, POPULATION_SOURCE};
 use quorate_objects::{
     accessors::{Container, VolumeMount},
     object::Object,
@@ -65,7 +65,7 @@ pub(super) enum Source<'a> {
 }
 
 impl Source<'_> {
-    /// Returns the value for [`FILL_SOURCE`].
+    /// Returns the value for [`POPULATION_SOURCE`].
     pub(super) const fn kind(&self) -> &'static str {
         match self {
             Self::Image => IMAGE,
@@ -89,16 +89,16 @@ impl fmt::Display for Source<'_> {
 
 /// One copy into a claim.
 #[derive(Debug)]
-pub(super) struct Fill<'a> {
+pub(super) struct Population<'a> {
     pub(super) target: Target<'a>,
     pub(super) source: Source<'a>,
     /// Whether the claim has no volume yet.
     pub(super) is_known_empty: bool,
-    /// Whether the claim's files are those of an interrupted fill.
+    /// Whether the claim's files are those of an interrupted population.
     pub(super) is_interrupted: bool,
 }
 
-impl Fill<'_> {
+impl Population<'_> {
     /// Decides about a claim that already has data.
     pub(super) fn accept_existing_data(&self, project: &ProjectId) -> Result<(), ApiError> {
         self.keep_claim(project, "it already has data, which")
@@ -140,10 +140,10 @@ pub(super) struct Plan<'a> {
     pub(super) replaced_claims: Vec<Target<'a>>,
     /// The claims whose interrupted copy from an image is no longer wanted. Their mark must go, or a
     /// later command would take their data for that of the copy.
-    pub(super) abandoned_fills: Vec<Target<'a>>,
+    pub(super) abandoned_populations: Vec<Target<'a>>,
     /// The external claims that an import creates.
     pub(super) created_claims: Vec<Target<'a>>,
-    pub(super) fills: Vec<Fill<'a>>,
+    pub(super) populations: Vec<Population<'a>>,
 }
 
 /// The inputs of a plan, other than the project's mounts.
@@ -175,11 +175,11 @@ impl<'a> ClaimState<'a> {
         Some(Self {
             is_bound: claim.as_claim().bound_volume().is_some(),
             is_populated: claim.annotation(POPULATED).is_some(),
-            source_kind: claim.annotation(FILL_SOURCE),
+            source_kind: claim.annotation(POPULATION_SOURCE),
         })
     }
 
-    /// Returns the kind of source of a fill that began and did not end.
+    /// Returns the kind of source of a population that began and did not end.
     fn interrupted_kind(&self) -> Option<&'a str> {
         self.source_kind.filter(|_| !self.is_populated)
     }
@@ -198,14 +198,14 @@ pub(super) fn has_new_claim(targets: &[Target<'_>], claims: &[Object]) -> bool {
 }
 
 /// Returns whether a claim's data is a directory of the user's. A service can mount such a claim as an external volume
-/// or from another machine, but it is never filled or replaced.
+/// or from another machine, but it is never populated or replaced.
 pub(super) fn is_in_place(name: &str, claims: &[Object]) -> bool {
     claims.iter().any(|claim| claim.name() == name && claim.annotation(HOST_PATH).is_some())
 }
 
-/// Returns whether a pod only serves to fill the project's claims.
+/// Returns whether a pod only serves to populate the project's claims.
 pub(super) fn is_copy_pod(pod: &Object, project: &str) -> bool {
-    pod.annotation(FILL_SOURCE).is_some() && pod.label(PROJECT_LABEL) == Some(project) && !pod.is_owned()
+    pod.annotation(POPULATION_SOURCE).is_some() && pod.label(PROJECT_LABEL) == Some(project) && !pod.is_owned()
 }
 
 /// Plans all claims, or returns the error of each that cannot be prepared.
@@ -301,14 +301,14 @@ fn decide_claim<'a>(
             plan.replaced_claims.push(first);
             is_known_empty = true;
         } else if sources.is_empty() {
-            plan.abandoned_fills.push(first);
+            plan.abandoned_populations.push(first);
         }
     }
     for (target, source) in sources {
-        let fill = Fill { target, source, is_known_empty, is_interrupted: interrupted.is_some() };
+        let population = Population { target, source, is_known_empty, is_interrupted: interrupted.is_some() };
         match users.first() {
-            Some(user) => fill.accept_user(facts.project, user)?,
-            None => plan.fills.push(fill),
+            Some(user) => population.accept_user(facts.project, user)?,
+            None => plan.populations.push(population),
         }
     }
     Ok(())
@@ -333,7 +333,7 @@ fn renew<'a>(
         plan.replaced_claims.push(first);
     }
     for (target, source) in image_sources(mounts) {
-        plan.fills.push(Fill { target, source, is_known_empty: true, is_interrupted: false });
+        plan.populations.push(Population { target, source, is_known_empty: true, is_interrupted: false });
     }
     Ok(())
 }

@@ -93,7 +93,7 @@ impl Case {
     }
 
     fn interrupted(self, kind: &str) -> Self {
-        self.bound(&json!({FILL_SOURCE: kind}))
+        self.bound(&json!({POPULATION_SOURCE: kind}))
     }
 
     fn with_pod(mut self, service: &str, path: Option<&str>) -> Self {
@@ -151,19 +151,19 @@ impl Case {
         let mut steps = plan.warnings;
         steps.extend(plan.stopped_services.iter().map(|service| format!("stop {service}")));
         steps.extend(plan.replaced_claims.iter().map(|_| "replace".to_owned()));
-        steps.extend(plan.abandoned_fills.iter().map(|_| "abandon".to_owned()));
+        steps.extend(plan.abandoned_populations.iter().map(|_| "abandon".to_owned()));
         steps.extend(plan.created_claims.iter().map(|_| "create".to_owned()));
-        for fill in &plan.fills {
-            let condition = if fill.is_known_empty || fill.is_interrupted { "" } else { " if empty" };
-            steps.push(format!("{}{condition}", fill.source.kind()));
+        for population in &plan.populations {
+            let condition = if population.is_known_empty || population.is_interrupted { "" } else { " if empty" };
+            steps.push(format!("{}{condition}", population.source.kind()));
         }
         steps.join(", ")
     }
 }
 
 #[test]
-fn claims_are_filled_once_and_data_is_kept() {
-    let imported = json!({POPULATED: "true", FILL_SOURCE: IMPORT});
+fn claims_are_populated_once_and_data_is_kept() {
+    let imported = json!({POPULATED: "true", POPULATION_SOURCE: IMPORT});
     let cases = [
         (named(), "image"),
         (named().populated(), ""),
