@@ -82,7 +82,7 @@ impl Config {
         });
         linux["resources"]["devices"] = json!(devices.rules);
         if is_unified && follows_kubelet {
-            linux["resources"]["unified"] = json!({ "memory.oom.group": "1" });
+            linux["resources"]["unified"]["memory.oom.group"] = json!("1");
         }
         if let Some(user_namespace) = &container.namespaces.user {
             user_namespace.check(&container.namespaces, &container.process.user)?;

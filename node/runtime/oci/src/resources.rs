@@ -52,11 +52,12 @@ pub fn cpu_weight(shares: u64) -> u64 {
 pub(crate) fn document(resources: &Resources, host: &Host) -> Result<Value, ConfigError> {
     let mut document = json!({});
     if let Some(shares) = resources.cpu_shares {
-        // The kernel clamps the value too, but runc then fails because it reads back another one.
-        document["cpu"]["shares"] = json!(shares.clamp(MIN_SHARES, MAX_SHARES));
-        // Older runtimes convert linearly. This overrides their result, so that it matches that of a resize.
         if host.cgroup_version == CgroupVersion::V2 {
+            // Older runtimes would convert the shares linearly, unlike a resize.
             document["unified"]["cpu.weight"] = json!(cpu_weight(shares).to_string());
+        } else {
+            // The kernel clamps the value too, but runc then fails because it reads back another one.
+            document["cpu"]["shares"] = json!(shares.clamp(MIN_SHARES, MAX_SHARES));
         }
     }
     if let Some(limit) = resources.cpu_quota {

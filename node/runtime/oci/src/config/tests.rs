@@ -156,11 +156,13 @@ fn kubelet_conventions_kill_the_whole_group_and_show_a_privileged_container_all_
         let config = build(|container, host| {
             container.conventions = conventions;
             container.privileged = is_privileged;
+            container.resources.cpu_shares = Some(256);
             host.cgroup_version = version;
         });
         let linux = &config.unwrap()["linux"];
         let case = format!("{conventions:?} {is_privileged} {version:?}");
         assert_eq!(linux["resources"]["unified"]["memory.oom.group"] == "1", kills_group, "{case}");
+        assert_eq!(linux["resources"]["unified"]["cpu.weight"] == "35", version == CgroupVersion::V2, "{case}");
         assert_eq!(linux["namespaces"].to_string().contains("cgroup"), has_namespace, "{case}");
     }
 }
