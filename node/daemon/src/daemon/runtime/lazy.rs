@@ -81,7 +81,13 @@ impl Opener {
             requirements::require(settings, data).map_err(|unmet| unavailable(format!("{unmet}; {}", unmet.fix())))?;
         let failed = |error: RuntimeError| unavailable(error.to_string());
         let cgroup_parent = cgroup_parent::acquire(settings).map_err(failed)?;
-        let config = self.factory.native_config(programs, cgroup_parent.clone());
+        let mut config = self.factory.native_config(programs, cgroup_parent.clone());
+        if requirements::selinux().is_err() {
+            let program = &config.oci_runtime;
+            config.oci_runtime = super::oci_runtime::copy_without_label(program, &config.data_dir.join("oci"))
+                .map_err(|error| unavailable(format!("failed to copy {}: {error}", program.display())))?;
+        }
+
         let oci_runtime = config.oci_runtime.clone();
         let native = self.factory.open_native(config).map_err(failed)?;
         tracing::info!(oci_runtime = %oci_runtime.display(), cgroup_parent, "opened the native runtime");

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -29,6 +29,21 @@ pub(super) struct OciRuntimes {
     /// The line that the default prints about itself, such as `crun version 1.8.1`.
     pub(super) banner: String,
     pub(super) handlers: BTreeMap<String, PathBuf>,
+}
+
+/// Copies an OCI runtime into `directory`, where it gets that directory's SELinux label. Blocks.
+///
+/// A policy can confine a runtime that a service starts, as Debian's does, and the runtime then cannot
+/// read our bundles. Choosing the domain at the start does not help, because crun executes itself again.
+pub(super) fn copy_without_label(program: &Path, directory: &Path) -> io::Result<PathBuf> {
+    // The name selects the runtime's state directory, so it stays.
+    let copy = directory.join(program.file_name().unwrap_or_default());
+    fs::create_dir_all(directory)?;
+    // A rename leaves the earlier copy to the processes that run it.
+    let temporary = tempfile::NamedTempFile::new_in(directory)?.into_temp_path();
+    fs::copy(program, &temporary)?;
+    temporary.persist(&copy)?;
+    Ok(copy)
 }
 
 /// Finds the OCI runtimes. Blocks.

@@ -222,7 +222,7 @@ fn kernel() -> Result<String, Unmet> {
     Ok(format!("Linux {release} is recent enough"))
 }
 
-fn selinux() -> Result<(), Unmet> {
+pub(super) fn selinux() -> Result<(), Unmet> {
     let is_enforcing = fs::read_to_string("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.trim() == "1");
     if is_enforcing { Err(Unmet::SeLinux) } else { Ok(()) }
 }
