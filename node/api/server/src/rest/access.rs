@@ -79,8 +79,8 @@ impl RestHandler {
             .then(|| access.stream_ended(&handler.user, attributes.verb == "watch"));
         let handshake =
             is_stream.then(|| response_relay::accept(request.headers(), attributes.verb == "watch")).flatten();
+        handler.is_headlamp = matches!(&handshake, Some(Ok(handshake)) if handshake.is_headlamp);
         let handshake = handshake.map(|handshake| (handshake, upgrade::on(&mut request)));
-        handler.is_websocket = handshake.is_some();
         let mut reply = admission::hold_until_sent(handler.handle(request).await, permit);
         audit.finish(reply.status().as_u16());
         if let Some(revoked) = revoked {

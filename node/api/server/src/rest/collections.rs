@@ -48,7 +48,7 @@ impl RestHandler {
     ) -> Result<Reply, HttpError> {
         let selection = watch.selection;
         let mut encoder = WatchEncoder::new(kind, form, watch.bookmarks, watch.send_initial_events);
-        if self.is_websocket {
+        if self.is_headlamp {
             encoder.separate_events();
         }
         let mut after = if watch.starts_now { Some(self.latest_revision(&selection).await?) } else { watch.after };

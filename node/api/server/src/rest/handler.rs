@@ -80,8 +80,8 @@ pub(crate) struct RestHandler {
     pub(crate) random: Arc<dyn Random>,
     /// Ends watches and log streams.
     pub(crate) shutdown: CancellationToken,
-    /// Whether the response is a watch or a log that is sent over WebSocket.
-    pub(crate) is_websocket: bool,
+    /// Whether the request is a watch of Headlamp, which is the only client that gets bookmarks without asking.
+    pub(crate) is_headlamp: bool,
     /// The negotiated protocol upgrade, if any.
     pub(crate) pending_upgrade: Arc<Mutex<Option<(OnUpgrade, UpgradedConnection)>>>,
     pub(crate) unread: Arc<UnreadChunks>,

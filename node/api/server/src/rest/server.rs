@@ -157,7 +157,7 @@ async fn serve_connection(
         clock,
         random,
         shutdown: shutdown.clone(),
-        is_websocket: false,
+        is_headlamp: false,
         pending_upgrade,
         unread,
     });

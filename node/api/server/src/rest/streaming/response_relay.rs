@@ -23,6 +23,8 @@ const BASE64_PROTOCOL: &str = "base64.binary.k8s.io";
 pub(crate) struct Handshake {
     pub(crate) reply: Reply,
     pub(crate) encoding: MessageEncoding,
+    /// Whether the client watches as Headlamp does: it asks for base64, which a watch never uses.
+    pub(crate) is_headlamp: bool,
 }
 
 /// Accepts a WebSocket handshake, or returns `None` if the request has none.
@@ -35,7 +37,8 @@ pub(crate) fn accept(headers: &HeaderMap, is_watch: bool) -> Option<Result<Hands
     let mut offered = websocket::offered_protocols(headers).into_iter();
     let name = offered.find(|name| is_watch || [BINARY_PROTOCOL, BASE64_PROTOCOL].contains(name)).unwrap_or_default();
     let encoding = if name == BASE64_PROTOCOL && !is_watch { MessageEncoding::Base64 } else { MessageEncoding::Binary };
-    Some(websocket::accept(headers, name).map(|reply| Handshake { reply, encoding }))
+    let is_headlamp = name == BASE64_PROTOCOL && is_watch;
+    Some(websocket::accept(headers, name).map(|reply| Handshake { reply, encoding, is_headlamp }))
 }
 
 /// Sends the body of a response until it ends or the client disconnects. Each watch event is one
@@ -109,13 +112,28 @@ mod tests {
             let mut headers = HeaderMap::new();
             headers.insert(UPGRADE, "websocket".parse().unwrap());
             headers.insert("sec-websocket-protocol", format!("{token},{offered}").parse().unwrap());
-            let Handshake { reply, encoding } = accept(&headers, content_type == JSON).unwrap().unwrap();
+            let Handshake { reply, encoding, .. } = accept(&headers, content_type == JSON).unwrap().unwrap();
             assert_eq!(reply.headers().get("sec-websocket-protocol").map(|name| name.to_str().unwrap()), selected);
 
             let ((server, mut client), mut received) = (tokio::io::duplex(64), Vec::new());
             relay(server, &[], response::buffered(StatusCode::OK, content_type, "a\nb\n"), encoding).await.unwrap();
             client.read_to_end(&mut received).await.unwrap();
             assert_eq!(received, [messages, &b"\x88\x02\x03\xe8"[..]].concat(), "{content_type} {offered}");
+        }
+    }
+
+    #[test]
+    fn only_a_watch_that_asks_for_base64_counts_as_headlamp() {
+        for (offered, is_watch, expected) in [
+            (BASE64_PROTOCOL, true, true),
+            (BASE64_PROTOCOL, false, false),
+            (BINARY_PROTOCOL, true, false),
+            ("", true, false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(UPGRADE, "websocket".parse().unwrap());
+            headers.insert("sec-websocket-protocol", offered.parse().unwrap());
+            assert_eq!(accept(&headers, is_watch).unwrap().unwrap().is_headlamp, expected, "{offered} {is_watch}");
         }
     }
 }
