@@ -17,7 +17,7 @@ impl WallClock {
         Self { offset_file: directory.join(name) }
     }
 
-    /// Sets the offset from the real time, in seconds. Running processes see it at once.
+    /// Sets the offset from the real time, in seconds. Running processes see it within 10 ms.
     ///
     /// # Errors
     /// If the offset file cannot be written.
