@@ -7,7 +7,7 @@ use crate::options::Selectors;
 /// The kind of object whose resource usage is shown.
 #[derive(Debug, Subcommand)]
 pub enum Top {
-    /// Show the resource usage of each node's pods, and its share of the allocatable resources
+    /// Show the resource usage of each node, and its share of the allocatable resources
     #[command(visible_aliases = ["node", "no"])]
     Nodes(TopNodes),
     /// Show the resource usage of pods
