@@ -42,6 +42,8 @@ pub struct GoField {
     pub type_: FieldType,
     /// What its zero value means.
     pub zero: Zero,
+    /// Whether Go's JSON has the key even if the field is unset.
+    pub is_always_written: bool,
 }
 
 /// The meaning of a field's zero value.
@@ -63,10 +65,10 @@ impl GoField {
         let type_ = FieldType::parse(words.next()?);
         let zero = match words.next() {
             Some("omitempty") => Zero::Omitted,
-            Some(_) => Zero::Significant,
-            None => Zero::Written,
+            Some("pointer") => Zero::Significant,
+            _ => Zero::Written,
         };
-        Some((number, Self { name, type_, zero }))
+        Some((number, Self { name, type_, zero, is_always_written: line.ends_with(" always") }))
     }
 
     /// Returns the type whose fields stand in place of this one, if it is inlined.

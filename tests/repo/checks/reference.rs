@@ -74,11 +74,10 @@ fn every_place_names_the_same_kubernetes_version() {
     let minor = literals_after(&discovery, "const MINOR: &str = \"").pop_first().unwrap();
     for (path, before) in [
         ("Cargo.toml", "\"v1_"),
-        ("tools/schema/generate", "VERSION = \"v1."),
+        ("tools/schema/openapi.py", "VERSION = \"v1."),
         ("tools/bench-api", "kubernetes-server=1."),
         ("proto/schema/src/schema/fields.txt", "Kubernetes v1."),
         ("proto/schema/src/go_types.txt", "kube-apiserver v1."),
-        ("node/api/server/src/zero_values/fields.txt", "kube-apiserver v1."),
         ("node/api/server/src/rest/server/tests/differential.txt", "kube-apiserver 1."),
         ("node/api/server/src/rest/server/tests/causes.txt", "kube-apiserver 1."),
         ("node/api/server/src/rest/server/tests/zero_values.txt", "kube-apiserver 1."),

@@ -2,7 +2,7 @@
 //!
 //! Go's JSON encoder writes every field without `omitempty`, and every struct that is not behind a
 //! pointer. Clients that read plain JSON index those keys, and JSON patches address them. They are
-//! listed in `zero_values/fields.txt`, and added when an object leaves the server.
+//! derived from [`go_types`], and added when an object leaves the server.
 //!
 //! Invariant: Go decodes an object to the same value with or without these keys, so an update that sends them
 //! back changes nothing.
@@ -14,23 +14,28 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use quorate_objects::kinds::Kind;
+use quorate_objects::kinds::{KINDS, Kind, OLDER_VERSIONS};
 use quorate_proto::kv::txn::Document;
-use serde_json::{Map, Value};
+use quorate_schema::{
+    go_types::{self, GoField, GoFields},
+    schema::FieldType,
+};
+use serde_json::{Map, Value, json};
 
-/// The fields of each type. A kind's name is its `apiVersion` and `kind`, joined by a dot.
-type Types = BTreeMap<&'static str, Arc<[Field]>>;
+/// Types in which nothing can be missing. They are large, so responses are faster without a look inside.
+const COMPLETE_TYPES: [&str; 2] = ["JSONSchemaProps", "ObjectMeta"];
 
-static TYPES: LazyLock<Types> = LazyLock::new(|| {
-    let mut types = Types::new();
-    let paragraphs = include_str!("zero_values/fields.txt").split("\n\n");
-    for paragraph in paragraphs.filter(|paragraph| !paragraph.starts_with('#')) {
-        let mut lines = paragraph.lines();
-        let name = lines.next().unwrap_or_default();
-        let fields: Arc<[Field]> = lines.map(|line| Field::parse(line, &types)).collect();
-        types.insert(name, fields);
-    }
-    types
+/// The fields of each of Kubernetes' kinds, by its `apiVersion` and `kind`, joined by a dot.
+static KIND_FIELDS: LazyLock<BTreeMap<String, Box<[Field]>>> = LazyLock::new(|| {
+    let mut nested = NestedTypes::default();
+    let kinds = KINDS.iter().copied().chain(OLDER_VERSIONS.iter()).filter(|kind| kind.group != "quorate.dev");
+    let entries = kinds.map(|kind| {
+        let mut fields = nested.derive_fields(&go_types::type_name(&kind.api_version(), &kind.kind));
+        // Every object has its metadata.
+        fields.retain(|field| field.name != "metadata");
+        (format!("{}.{}", kind.api_version(), kind.kind), fields.into())
+    });
+    entries.collect()
 });
 
 /// A field that is always written, or that contains one.
@@ -49,26 +54,64 @@ struct Zero {
     entry: String,
 }
 
-impl Field {
-    /// Parses a line of the table. `types` has the types that precede it.
-    fn parse(line: &'static str, types: &Types) -> Self {
-        let mut words = line.split_whitespace();
-        let name = words.next().unwrap_or_default();
-        // The table's `-` for no value is not JSON.
-        let value = words.next().and_then(|text| serde_json::from_str::<Value>(text).ok());
-        let inner = words.next().and_then(|type_name| types.get(type_name)).cloned();
-        let zero = value.map(|mut value| {
-            add_to(inner.as_deref().unwrap_or_default(), &mut value);
-            let entry = format!("\"{name}\":{value}");
-            Zero { value, entry }
-        });
-        Self { name, zero, inner }
+/// The fields of the Go types that have been visited, which many kinds share.
+#[derive(Default)]
+struct NestedTypes(BTreeMap<&'static str, Arc<[Field]>>);
+
+impl NestedTypes {
+    fn derive_fields(&mut self, type_name: &str) -> Vec<Field> {
+        let mut fields = Vec::new();
+        for field in go_types::fields(type_name).into_iter().flat_map(GoFields::values) {
+            if let Some(inlined) = field.inlined() {
+                fields.extend(self.derive_fields(inlined));
+                continue;
+            }
+            let inner = self.fields_inside(&field.type_);
+            let zero = field.is_always_written.then(|| {
+                let mut value = unset_value(field);
+                add_to(inner.as_deref().unwrap_or_default(), &mut value);
+                let entry = format!("\"{}\":{value}", field.name);
+                Zero { value, entry }
+            });
+            if zero.is_some() || inner.is_some() {
+                fields.push(Field { name: field.name, zero, inner });
+            }
+        }
+        fields
+    }
+
+    /// Returns the fields of a struct, or of the items of a list, if it has any. The structs that maps
+    /// hold have only required fields.
+    fn fields_inside(&mut self, type_: &FieldType) -> Option<Arc<[Field]>> {
+        let name = match type_ {
+            FieldType::List(item_type) => return self.fields_inside(item_type),
+            FieldType::Object(name) if !COMPLETE_TYPES.contains(name) => *name,
+            _ => return None,
+        };
+        if !self.0.contains_key(name) {
+            let fields = self.derive_fields(name);
+            self.0.insert(name, fields.into());
+        }
+        self.0.get(name).filter(|fields| !fields.is_empty()).cloned()
+    }
+}
+
+/// Returns what Go writes for a field that is not set, without the keys inside it.
+fn unset_value(field: &GoField) -> Value {
+    match field.type_ {
+        _ if field.zero == go_types::Zero::Significant => Value::Null,
+        FieldType::String => json!(""),
+        FieldType::Boolean => json!(false),
+        FieldType::Int32 | FieldType::Int64 | FieldType::Number | FieldType::IntOrString => json!(0),
+        FieldType::Quantity => json!("0"),
+        FieldType::Object(_) => json!({}),
+        FieldType::Time | FieldType::Bytes | FieldType::Any | FieldType::List(_) | FieldType::Map(_) => Value::Null,
     }
 }
 
 /// Returns the fields of a kind. A custom kind has none.
 fn fields_of(api_version: &str, kind: &str) -> &'static [Field] {
-    match TYPES.get(format!("{api_version}.{kind}").as_str()) {
+    match KIND_FIELDS.get(&format!("{api_version}.{kind}")) {
         Some(fields) => fields,
         None => &[],
     }

@@ -67,7 +67,7 @@ impl<'a> Scanner<'a> {
     fn object(&mut self, fields: &[Field]) -> Option<()> {
         self.consume(b'{')?;
         let mut is_empty = true;
-        // One bit for each of `fields`. The generator ensures that there are at most 64.
+        // One bit for each of `fields`. A test ensures that there are at most 64.
         let mut present = 0_u64;
         while self.peek()? != b'}' {
             if !is_empty {

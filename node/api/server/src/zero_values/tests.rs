@@ -1,8 +1,7 @@
 //! Tests of the table, of the scanner against the parsed form, and of writing a served object back.
 
-use quorate_objects::kinds::{EVENTS, KINDS, OLDER_VERSIONS, PODS};
+use quorate_objects::kinds::{EVENTS, PODS};
 use quorate_proto::{random::Random as _, rpc::ChangeKind, testing::SeededRandom};
-use serde_json::json;
 
 use super::*;
 use crate::testing::{TestCluster, deployment, document};
@@ -41,9 +40,18 @@ fn generate(fields: &[Field], random: &SeededRandom) -> Value {
 #[test]
 fn every_kind_of_kubernetes_is_in_the_table() {
     for kind in KINDS.iter().copied().chain(OLDER_VERSIONS.iter()).filter(|kind| kind.group != "quorate.dev") {
-        let name = format!("{}.{}", kind.api_version(), kind.kind);
-        assert!(TYPES.contains_key(name.as_str()), "run tools/schema/zero-values for {name}");
+        let name = go_types::type_name(&kind.api_version(), &kind.kind);
+        assert!(go_types::fields(&name).is_some(), "run tools/schema/generate for {name}");
     }
+}
+
+#[test]
+fn no_type_has_more_fields_than_the_scanner_can_mark() {
+    fn check(fields: &[Field]) {
+        assert!(fields.len() <= u64::BITS as usize, "the type with the field {}", fields[0].name);
+        fields.iter().filter_map(|field| field.inner.as_deref()).for_each(check);
+    }
+    KIND_FIELDS.values().for_each(|fields| check(fields));
 }
 
 #[test]

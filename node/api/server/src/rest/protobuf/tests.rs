@@ -187,7 +187,7 @@ fn protobuf_table_covers_every_schema_field() {
         }
     }
     assert!(known.len() > 1, "failed to parse the schema table");
-    assert!(missing.is_empty(), "run tools/schema/protobuf with a `kube-apiserver` that supports {missing:?}");
+    assert!(missing.is_empty(), "run tools/schema/generate with a `kube-apiserver` that supports {missing:?}");
 }
 
 #[test]
