@@ -3,7 +3,8 @@
 use std::{net::SocketAddr, path::PathBuf};
 
 use clap::{Args, Subcommand, ValueEnum};
-use quorate_options::{log_summary::LogSummary, recipient::Recipient};
+use quorate_age::Recipient;
+use quorate_options::log_summary::LogSummary;
 
 use crate::{
     values::claim,
@@ -106,7 +107,7 @@ pub struct BackupNow {
 
 #[derive(Debug, Args)]
 pub struct DeleteBackup {
-    /// ID of the backup or its start, as shown by `quorate volume snapshots`
+    /// ID of the backup or its start, as shown by `quorate backup list`
     #[arg(value_name = "ID")]
     pub id: String,
     /// Delete a backup of the site, as shown by `quorate site snapshots`

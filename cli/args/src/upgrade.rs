@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
-use quorate_options::recipient::Recipient;
+use quorate_age::Recipient;
 
 use crate::{output::StatusOutput, values::duration};
 

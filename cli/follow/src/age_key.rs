@@ -25,7 +25,7 @@ pub(crate) async fn ensure(session: &Session<'_>) -> Result<DecryptionKey, ApiEr
     if let Some(key) = read(session).await? {
         return Ok(key);
     }
-    let (file, _) = generate_identity();
+    let (file, _) = generate_identity()?;
     create(session, &file).await?;
     parse(file.as_bytes(), NAME)
 }

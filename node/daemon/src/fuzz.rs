@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use data_encoding::BASE64;
-use quorate_backup::encryption::{DecryptionKey, KeyError, decrypt, generate_identity};
+use quorate_age::{EncryptTo, Identity, Recipient};
+use quorate_backup::encryption::{DecryptionKey, KeyError, decrypt};
 use quorate_host::clock::SystemRandom;
 use quorate_launcher::package::signature;
 use quorate_mesh::ClusterKey;
 use quorate_objects::kinds::{CONFIGMAPS, SECRETS};
-use quorate_options::recipient::Recipient;
 use quorate_proto::kv::txn::{Document, Revision, Versioned};
 use quorate_storage::backup_target::location::Location;
 use quorate_volume::repository::{self, RepositoryError};
@@ -23,13 +23,14 @@ use crate::{
     worker_sync::protocol::Entry,
 };
 
+const AGE_IDENTITY: &str = "AGE-SECRET-KEY-1EC84UG7PJ9ESQLJPPQCLKKHEKD0PZLU653L7PW3F56ML2M8TW4TQ4ZJD2S";
 const DATA_KEY_ID: &str = "fuzz";
 const PLAINTEXT: &str = r#"{"kind":"Secret"}"#;
 
-/// Parses the input as an age recipient and as an identity file, and as the header of a backup.
+/// Parses the input as an age recipient and as an identity file, and decrypts it as an age file.
 ///
 /// # Panics
-/// If a recipient does not round-trip, or an error names a line that does not exist.
+/// If a recipient does not round-trip, an error names a line that does not exist, or a forged file decrypts.
 pub fn parse_age_keys(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     if let Ok(recipient) = text.parse::<Recipient>() {
@@ -40,14 +41,24 @@ pub fn parse_age_keys(bytes: &[u8]) {
     }
     let is_encrypted = bytes.starts_with(b"age-encryption.org/");
     assert!(!is_encrypted || decrypt(bytes, None).is_err(), "an encrypted backup must need a key");
+    if let Ok(key) = DecryptionKey::from_identity_file(AGE_IDENTITY.as_bytes()) {
+        let plaintext = key.decrypt_file(bytes).ok();
+        assert!(plaintext.is_none_or(|plaintext| plaintext == PLAINTEXT.as_bytes()), "a changed file has decrypted");
+    }
 }
 
 /// Returns inputs for [`parse_age_keys`].
 #[must_use]
 pub fn age_key_seeds() -> Vec<Vec<u8>> {
-    let ((identity, recipient), zeros) = (generate_identity(), "A".repeat(43));
-    let header = format!("age-encryption.org/v1\n-> X25519 {zeros}\n{zeros}\n--- {zeros}\n{zeros}");
-    vec![identity.as_bytes().to_vec(), recipient.to_string().into(), header.into()]
+    let recipients: Vec<Recipient> = AGE_IDENTITY.parse().iter().map(Identity::recipient).collect();
+    let mut seeds = vec![AGE_IDENTITY.into()];
+    seeds.extend(recipients.iter().map(|recipient| recipient.to_string().into()));
+    if let Ok(file) = quorate_age::encrypt(PLAINTEXT.as_bytes(), EncryptTo::Recipients(&recipients)) {
+        let body = data_encoding::BASE64.encode(&file);
+        seeds.push(format!("-----BEGIN AGE ENCRYPTED FILE-----\n{body}\n-----END AGE ENCRYPTED FILE-----\n").into());
+        seeds.push(file);
+    }
+    seeds
 }
 
 /// Decrypts the input as a stored Secret.

@@ -2,9 +2,8 @@
 //!
 //! They are kept apart from the daemon, so that the command line can be parsed without building it.
 //!
-//! Invariant: a [`recipient`] or a [`log_summary`] that has been parsed is valid.
+//! Invariant: a [`log_summary`] that has been parsed is valid.
 
 pub mod log_summary;
 pub mod paths;
-pub mod recipient;
 pub mod voters;

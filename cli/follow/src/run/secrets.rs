@@ -163,7 +163,7 @@ mod tests {
     fn own_files_are_decrypted_and_the_others_cannot_be_used() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
-        let ((identity, own), (_, other)) = (generate_identity(), generate_identity());
+        let ((identity, own), (_, other)) = (generate_identity().unwrap(), generate_identity().unwrap());
         for (name, recipients, text) in [
             (".env.age", vec![other.clone(), own], "\u{feff}export PIN='battery staple' # old\r\nDEBUG=true\r\n"),
             ("paris.env.age", vec![other], "PIN=1"),

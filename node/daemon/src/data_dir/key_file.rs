@@ -7,13 +7,13 @@
 //! Invariant: only [`DataDir::save_clear_keys`] replaces a sealed file with a clear one.
 
 use std::{
-    fmt,
+    fmt, io,
     path::{Path, PathBuf},
 };
 
-use age::{DecryptError, EncryptError, scrypt, secrecy::ExposeSecret as _, x25519};
 use data_encoding::BASE64;
 use parking_lot::MutexGuard;
+use quorate_age::{DecryptError, DecryptWith, EncryptTo, Identity, Recipient};
 use quorate_mesh::ClusterKey;
 use quorate_proto::rpc::cluster::Passphrase;
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub(crate) enum SealError {
     Malformed(String),
     /// Encryption failed.
     #[error("failed to encrypt the keys")]
-    Encrypt(#[from] EncryptError),
+    Encrypt(#[source] io::Error),
 }
 
 fn malformed(error: impl fmt::Display) -> SealError {
@@ -76,22 +76,23 @@ impl Seal {
     /// # Errors
     /// Fails if the private key cannot be encrypted.
     pub(crate) fn generate(passphrase: Option<&Passphrase>) -> Result<Self, SealError> {
-        #[expect(deprecated, reason = "the node's identity in the same directory is not post-quantum either")]
-        let identity = x25519::Identity::generate();
-        let encrypt = |passphrase: &Passphrase| {
-            let mut recipient = scrypt::Recipient::new(passphrase.0.clone().into());
-            recipient.set_work_factor(WORK_FACTOR);
-            age::encrypt(&recipient, identity.to_string().expose_secret().as_bytes())
-        };
-        let encrypted = passphrase.map(encrypt).transpose()?;
-        Ok(Self { recipient: identity.to_public().to_string(), identity: encrypted.map(|bytes| BASE64.encode(&bytes)) })
+        let identity = Identity::generate().map_err(|error| SealError::Encrypt(error.into()))?;
+        let encrypted = passphrase.map(|Passphrase(text)| {
+            encrypt(identity.to_secret_text().as_bytes(), EncryptTo::Passphrase { text, work_factor: WORK_FACTOR })
+        });
+        Ok(Self { recipient: identity.recipient().to_string(), identity: encrypted.transpose()? })
     }
 
     fn encrypt(&self, keys: &[ClusterKey]) -> Result<SealedKeys, SealError> {
-        #[expect(deprecated, reason = "see `Self::generate`")]
-        let recipient: x25519::Recipient = self.recipient.parse().map_err(malformed)?;
-        Ok(SealedKeys { seal: self.clone(), keys: BASE64.encode(&age::encrypt(&recipient, &encode_records(keys))?) })
+        let recipient: Recipient = self.recipient.parse().map_err(malformed)?;
+        let keys = encrypt(&encode_records(keys), EncryptTo::Recipients(&[recipient]))?;
+        Ok(SealedKeys { seal: self.clone(), keys })
     }
+}
+
+/// Returns an age file in Base64.
+fn encrypt(plaintext: &[u8], to: EncryptTo<'_>) -> Result<String, SealError> {
+    Ok(BASE64.encode(&quorate_age::encrypt(plaintext, to).map_err(SealError::Encrypt)?))
 }
 
 /// The contents of a sealed key file.
@@ -115,15 +116,14 @@ impl SealedKeys {
     pub(crate) fn unseal(self, passphrase: &Passphrase) -> Result<UnsealedKeys, SealError> {
         let decode = |text: &str| BASE64.decode(text.as_bytes()).map_err(malformed);
         let encrypted = decode(self.seal.identity.as_deref().ok_or(SealError::NoPassphrase)?)?;
-        let mut outer = scrypt::Identity::new(passphrase.0.clone().into());
-        // The default limit depends on the machine's current speed.
-        outer.set_max_work_factor(WORK_FACTOR);
-        let identity = Zeroizing::new(age::decrypt(&outer, &encrypted).map_err(|error| match error {
-            DecryptError::DecryptionFailed => SealError::WrongPassphrase,
+        let with_passphrase = DecryptWith::Passphrase { text: &passphrase.0, max_work_factor: WORK_FACTOR };
+        let identity = quorate_age::decrypt(&encrypted, with_passphrase).map_err(|error| match error {
+            DecryptError::WrongKey => SealError::WrongPassphrase,
             error => malformed(error),
-        })?);
-        let identity: x25519::Identity = str::from_utf8(&identity).map_err(malformed)?.parse().map_err(malformed)?;
-        let records = Zeroizing::new(age::decrypt(&identity, &decode(&self.keys)?).map_err(malformed)?);
+        })?;
+        let identity: Identity = str::from_utf8(&identity).map_err(malformed)?.parse().map_err(malformed)?;
+        let records =
+            quorate_age::decrypt(&decode(&self.keys)?, DecryptWith::Identities(&[identity])).map_err(malformed)?;
         Ok(UnsealedKeys { seal: self.seal, keys: decode_records(&records).map_err(SealError::Malformed)? })
     }
 

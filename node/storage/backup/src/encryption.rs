@@ -3,23 +3,9 @@
 //! An encrypted backup is an ordinary binary age file whose payload is an unencrypted backup, so the
 //! `age` tool reads and writes the same files.
 
-// The `age` crate deprecates X25519 for post-quantum keys, which the `age` tool reads only since 1.3.
-#![allow(deprecated)]
+use std::io::{self, BufReader, Cursor, Read, Write};
 
-use std::{
-    io::{self, BufReader, Cursor, Read, Write},
-    iter,
-};
-
-use age::{
-    Decryptor, Encryptor,
-    armor::ArmoredReader,
-    scrypt,
-    secrecy::{ExposeSecret as _, SecretString},
-    stream::StreamWriter,
-    x25519,
-};
-use quorate_options::recipient::Recipient;
+use quorate_age::{DecryptWith, EncryptTo, Header, Identity, Recipient, armor};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     rpc::cluster::Passphrase,
@@ -27,13 +13,9 @@ use quorate_proto::{
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-/// The first bytes of a binary age file, and of an ASCII-armored one.
-const AGE_MAGIC: &[u8] = b"age-encryption.org/";
-const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE";
-
 /// The scrypt work factor that is written (256 MiB of memory) and the highest that is read, as in
-/// the `age` tool. The crate's defaults depend on the machine's speed, so a slow machine could
-/// refuse the backup of a fast one.
+/// the `age` tool. They do not depend on the machine's speed, so that a slow machine reads the
+/// backup of a fast one.
 const WORK_FACTOR: u8 = if cfg!(test) { 10 } else { 18 };
 const MAX_WORK_FACTOR: u8 = 22;
 
@@ -50,8 +32,8 @@ pub enum EncryptionKey {
 pub struct DecryptionKey(Secret);
 
 enum Secret {
-    Identities(Vec<x25519::Identity>),
-    Passphrase(SecretString),
+    Identities(Vec<Identity>),
+    Passphrase(Zeroizing<String>),
 }
 
 /// An invalid identity file. The messages never repeat the input, which may be secret.
@@ -113,14 +95,28 @@ impl DecryptError {
     }
 }
 
+impl From<quorate_age::DecryptError> for DecryptError {
+    fn from(error: quorate_age::DecryptError) -> Self {
+        match error {
+            quorate_age::DecryptError::Io(error) => Self::Io(error),
+            error => Self::Header(error.to_string()),
+        }
+    }
+}
+
 /// Generates an identity. Returns the contents of its file, as `age-keygen` writes it, and its
 /// recipient.
-#[must_use]
-pub fn generate_identity() -> (Zeroizing<String>, Recipient) {
-    let identity = x25519::Identity::generate();
-    let recipient = Recipient::from_identity(&identity);
-    let contents = format!("# public key: {recipient}\n{}\n", identity.to_string().expose_secret());
-    (Zeroizing::new(contents), recipient)
+///
+/// # Errors
+/// Fails if the system has no random numbers.
+pub fn generate_identity() -> Result<(Zeroizing<String>, Recipient), ApiError> {
+    let identity = Identity::generate().map_err(|error| {
+        ApiError::new(Reason::Internal, "failed to generate an identity", error.to_string())
+            .hint("allow this program the system call getrandom")
+    })?;
+    let recipient = identity.recipient();
+    let contents = format!("# public key: {recipient}\n{}\n", *identity.to_secret_text());
+    Ok((Zeroizing::new(contents), recipient))
 }
 
 impl DecryptionKey {
@@ -150,7 +146,7 @@ impl DecryptionKey {
     #[must_use]
     pub fn recipients(&self) -> Vec<Recipient> {
         match &self.0 {
-            Secret::Identities(identities) => identities.iter().map(Recipient::from_identity).collect(),
+            Secret::Identities(identities) => identities.iter().map(Identity::recipient).collect(),
             Secret::Passphrase(_) => Vec::new(),
         }
     }
@@ -161,7 +157,7 @@ impl DecryptionKey {
     /// See [`DecryptError`].
     pub fn decrypt_file(&self, file: &[u8]) -> Result<Vec<u8>, DecryptError> {
         let mut plain = Vec::new();
-        decrypt(ArmoredReader::new(file), Some(self))?.read_to_end(&mut plain)?;
+        decrypt(&*armor::remove(file)?, Some(self))?.read_to_end(&mut plain)?;
         Ok(plain)
     }
 }
@@ -176,51 +172,31 @@ pub fn decrypt<'a>(
     key: Option<&DecryptionKey>,
 ) -> Result<Box<dyn Read + 'a>, DecryptError> {
     let mut start = Vec::new();
-    source.by_ref().take(AGE_MAGIC.len() as u64).read_to_end(&mut start)?;
-    if start.starts_with(ARMOR_MAGIC) {
+    source.by_ref().take(quorate_age::MAGIC.len() as u64).read_to_end(&mut start)?;
+    if start.starts_with(armor::MAGIC) {
         return Err(DecryptError::Armored);
     }
-    let is_encrypted = start == AGE_MAGIC;
+    let is_encrypted = start == quorate_age::MAGIC;
     let source = Cursor::new(start).chain(source);
     if !is_encrypted {
         return if key.is_some() { Err(DecryptError::NotEncrypted) } else { Ok(Box::new(source)) };
     }
-    let invalid = |error: age::DecryptError| DecryptError::Header(error.to_string());
-    let decryptor = Decryptor::new_buffered(BufReader::new(source)).map_err(invalid)?;
-    let payload = match (decryptor.is_scrypt(), key.map(|key| &key.0)) {
-        (true, Some(Secret::Passphrase(passphrase))) => {
-            let mut identity = scrypt::Identity::new(passphrase.clone());
-            identity.set_max_work_factor(MAX_WORK_FACTOR);
-            decryptor.decrypt(iter::once(&identity as &dyn age::Identity))
+    let mut source = BufReader::new(source);
+    let header = Header::read(&mut source)?;
+    let (with, wrong_key) = match (header.needs_passphrase(), key.map(|key| &key.0)) {
+        (true, Some(Secret::Passphrase(text))) => {
+            (DecryptWith::Passphrase { text, max_work_factor: MAX_WORK_FACTOR }, DecryptError::WrongPassphrase)
         }
         (false, Some(Secret::Identities(identities))) => {
-            decryptor.decrypt(identities.iter().map(|identity| identity as &dyn age::Identity))
+            (DecryptWith::Identities(identities), DecryptError::WrongIdentity)
         }
         (true, _) => return Err(DecryptError::NeedsPassphrase),
         (false, _) => return Err(DecryptError::NeedsIdentity),
     };
-    match payload {
-        Ok(payload) => Ok(Box::new(PayloadReader(payload))),
-        Err(age::DecryptError::DecryptionFailed) => Err(DecryptError::WrongPassphrase),
-        Err(age::DecryptError::NoMatchingKeys) => Err(DecryptError::WrongIdentity),
-        Err(age::DecryptError::ExcessiveWork { required, .. }) => {
-            Err(DecryptError::Header(format!("scrypt work factor {required} exceeds the limit of {MAX_WORK_FACTOR}")))
-        }
-        Err(error) => Err(invalid(error)),
-    }
-}
-
-/// Reports a failed authentication of the payload as corruption.
-struct PayloadReader<R>(R);
-
-impl<R: Read> Read for PayloadReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(buffer).map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => {
-                io::Error::other("the encrypted data is truncated or corrupt")
-            }
-            _ => error,
-        })
+    match quorate_age::Reader::new(&header, source, with) {
+        Ok(payload) => Ok(Box::new(payload)),
+        Err(quorate_age::DecryptError::WrongKey) => Err(wrong_key),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -229,7 +205,7 @@ pub struct EncryptingWriter<W>(Output<W>);
 
 enum Output<W> {
     Plain(W),
-    Encrypted(Box<StreamWriter<W>>, DecryptionKey),
+    Encrypted(Box<quorate_age::Writer<W>>, DecryptionKey),
 }
 
 impl<W: Write> EncryptingWriter<W> {
@@ -239,27 +215,22 @@ impl<W: Write> EncryptingWriter<W> {
     /// # Errors
     /// Fails if the write fails or the list of recipients is empty.
     pub fn new(output: W, key: Option<&EncryptionKey>) -> io::Result<Self> {
-        let (encryptor, secret) = match key {
+        let (stream, secret) = match key {
             None => return Ok(Self(Output::Plain(output))),
             Some(EncryptionKey::Recipients(recipients)) if recipients.is_empty() => {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "no recipient was specified"));
             }
             Some(EncryptionKey::Recipients(recipients)) => {
-                let temporary = x25519::Identity::generate();
-                let verifier = temporary.to_public();
-                let all = recipients.iter().map(Recipient::key).chain([&verifier]);
-                let encryptor = Encryptor::with_recipients(all.map(|recipient| recipient as &dyn age::Recipient));
-                (encryptor, Secret::Identities(vec![temporary]))
+                let temporary = Identity::generate()?;
+                let all = [recipients.as_slice(), &[temporary.recipient()]].concat();
+                (quorate_age::Writer::new(output, EncryptTo::Recipients(&all))?, Secret::Identities(vec![temporary]))
             }
-            Some(EncryptionKey::Passphrase(passphrase)) => {
-                let passphrase = SecretString::from(passphrase.0.clone());
-                let mut recipient = scrypt::Recipient::new(passphrase.clone());
-                recipient.set_work_factor(WORK_FACTOR);
-                let encryptor = Encryptor::with_recipients(iter::once(&recipient as &dyn age::Recipient));
-                (encryptor, Secret::Passphrase(passphrase))
+            Some(EncryptionKey::Passphrase(Passphrase(text))) => {
+                let stream =
+                    quorate_age::Writer::new(output, EncryptTo::Passphrase { text, work_factor: WORK_FACTOR })?;
+                (stream, Secret::Passphrase(text.clone().into()))
             }
         };
-        let stream = encryptor.map_err(|error| io::Error::other(error.to_string()))?.wrap_output(output)?;
         Ok(Self(Output::Encrypted(Box::new(stream), DecryptionKey(secret))))
     }
 

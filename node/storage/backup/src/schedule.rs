@@ -6,8 +6,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use quorate_age::{InvalidRecipient, Recipient};
 use quorate_objects::{meta::duration, object::Object, settings};
-use quorate_options::recipient::{InvalidRecipient, Recipient};
 use thiserror::Error;
 
 /// The namespace of the ConfigMap.
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn config_map_round_trips_and_accepts_crlf() {
-        let recipients = vec![generate_identity().1, generate_identity().1];
+        let recipients = vec![generate_identity().unwrap().1, generate_identity().unwrap().1];
         let listed = format!("\u{feff}# offsite\r\n{}\r\n\r\n{} # safe\r\n", recipients[0], recipients[1]);
         let schedule = parse(&json!({"every": "1h30m\r\n", "recipients": listed})).unwrap();
         assert_eq!(schedule, Schedule { every: Duration::from_secs(5400), keep: DEFAULT_KEEP, recipients });

@@ -49,7 +49,7 @@ pub(crate) fn generate(file: &Path, console: &mut Console<'_>) -> Result<(), Cli
     if file == Path::new("-") {
         return Err(CliError::usage(WHAT, "standard output is reserved for the recipient", "specify a file name"));
     }
-    let (contents, recipient) = generate_identity();
+    let (contents, recipient) = generate_identity()?;
     create_private_file(file, contents.as_bytes()).map_err(|error| match error.kind() {
         io::ErrorKind::AlreadyExists => {
             ApiError::new(Reason::AlreadyExists, WHAT, format!("{} already exists", file.display()))

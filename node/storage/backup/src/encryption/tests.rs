@@ -1,4 +1,4 @@
-use quorate_options::recipient::InvalidRecipient;
+use quorate_age::InvalidRecipient;
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn open(file: &[u8], key: Option<&DecryptionKey>) -> Result<Vec<u8>, String> {
 }
 
 fn key_pair() -> (DecryptionKey, Recipient) {
-    let (contents, recipient) = generate_identity();
+    let (contents, recipient) = generate_identity().unwrap();
     (DecryptionKey::from_identity_file(contents.as_bytes()).unwrap(), recipient)
 }
 
@@ -74,7 +74,7 @@ fn truncated_or_modified_file_is_rejected() {
 #[test]
 fn file_of_the_age_tool_decrypts_with_crlf_identity() {
     let file = data_encoding::BASE64.decode(AGE_FILE.as_bytes()).unwrap();
-    let other = generate_identity().0;
+    let other = generate_identity().unwrap().0;
     for contents in [format!("\u{feff}{AGE_IDENTITY}"), format!("\u{feff}# a\r\n\r\n{} {AGE_IDENTITY} \r\n", *other)] {
         let key = DecryptionKey::from_identity_file(contents.as_bytes()).unwrap();
         assert_eq!(open(&file, Some(&key)).unwrap(), b"written by age 1.1.1");
@@ -86,7 +86,6 @@ fn invalid_keys_are_rejected() {
     let recipient = key_pair().1;
     assert_eq!(recipient.to_string().to_uppercase().parse(), Ok(recipient.clone()));
     let low_order = "age1qqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqqq5cu47z";
-    assert!(low_order.parse::<x25519::Recipient>().is_ok());
     for text in ["", "age1", AGE_IDENTITY, low_order] {
         assert_eq!(text.parse::<Recipient>(), Err(InvalidRecipient));
     }
