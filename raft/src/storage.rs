@@ -128,6 +128,9 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// [`Engine::persist_state`] reports if that space was lacking. The log needs no extra space.
     fn reclaim(&self, column: Column) -> io::Result<()>;
 
+    /// Frees the cached blocks that no read is using. The default is for engines without a cache.
+    fn release_cache(&self) {}
+
     /// Seals the log's files: they are no longer appended to or recycled. The next write starts a
     /// new file. The default is for engines without files.
     fn seal_log(&self) -> io::Result<()> {

@@ -89,6 +89,7 @@ pub(crate) struct Feed {
     leases: watch::Sender<Leases>,
     hashes: Mutex<HashHistory>,
     outdated: AtomicU64,
+    written: AtomicU64,
     /// Cloned by each watch that wants previous values, so its reference count shows whether any
     /// does.
     previous: Arc<()>,
@@ -115,6 +116,7 @@ impl Feed {
             leases: watch::Sender::new(leases),
             hashes: Mutex::new(HashHistory::starting_at(progress.revision, progress.hash)),
             outdated: AtomicU64::new(0),
+            written: AtomicU64::new(0),
             previous: Arc::default(),
             progress: watch::Sender::new(progress),
             compacted: watch::Sender::new(progress.compacted),
@@ -154,11 +156,13 @@ impl Feed {
             if applied.overflowed {
                 // The buffer must not have gaps.
                 *recent = RecentRevisions::default();
+                self.written.fetch_add(MAX_RECENT_BYTES as u64, Ordering::Relaxed);
             }
             recent.without_previous = recent.without_previous.max(applied.previous_omitted_until);
             for update in applied.updates {
                 let shared = SharedRevision::new(update);
                 recent.bytes += shared.weight();
+                self.written.fetch_add(shared.weight() as u64, Ordering::Relaxed);
                 recent.revisions.push_back(Arc::new(shared));
             }
             while recent.bytes > MAX_RECENT_BYTES
@@ -201,6 +205,20 @@ impl Feed {
     /// Returns the bytes of values that were replaced or deleted since the store was opened.
     pub(crate) fn outdated(&self) -> u64 {
         self.outdated.load(Ordering::Relaxed)
+    }
+
+    /// Returns the approximate bytes of all changes since the store was opened.
+    pub(crate) fn written(&self) -> u64 {
+        self.written.load(Ordering::Relaxed)
+    }
+
+    /// Drops the buffered revisions up to `upto`. A watch that still needs them reads the MVCC history.
+    pub(crate) fn release_revisions(&self, upto: Revision) {
+        let mut recent = self.recent.lock();
+        while let Some(oldest) = recent.revisions.pop_front_if(|oldest| oldest.revision() <= upto) {
+            recent.bytes -= oldest.weight();
+        }
+        recent.revisions.shrink_to_fit();
     }
 
     /// Returns the latest revision and the state hash at that revision.

@@ -51,6 +51,10 @@ impl Weighter<Key, Option<KeyMeta>> for RowWeighter {
     }
 }
 
+fn empty_rows() -> unsync::Cache<Key, Option<KeyMeta>, RowWeighter> {
+    unsync::Cache::with_weighter(ESTIMATED_ROWS, CAPACITY_BYTES, RowWeighter)
+}
+
 impl ApplyCache {
     /// Loads the in-memory state that applying entries requires.
     ///
@@ -92,8 +96,14 @@ impl ApplyCache {
 impl KeyCache {
     /// Creates an empty cache for a state at `revision`.
     pub(crate) fn new(revision: Revision) -> Self {
-        let rows = unsync::Cache::with_weighter(ESTIMATED_ROWS, CAPACITY_BYTES, RowWeighter);
-        Self(Mutex::new(CachedRows { revision: Some(revision), rows }))
+        Self(Mutex::new(CachedRows { revision: Some(revision), rows: empty_rows() }))
+    }
+
+    /// Forgets all rows and frees their table, unless a write is in progress.
+    pub(crate) fn release(&self) {
+        if let Some(mut rows) = self.try_rows() {
+            rows.rows = empty_rows();
+        }
     }
 
     /// Clears the cache for a snapshot install. Pass `None` when it starts, and the new revision

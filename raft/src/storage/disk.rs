@@ -62,6 +62,9 @@ const GENERATION_KEY: &[u8] = b"generation";
 /// WAL frame's number and body.
 const LOG_REDO_KEY: &[u8] = b"log";
 
+/// Capacity of the cache of blocks that were read from files.
+const BLOCK_CACHE_BYTES: usize = 8 << 20;
+
 /// Batch size for writing a snapshot's rows, in bytes.
 const INSTALL_BATCH: usize = 1 << 20;
 
@@ -133,7 +136,7 @@ pub(crate) fn remove(directory: &Path) -> io::Result<()> {
 impl DiskEngine {
     /// Opens the store in `directory`, creating it if necessary.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
-        let cache = Cache::new_lru_cache(8 << 20);
+        let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         let options = database_options();
         let (fresh, database) = (!exists(directory), database(directory));
         let mut names = if fresh { Vec::new() } else { Db::list_cf(&options, &database).map_err(io_error)? };
@@ -364,6 +367,14 @@ impl Engine for DiskEngine {
         let generation = *open.generation();
         open.db.compact_range_cf(&open.family(column, generation)?, None::<&[u8]>, None::<&[u8]>);
         Ok(())
+    }
+
+    fn release_cache(&self) {
+        // A closed store has no cache.
+        let Ok(open) = self.get() else { return };
+        let mut cache = open.cache.clone();
+        cache.set_capacity(0);
+        cache.set_capacity(BLOCK_CACHE_BYTES);
     }
 
     fn seal_log(&self) -> io::Result<()> {

@@ -61,6 +61,10 @@ impl Engine for FencedEngine {
         self.engine.reclaim(column)
     }
 
+    fn release_cache(&self) {
+        self.engine.release_cache();
+    }
+
     fn seal_log(&self) -> io::Result<()> {
         self.fence.check()?;
         self.engine.seal_log()

@@ -122,6 +122,10 @@ impl Engine for BufferedEngine {
         self.engine.reclaim(column)
     }
 
+    fn release_cache(&self) {
+        self.engine.release_cache();
+    }
+
     fn seal_log(&self) -> io::Result<()> {
         self.engine.seal_log()
     }

@@ -1,4 +1,4 @@
-//! Memory usage of large writes while they wait for a leader or a slow disk.
+//! Memory usage of large writes while they wait for a leader or a slow disk, and afterwards.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -13,9 +13,9 @@ use quorate_proto::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::fixture::{Cluster, StorageKind, document, key};
+use super::fixture::{Cluster, StorageKind, changes, document, key};
 use crate::{
-    DiskFault, MemoryEngine,
+    DiskFault, LogLimits, MemoryEngine,
     consensus::log_store::LogStore,
     record::{Body, Entry, LogId},
 };
@@ -61,4 +61,25 @@ async fn log_backlog_is_written_in_bounded_batches() {
         written = synced.wait(19) => written.unwrap(),
     }
     assert_eq!(disk.syncs(), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calm_store_releases_a_burst_and_a_slow_watch_misses_nothing() {
+    let cluster = Cluster::single_node(StorageKind::Memory, LogLimits::default()).await;
+    let store = cluster.store(1);
+    let start = cluster.put(1, "start").await;
+    let (mut prompt, mut slow) = (store.watch(start).unwrap(), store.watch(start).unwrap());
+    for name in ["a", "b", "c", "d"] {
+        cluster.propose(1, Txn::new().put(key(name), document(&"x".repeat(400 << 10)))).await.unwrap();
+    }
+    let last = cluster.put(1, "last").await;
+    let first_revision = Arc::downgrade(&prompt.next().await.unwrap());
+    drop(prompt);
+    let is_flushed = || store.inner.metrics.borrow_watched().snapshot.is_some();
+    assert!(first_revision.upgrade().is_some() && !is_flushed());
+
+    sleep(Duration::from_secs(180)).await;
+    assert!(first_revision.upgrade().is_none(), "the revision is still buffered");
+    assert!(is_flushed());
+    assert_eq!(changes(&mut slow, last).await.len(), 5);
 }
