@@ -4,10 +4,10 @@
 
 use std::process::ExitCode;
 
-/// mimalloc suits the daemon, which constantly allocates small objects of many sizes on one thread
-/// and frees them on another.
+/// jemalloc gives memory back in single pages, so the few objects that outlive a burst of work retain
+/// little of it. Its options are in `.cargo/config.toml`.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     quorate::run()

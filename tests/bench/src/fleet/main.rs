@@ -18,7 +18,7 @@ use self::{cluster::Fleet, phases::DEPLOYMENT_SIZE};
 
 /// The pooled workers use the daemon's allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const USAGE: &str = "\
 usage: bench-fleet [OPTIONS]

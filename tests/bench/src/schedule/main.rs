@@ -30,7 +30,7 @@ use workload::{Request, Workload};
 
 /// The same allocator as the daemon's.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const USAGE: &str = "usage: bench-schedule [--pods N] [NODES...]\n\n  NODES     cluster sizes to simulate (default: 100, 1000 and 5000)\n  --pods    number of pods (default: 100000)";
 
