@@ -3,7 +3,7 @@
 //! Compiles it as a standalone static binary, which this crate embeds and imports into the engine as
 //! the pod sandbox image.
 
-use std::{env, error::Error, path::Path, process::Command};
+use std::{env, error::Error, fs, path::Path, process::Command};
 
 const SOURCE: &str = "pause/main.rs";
 
@@ -21,5 +21,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .arg(&output)
         .arg(SOURCE)
         .status()?;
-    if status.success() { Ok(()) } else { Err(format!("failed to compile {SOURCE}: {status}").into()) }
+    if !status.success() {
+        return Err(format!("failed to compile {SOURCE}: {status}").into());
+    }
+    let compressed = miniz_oxide::deflate::compress_to_vec(&fs::read(&output)?, 9);
+    Ok(fs::write(output.with_extension("deflate"), compressed)?)
 }

@@ -1,8 +1,8 @@
 //! Build script for the monitor program.
 //!
-//! Compiles it as a standalone static binary, which the library embeds.
+//! Compiles it as a standalone static binary, which the library embeds in compressed form.
 
-use std::{env, error::Error, path::Path, process::Command};
+use std::{env, error::Error, fs, path::Path, process::Command};
 
 const SOURCE: &str = "program/main.rs";
 
@@ -28,5 +28,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .arg(&output)
         .arg(SOURCE)
         .status()?;
-    if status.success() { Ok(()) } else { Err(format!("failed to compile {SOURCE}: {status}").into()) }
+    if !status.success() {
+        return Err(format!("failed to compile {SOURCE}: {status}").into());
+    }
+    let compressed = miniz_oxide::deflate::compress_to_vec(&fs::read(&output)?, 9);
+    Ok(fs::write(output.with_extension("deflate"), compressed)?)
 }

@@ -1,17 +1,17 @@
 //! Installation of the embedded monitor program.
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, Write as _},
-    os::unix::fs::PermissionsExt as _,
+    io,
     path::{Path, PathBuf},
 };
 
+use miniz_oxide::inflate::decompress_to_vec;
+use quorate_fs::atomic_file;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::MonitorError;
 
-const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/monitor"));
+const COMPRESSED_PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/monitor.deflate"));
 
 /// Writes the monitor program into `directory`, which must allow execution, and returns its
 /// absolute path. Idempotent.
@@ -22,23 +22,9 @@ pub fn install(directory: &Path) -> Result<PathBuf, MonitorError> {
 }
 
 fn write_program(directory: &Path) -> io::Result<PathBuf> {
-    let digest: String = Sha256::digest(PROGRAM).iter().map(|byte| format!("{byte:02x}")).collect();
+    let program = decompress_to_vec(COMPRESSED_PROGRAM).map_err(|error| io::Error::other(error.to_string()))?;
+    let digest: String = Sha256::digest(&program).iter().map(|byte| format!("{byte:02x}")).collect();
     let path = std::path::absolute(directory)?.join(format!("quorate-monitor-{digest}"));
-    match fs::read(&path) {
-        Ok(content) if content == PROGRAM => return Ok(path),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        // A damaged file is replaced by a rename, which leaves its inode to any running monitor.
-        _ => {}
-    }
-    fs::create_dir_all(directory)?;
-    let mut file = tempfile::NamedTempFile::new_in(directory)?;
-    file.write_all(PROGRAM)?;
-    // The `pause` mode runs as an unprivileged user.
-    file.as_file().set_permissions(Permissions::from_mode(0o755))?;
-    // A file that is open for writing cannot be executed, and another thread's child holds our
-    // descriptors until its exec. Closing before the slow sync gives such a child time.
-    let temporary = file.into_temp_path();
-    File::open(&temporary)?.sync_all()?;
-    temporary.persist(&path)?;
+    atomic_file::write_program(&path, &program)?;
     Ok(path)
 }

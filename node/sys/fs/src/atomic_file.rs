@@ -10,6 +10,8 @@ use std::{
     path::Path,
 };
 
+use tempfile::NamedTempFile;
+
 use crate::if_exists;
 
 /// The name prefix of a file that is being written.
@@ -42,12 +44,34 @@ pub fn write_public(path: &Path, contents: &[u8]) -> io::Result<()> {
     sync_parent(path)
 }
 
+/// Installs a program that everyone may run, and creates its directory. A file that already has these
+/// contents is left alone. Any other is replaced by a rename, which leaves it to the processes that run it.
+///
+/// # Errors
+/// Fails on an I/O error.
+pub fn write_program(path: &Path, contents: &[u8]) -> io::Result<()> {
+    if if_exists(fs::read(path))?.is_some_and(|existing| existing == contents) {
+        return Ok(());
+    }
+    fs::create_dir_all(directory_of(path))?;
+    // A file that is open for writing cannot be executed, and another thread's child holds our
+    // descriptors until its exec. Closing before the slow sync gives such a child time.
+    let temporary = write_temporary(path, contents, 0o755)?.into_temp_path();
+    File::open(&temporary)?.sync_all()?;
+    temporary.persist(path).map_err(|error| error.error)
+}
+
 fn replace(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
+    let file = write_temporary(path, contents, mode)?;
+    file.as_file().sync_all()?;
+    file.persist(path).map(drop).map_err(|error| error.error)
+}
+
+fn write_temporary(path: &Path, contents: &[u8], mode: u32) -> io::Result<NamedTempFile> {
     let mut file = tempfile::Builder::new().prefix(TEMPORARY_PREFIX).tempfile_in(directory_of(path))?;
     file.as_file().set_permissions(Permissions::from_mode(mode))?;
     file.write_all(contents)?;
-    file.as_file().sync_all()?;
-    file.persist(path).map(drop).map_err(|error| error.error)
+    Ok(file)
 }
 
 /// Removes a file, if it exists, so that a power failure does not bring it back. It syncs in either
@@ -118,6 +142,22 @@ mod tests {
         write_durable(&path, b"new").unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn program_is_replaced_only_if_it_differs() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/program");
+        write_program(&path, b"old").unwrap();
+        let running = File::open(&path).unwrap();
+        write_program(&path, b"old").unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().ino(), running.metadata().unwrap().ino());
+        write_program(&path, b"new").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"new");
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o755);
+        assert_eq!(io::read_to_string(running).unwrap(), "old");
     }
 
     #[test]

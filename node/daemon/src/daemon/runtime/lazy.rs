@@ -82,9 +82,9 @@ impl Opener {
         let failed = |error: RuntimeError| unavailable(error.to_string());
         let cgroup_parent = cgroup_parent::acquire(settings).map_err(failed)?;
         let mut config = self.factory.native_config(programs, cgroup_parent.clone());
-        if requirements::selinux().is_err() {
+        if requirements::is_selinux_enforcing() {
             let program = &config.oci_runtime;
-            config.oci_runtime = super::oci_runtime::copy_without_label(program, &config.data_dir.join("oci"))
+            config.oci_runtime = super::oci_runtime::copy_into(program, &config.data_dir.join("oci"))
                 .map_err(|error| unavailable(format!("failed to copy {}: {error}", program.display())))?;
         }
 

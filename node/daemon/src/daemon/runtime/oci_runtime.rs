@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_fs::atomic_file;
 use quorate_process::{Program, find_program};
 
 use super::{
@@ -35,14 +36,11 @@ pub(super) struct OciRuntimes {
 ///
 /// A policy can confine a runtime that a service starts, as Debian's does, and the runtime then cannot
 /// read our bundles. Choosing the domain at the start does not help, because crun executes itself again.
-pub(super) fn copy_without_label(program: &Path, directory: &Path) -> io::Result<PathBuf> {
+pub(super) fn copy_into(program: &Path, directory: &Path) -> io::Result<PathBuf> {
     // The name selects the runtime's state directory, so it stays.
     let copy = directory.join(program.file_name().unwrap_or_default());
-    fs::create_dir_all(directory)?;
-    // A rename leaves the earlier copy to the processes that run it.
-    let temporary = tempfile::NamedTempFile::new_in(directory)?.into_temp_path();
-    fs::copy(program, &temporary)?;
-    temporary.persist(&copy)?;
+    atomic_file::remove_temporary_files(directory)?;
+    atomic_file::write_program(&copy, &fs::read(program)?)?;
     Ok(copy)
 }
 

@@ -172,7 +172,7 @@ pub fn inspect(settings: &RuntimeSettings, data: &Path) -> Vec<Check> {
     outcomes.extend(unmet.into_iter().flatten().chain(missing_handlers).map(Err));
 
     let mut checks: Vec<_> = outcomes.into_iter().map(|outcome| Check { group: "runtime", outcome }).collect();
-    checks.extend(selinux().err().map(|unmet| Check { group: "selinux", outcome: Err(unmet) }));
+    checks.extend(is_selinux_enforcing().then_some(Check { group: "selinux", outcome: Err(Unmet::SeLinux) }));
     checks.push(Check { group: "cgroups", outcome: machine_cgroups(&NATIVE_V1_CONTROLLERS) });
     checks
 }
@@ -201,8 +201,8 @@ pub(super) fn temporary_directory(path: &Path) -> io::Result<tempfile::TempDir> 
 /// Checks what no container can start without, and returns the OCI runtimes.
 pub(super) fn require(settings: &RuntimeSettings, data: &Path) -> Result<OciRuntimes, Unmet> {
     kernel()?;
-    if let Err(unmet) = selinux() {
-        tracing::warn!("{unmet}");
+    if is_selinux_enforcing() {
+        tracing::warn!("{}", Unmet::SeLinux);
     }
     machine_cgroups(&NATIVE_V1_CONTROLLERS)?;
     let programs = oci_runtime::select(settings)?;
@@ -222,9 +222,12 @@ fn kernel() -> Result<String, Unmet> {
     Ok(format!("Linux {release} is recent enough"))
 }
 
-pub(super) fn selinux() -> Result<(), Unmet> {
-    let is_enforcing = fs::read_to_string("/sys/fs/selinux/enforce").is_ok_and(|mode| mode.trim() == "1");
-    if is_enforcing { Err(Unmet::SeLinux) } else { Ok(()) }
+/// Returns whether SELinux enforces a policy. Only a policy can make its mode unreadable.
+pub(super) fn is_selinux_enforcing() -> bool {
+    match fs::read_to_string("/sys/fs/selinux/enforce") {
+        Ok(mode) => mode.trim() == "1",
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    }
 }
 
 fn apparmor() -> Result<(), Unmet> {

@@ -64,8 +64,9 @@ impl Docker {
     /// Fails with the engine's reason if the container does not start, log and run a command.
     pub fn try_container<'a>(&'a self, name: &'a str, directory: &'a Path) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
+            let binary = setup::sandbox_binary()?;
             // The second file keeps a node's sandbox image from sharing this layer, which is not synced.
-            let files = scratch(&[(setup::SANDBOX_BINARY_PATH, setup::SANDBOX_BINARY), ("/name", name.as_bytes())]);
+            let files = scratch(&[(setup::SANDBOX_BINARY_PATH, binary.as_slice()), ("/name", name.as_bytes())]);
             let files = files.map_err(|error| RuntimeError::host("failed to build the test image", error))?;
             self.import_files(setup::SANDBOX_REPOSITORY, name, files).await?;
             let image = format!("{}:{name}", setup::SANDBOX_REPOSITORY);

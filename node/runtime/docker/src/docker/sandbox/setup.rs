@@ -25,8 +25,8 @@ use crate::docker::{Config, Docker, OPERATION_TIMEOUT, container::convert, diagn
 #[path = "../../../pause/netlink.rs"]
 mod netlink;
 
-/// The sandbox binary, compiled separately, statically linked and embedded.
-pub(super) const SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
+/// The sandbox binary, compiled separately, statically linked and compressed.
+const COMPRESSED_SANDBOX_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause.deflate"));
 /// Path of the binary in the sandbox image.
 pub(crate) const SANDBOX_BINARY_PATH: &str = "/holder";
 /// Repository of the sandbox images.
@@ -42,7 +42,13 @@ pub(crate) fn sandbox_image() -> String {
 }
 
 fn sandbox_tag() -> String {
-    format!("{:08x}", crc32fast::hash(SANDBOX_BINARY))
+    format!("{:08x}", crc32fast::hash(COMPRESSED_SANDBOX_BINARY))
+}
+
+pub(super) fn sandbox_binary() -> Result<Vec<u8>, RuntimeError> {
+    miniz_oxide::inflate::decompress_to_vec(COMPRESSED_SANDBOX_BINARY).map_err(|error| {
+        RuntimeError::host("failed to unpack the sandbox binary", std::io::Error::other(error.to_string()))
+    })
 }
 
 impl Docker {
@@ -146,7 +152,8 @@ impl Docker {
     /// Existing sandboxes keep the layer of the `previous` image in use, and the engine would reuse
     /// it. A file with the previous ID gives the new layer another digest.
     pub(super) async fn replace_sandbox_image(&self, previous: Option<&str>) -> Result<String, RuntimeError> {
-        let mut files = vec![(SANDBOX_BINARY_PATH, SANDBOX_BINARY)];
+        let binary = sandbox_binary()?;
+        let mut files = vec![(SANDBOX_BINARY_PATH, binary.as_slice())];
         files.extend(previous.map(|id| ("/replaces", id.as_bytes())));
         let files = scratch(&files).map_err(|error| RuntimeError::host("failed to build the sandbox image", error))?;
         self.import_files(SANDBOX_REPOSITORY, &sandbox_tag(), files).await.map_err(diagnose::image_store_error)?;
