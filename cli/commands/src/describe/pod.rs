@@ -5,7 +5,7 @@
 use quorate_objects::{
     accessors::{Container, ContainerState, ContainerStatus, EnvVar, Toleration},
     json_list::items,
-    k8s::api::core::v1::Pod,
+    k8s::api::core::v1 as k8s,
     object::Object,
     pod::resources::{QosClass, is_pod_level_set},
 };
@@ -74,8 +74,17 @@ pub(super) fn template(owner: &Object, lines: &mut DescribeWriter) {
 
 /// Returns the QoS class from the status, or computes it if no node has reported it yet.
 fn qos_class(pod: &Object) -> Option<&str> {
-    let computed = || Some(QosClass::from_pod_spec(&pod.view::<Pod>().ok()?.spec?).name());
+    let computed = || Some(QosClass::from_pod_spec(&resources_of(pod.at(&["spec"])?)).name());
     pod.as_pod().status().qos_class().or_else(computed)
+}
+
+/// Returns a spec that has only the resources of another. Parsing all of it would add 300 KB to the program.
+fn resources_of(spec: &Value) -> k8s::PodSpec {
+    let resources = |parent: &Value| serde_json::from_value(parent["resources"].clone()).ok();
+    let containers = items(&spec["initContainers"]).iter().chain(items(&spec["containers"]));
+    let containers =
+        containers.map(|container| k8s::Container { resources: resources(container), ..Default::default() });
+    k8s::PodSpec { resources: resources(spec), containers: containers.collect(), ..Default::default() }
 }
 
 fn or_none(parts: &[String], separator: &str) -> String {
