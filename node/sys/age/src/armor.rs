@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use data_encoding::BASE64;
 
-use crate::DecryptError;
+use crate::error::DecryptError;
 
 /// The first bytes of an armored file.
 pub const MAGIC: &[u8] = b"-----BEGIN AGE";

@@ -6,10 +6,14 @@ use data_encoding::BASE64_NOPAD;
 use ring::hmac;
 
 use crate::{
-    DecryptError, DecryptWith, EncryptTo,
+    access::{DecryptWith, EncryptTo},
+    error::DecryptError,
     primitives::{self, FileKey},
     stanza::{self, Stanza},
 };
+
+/// The first bytes of a binary age file of any version.
+pub const MAGIC: &[u8] = b"age-encryption.org/";
 
 const VERSION_LINE: &str = "age-encryption.org/v1";
 const STANZA_PREFIX: &str = "-> ";

@@ -7,8 +7,8 @@ use ring::aead::{LessSafeKey, NONCE_LEN};
 use zeroize::Zeroizing;
 
 use crate::{
-    DecryptError, Identity, Recipient,
-    key::KEY_SIZE,
+    error::DecryptError,
+    key::{Identity, KEY_SIZE, Recipient},
     primitives::{self, FILE_KEY_SIZE, FileKey, TAG_SIZE},
 };
 

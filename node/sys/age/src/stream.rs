@@ -9,7 +9,9 @@ use ring::aead::{LessSafeKey, NONCE_LEN};
 use zeroize::Zeroizing;
 
 use crate::{
-    DecryptError, DecryptWith, EncryptTo, Header, header,
+    access::{DecryptWith, EncryptTo},
+    error::DecryptError,
+    header::{self, Header},
     primitives::{self, TAG_SIZE},
 };
 

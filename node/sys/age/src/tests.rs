@@ -1,3 +1,5 @@
+use std::io::Write as _;
+
 use data_encoding::BASE64;
 use proptest::prelude::*;
 
