@@ -55,7 +55,7 @@ impl WriteHistory {
 }
 
 /// The task that releases memory after each calm interval.
-pub(super) struct MemoryRelease {
+pub(super) struct MemoryReleaser {
     inner: Arc<Inner>,
     progress: watch::Receiver<Progress>,
     history: WriteHistory,
@@ -65,7 +65,7 @@ pub(super) struct MemoryRelease {
     released: Revision,
 }
 
-impl MemoryRelease {
+impl MemoryReleaser {
     pub(super) fn new(inner: &Arc<Inner>) -> Self {
         Self {
             inner: Arc::clone(inner),
@@ -77,7 +77,7 @@ impl MemoryRelease {
     }
 }
 
-impl Task for MemoryRelease {
+impl Task for MemoryReleaser {
     async fn start(&mut self) -> Next {
         Next::OnWork
     }
