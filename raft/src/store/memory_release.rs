@@ -25,7 +25,7 @@ const CALM_BYTES: u64 = 256 << 10;
 /// compaction must merge, so smaller ones would wear a memory card for little gain.
 const FLUSH_BYTES: u64 = 1 << 20;
 
-/// What to release at the end of an interval.
+/// The memory to release at the end of an interval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Release {
     Nothing,

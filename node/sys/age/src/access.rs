@@ -2,12 +2,12 @@
 
 use crate::key::{Identity, Recipient};
 
-/// Who can decrypt a new file.
+/// The keys to which a new file is encrypted.
 #[derive(Clone, Copy)]
 pub enum EncryptTo<'a> {
     /// The identity of any of these recipients.
     Recipients(&'a [Recipient]),
-    /// Whoever knows a passphrase.
+    /// A key derived from a passphrase.
     Passphrase {
         /// The passphrase.
         text: &'a str,

@@ -10,7 +10,7 @@ pub enum DecryptError {
     /// The header is corrupt, truncated or of another version.
     #[error("{0}")]
     Header(&'static str),
-    /// The file is intact as far as can be told, and is encrypted to another identity or passphrase.
+    /// The header is well-formed, but the file is encrypted to another identity or passphrase.
     #[error("the key does not match the file")]
     WrongKey,
     /// The file asks for more work than the caller allows.

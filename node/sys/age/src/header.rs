@@ -66,7 +66,7 @@ impl Header {
         let mut covered = lines.consumed;
         covered.truncate(covered.len() - after_mark.len() - "\n".len());
         let header = Self { stanzas, covered, mac };
-        // Otherwise another recipient could forge a file that seems to come from whoever knows the passphrase.
+        // Otherwise another recipient could forge a file that the passphrase seems to authenticate.
         if header.needs_passphrase() && all_kinds > 1 {
             return Err(DecryptError::Header("a passphrase is combined with other recipients"));
         }

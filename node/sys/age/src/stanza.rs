@@ -31,7 +31,7 @@ type WrappedKey = [u8; FILE_KEY_SIZE + TAG_SIZE];
 pub(crate) enum Stanza {
     /// For the recipient whose identity derives the wrapping key from this ephemeral public key.
     X25519 { share: [u8; KEY_SIZE], wrapped: WrappedKey },
-    /// For whoever knows the passphrase.
+    /// The file key, wrapped with a key derived from the passphrase.
     Scrypt { salt: [u8; SALT_SIZE], work_factor: u8, wrapped: WrappedKey },
 }
 

@@ -20,7 +20,7 @@ use rand::{TryRng as _, rngs::SysRng};
 /// Tests and `quorate dev clock` use it, because Linux has one wall clock for all namespaces.
 pub const OFFSET_FILE_VARIABLE: &str = "QUORATE_CLOCK_OFFSET_FILE";
 
-/// How long a reading of the offset file is used. A busy node reads the clock thousands of times a second.
+/// The cache lifetime of the offset file's value. A busy node reads the clock thousands of times a second.
 const OFFSET_LIFETIME: Duration = Duration::from_millis(10);
 
 static OFFSET_FILE: LazyLock<Option<Mutex<OffsetFile>>> = LazyLock::new(|| {
