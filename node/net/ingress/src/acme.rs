@@ -53,6 +53,7 @@ const VALIDATION_TIMEOUT: Duration = Duration::from_secs(120);
 const PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// Maximum number of orders for one certificate. The server may hold several authorizations for a host.
 const MAX_ORDERS: usize = 8;
+const MAX_NONCE_RETRIES: usize = 3;
 
 /// A failed exchange with the ACME server.
 #[derive(Debug, Error)]
@@ -113,6 +114,27 @@ fn problem_type(error: &instant_acme::Error) -> Option<&str> {
     problem.r#type.as_deref()?.strip_prefix("urn:ietf:params:acme:error:")
 }
 
+/// The repetitions of an operation whose nonce the server has rejected.
+///
+/// A server may reject any nonce (RFC 8555, section 6.5), and instant-acme gives up after three in a
+/// row. That says nothing about the order, so it should not cost the backoff of a failed one.
+#[derive(Default)]
+struct NonceRetries {
+    taken: usize,
+}
+
+impl NonceRetries {
+    /// Returns whether the operation that failed with `error` may start again, and counts that.
+    fn take_for(&mut self, error: &instant_acme::Error) -> bool {
+        if problem_type(error) != Some("badNonce") || self.taken == MAX_NONCE_RETRIES {
+            return false;
+        }
+        self.taken += 1;
+        tracing::debug!("the ACME server has rejected a nonce repeatedly; trying again");
+        true
+    }
+}
+
 /// A certificate to order.
 #[derive(Clone, Copy)]
 pub struct OrderRequest<'a> {
@@ -158,12 +180,16 @@ impl Account {
             let new =
                 NewAccount { contact: contact.as_slice(), terms_of_service_agreed: true, only_return_existing: false };
             let external_key = external.map(ExternalAccount::key);
-            let builder = instant_acme::Account::builder_with_http(Box::new(client.clone()));
-            let (inner, credentials) = match builder.create(&new, directory.to_owned(), external_key).await {
-                Err(error) if external.is_none() && problem_type(&error) == Some("externalAccountRequired") => {
-                    return Err(AcmeError::ExternalAccountRequired);
+            let mut retries = NonceRetries::default();
+            let (inner, credentials) = loop {
+                let builder = instant_acme::Account::builder_with_http(Box::new(client.clone()));
+                match builder.create(&new, directory.to_owned(), external_key).await {
+                    Err(error) if retries.take_for(&error) => {}
+                    Err(error) if external.is_none() && problem_type(&error) == Some("externalAccountRequired") => {
+                        return Err(AcmeError::ExternalAccountRequired);
+                    }
+                    result => break result?,
                 }
-                result => result?,
             };
             let credentials = serde_json::to_vec(&credentials)?;
             Ok(Self { inner, credentials, client: client.clone(), directory: directory.to_owned() })
@@ -205,23 +231,41 @@ impl Account {
     /// Fails if the server is unreachable, refuses the order or cannot validate a host.
     pub fn order<'a>(&'a self, request: OrderRequest<'a>) -> BoxFuture<'a, Result<String, AcmeError>> {
         Box::pin(async move {
-            let mut order = self.place_order_without_reuse(request).await?;
-            let mut pending = pending_hosts(&mut order, request.dns_domains).await?;
-            if pending.iter().any(|host| host.record.is_none()) {
-                sleep(PROPAGATION_DELAY).await;
+            let mut retries = NonceRetries::default();
+            let mut order = loop {
+                match self.finalize_new_order(request).await {
+                    Err(AcmeError::Request(error)) if retries.take_for(&error) => {}
+                    result => break result?,
+                }
+            };
+            // Only the download is repeated, because another certificate would count against a rate limit.
+            loop {
+                match order.poll_certificate(&POLLING).await {
+                    Err(error) if retries.take_for(&error) => {}
+                    result => return Ok(result?),
+                }
             }
-            while !pending.is_empty() {
-                let round = take_round(&mut pending);
-                let result = self.validate(&mut order, &round).await;
-                dns::withdraw(&self.client, &round.records).await;
-                result?;
-            }
-            if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
-                return Err(AcmeError::InvalidOrder);
-            }
-            order.finalize_csr(request.signing_request).await?;
-            Ok(order.poll_certificate(&POLLING).await?)
         })
+    }
+
+    /// Places an order, has its hosts validated, and submits the signing request.
+    async fn finalize_new_order(&self, request: OrderRequest<'_>) -> Result<Order, AcmeError> {
+        let mut order = self.place_order_without_reuse(request).await?;
+        let mut pending = pending_hosts(&mut order, request.dns_domains).await?;
+        if pending.iter().any(|host| host.record.is_none()) {
+            sleep(PROPAGATION_DELAY).await;
+        }
+        while !pending.is_empty() {
+            let round = take_round(&mut pending);
+            let result = self.validate(&mut order, &round).await;
+            dns::withdraw(&self.client, &round.records).await;
+            result?;
+        }
+        if order.poll_ready(&POLLING).await? != OrderStatus::Ready {
+            return Err(AcmeError::InvalidOrder);
+        }
+        order.finalize_csr(request.signing_request).await?;
+        Ok(order)
     }
 
     /// Places an order in which each host without DNS-01 settings has yet to be validated.

@@ -48,6 +48,8 @@ pub(crate) struct State {
     /// The type of the problem with which new orders are refused.
     order_problem: Option<&'static str>,
     has_lost_account: bool,
+    /// How many of the next requests for a resource are refused for their nonce.
+    rejected_nonces: BTreeMap<&'static str, usize>,
     is_down: bool,
     hosts: Vec<String>,
     /// The status of each authorization whose challenge has been tried, by index.
@@ -76,6 +78,10 @@ impl State {
         }
         let problem = |name: &str| json!({"type": format!("urn:ietf:params:acme:error:{name}")});
         let (resource, argument) = path[1..].split_once('/').unwrap_or((&path[1..], ""));
+        if let Some(remaining @ 1..) = self.rejected_nonces.get_mut(resource) {
+            *remaining -= 1;
+            return response.status(400).body(Full::from(problem("badNonce").to_string())).unwrap();
+        }
         let (status, document): (u16, Value) = match resource {
             "dir" => {
                 let directory = json!({
@@ -264,6 +270,30 @@ async fn refused_record_and_failed_validation_are_explained() {
     authority.state().thumbprint.clear();
     let message = chain(&authority.renew(&account, "right").await.unwrap_err());
     assert!(message.contains("could not validate *.shop.test"), "{message}");
+}
+
+#[tokio::test]
+async fn rejected_nonces_cost_neither_the_attempt_nor_a_second_certificate() {
+    for resource in ["account", "new-order", "authorization", "challenge", "order", "finalize", "certificate"] {
+        let authority = MockAuthority::start().await;
+        authority.state().rejected_nonces.insert(resource, 7);
+        let account = authority.register().await;
+        let result = authority.renew(&account, "right").await;
+        assert!(result.is_ok(), "{resource}: {result:?}");
+        let state = authority.state();
+        assert_eq!(state.rejected_nonces[resource], 0);
+        let finalizations = state.log.iter().filter(|line| line.starts_with("/finalize")).count();
+        assert_eq!(finalizations, if resource == "finalize" { 7 + 1 } else { 1 }, "{resource}");
+    }
+}
+
+#[tokio::test]
+async fn server_that_rejects_every_nonce_fails_the_attempt() {
+    let authority = MockAuthority::start().await;
+    let account = authority.register().await;
+    authority.state().order_problem = Some("badNonce");
+    let message = chain(&authority.renew(&account, "right").await.unwrap_err());
+    assert!(message.contains("badNonce"), "{message}");
 }
 
 #[tokio::test]
