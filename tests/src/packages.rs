@@ -27,7 +27,7 @@ const BUILD_ID_LEN: usize = 6;
 pub enum Behavior {
     /// It is the daemon under test.
     Works,
-    /// It is the daemon under test, but misspells an argument of the OCI runtime.
+    /// It is the daemon under test, but writes containers' configurations that crun refuses.
     StartsNoContainers,
     /// It aborts at startup.
     Crashes,
@@ -50,7 +50,7 @@ pub struct TestPackage {
 /// Builds a package in `directory`. Packages with different values of `build` have different versions.
 ///
 /// # Errors
-/// If `strip`, `sed`, `cc` or `tar` fails.
+/// If `strip`, `cc` or `tar` fails, or the binary lacks what is to be changed.
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 pub fn build(directory: &Path, behavior: Behavior, build: u8) -> Result<TestPackage, BoxError> {
     let build_id = format!("{build:02x}").repeat(BUILD_ID_LEN);
@@ -64,7 +64,7 @@ pub fn build(directory: &Path, behavior: Behavior, build: u8) -> Result<TestPack
         run(Command::new("strip").arg("-o").arg(&program).arg(launch::binary()?))?;
         overwrite_build_id(&program, [build; BUILD_ID_LEN])?;
         if behavior == Behavior::StartsNoContainers {
-            run(Command::new("sed").args(["-i", "s/--bundle/--bundlx/g"]).arg(&program).env("LC_ALL", "C"))?;
+            misspell_oci_version(&program)?;
         }
     } else {
         let source = work.path().join("broken_daemon.c");
@@ -86,6 +86,15 @@ pub fn build(directory: &Path, behavior: Behavior, build: u8) -> Result<TestPack
 /// If the binary cannot be run.
 pub fn installed_version() -> Result<String, BoxError> {
     Ok(launch::version()?.trim_start_matches("quorate ").to_owned())
+}
+
+fn misspell_oci_version(program: &Path) -> Result<(), BoxError> {
+    const REQUIRED_KEY: &[u8] = b"ociVersion";
+    let mut bytes = fs::read(program)?;
+    let position = bytes.windows(REQUIRED_KEY.len()).position(|window| window == REQUIRED_KEY);
+    let position = position.ok_or("the binary does not contain the key `ociVersion`")?;
+    bytes[position] = b'x';
+    Ok(fs::write(program, bytes)?)
 }
 
 fn overwrite_build_id(program: &Path, build_id: [u8; BUILD_ID_LEN]) -> Result<(), BoxError> {
