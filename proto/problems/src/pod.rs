@@ -181,8 +181,8 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     Some(Finding::error("CrashLoop", cause).hint(hint))
 }
 
-/// Returns whether a run was ended by a reboot, and not by a crash: the pod got a new sandbox between the
-/// start of the run and `latest`, and the daemon did not see the old one end.
+/// Returns whether a run was ended by a reboot, and not by a crash: the pod got a new sandbox after the start
+/// of the run, by `latest` or soon after the run's end, and the daemon did not see the old one end.
 fn ended_with_node(pod: &Object, run: ContainerStateTerminated<'_>, latest: Timestamp) -> bool {
     let sandbox = pod.as_pod().status().condition(READY_TO_START_CONTAINERS).filter(|sandbox| sandbox.is_true());
     if sandbox.is_some_and(|sandbox| sandbox.reason() == Some(SANDBOX_CHANGED)) {
@@ -191,7 +191,10 @@ fn ended_with_node(pod: &Object, run: ContainerStateTerminated<'_>, latest: Time
     let (Some(sandbox_start), Some(run_start)) = (sandbox.and_then(changed), parse_time(run.started_at())) else {
         return false;
     };
-    run_start < sandbox_start && sandbox_start <= latest
+    // After a boot, the daemon dates the run's end and the new sandbox with a clock that may be ahead of the kernel's.
+    let follows_run =
+        parse_time(run.finished_at()).is_some_and(|end| seconds_between(end, sandbox_start) <= START_GRACE);
+    run_start < sandbox_start && (sandbox_start <= latest || follows_run)
 }
 
 /// Describes the end of a container, as the words that follow its name.

@@ -184,6 +184,17 @@ fn reboots_are_no_crash_loop() {
 }
 
 #[test]
+fn reboot_with_a_clock_that_was_ahead_is_no_crash_loop() {
+    // The daemon has dated the end of the run and the new sandbox, but the kernel the next run.
+    let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(-540)});
+    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": ago(1)});
+    let mut container = crashed(running(20));
+    container["lastState"] = json!({"terminated": {"exitCode": 137, "startedAt": ago(50), "finishedAt": ago(-535)}});
+    let pod = with(pod("a", true, 1, &container), &json!({"status": {"conditions": [sandbox, ready]}}));
+    assert_eq!(summary(&deployment(1, vec![pod])), "");
+}
+
+#[test]
 fn sandbox_that_keeps_dying_is_a_crash_loop() {
     let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "reason": "SandboxChanged",
         "lastTransitionTime": ago(2)});
