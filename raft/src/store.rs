@@ -116,7 +116,7 @@ pub(crate) struct Inner {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) feed: Arc<Feed>,
     /// Cache of current key values.
-    key_cache: Arc<KeyCache>,
+    pub(crate) key_cache: Arc<KeyCache>,
     network: Arc<dyn Network>,
     pub(crate) raft: Raft,
     pub(crate) metrics: MetricsReceiver,

@@ -101,9 +101,11 @@ impl KeyCache {
 
     /// Forgets all rows and frees their table, unless a write is in progress.
     pub(crate) fn release(&self) {
-        if let Some(mut rows) = self.try_rows() {
-            rows.rows = empty_rows();
-        }
+        let Some(mut rows) = self.try_rows() else { return };
+        let forgotten = std::mem::replace(&mut rows.rows, empty_rows());
+        // Freeing a full cache takes milliseconds, for which no write should wait.
+        drop(rows);
+        drop(forgotten);
     }
 
     /// Clears the cache for a snapshot install. Pass `None` when it starts, and the new revision

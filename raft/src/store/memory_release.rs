@@ -1,7 +1,9 @@
-//! Releases the memory that a burst of writes has left in the store's caches and memtables.
+//! Releases the memory that writes have left in the store's caches and memtables.
 //!
-//! All of them are bounded, but together they hold several times the memory of an idle node. They pay
-//! only while writes continue.
+//! All of them are bounded, but together they hold several times the memory of an idle node. The caches
+//! of keys and blocks are emptied after every interval, because they would otherwise fill, over hours,
+//! with rows that are never read again. That costs one read for each row that is in use. The buffered
+//! revisions and the memtables pay while writes continue, so only a calm store releases them.
 //!
 //! Invariant: a store without new revisions does nothing here after two intervals.
 
@@ -25,12 +27,12 @@ const CALM_BYTES: u64 = 256 << 10;
 /// compaction must merge, so smaller ones would wear a memory card for little gain.
 const FLUSH_BYTES: u64 = 1 << 20;
 
-/// The memory to release at the end of an interval.
+/// The memory to release at the end of an interval, besides the caches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Release {
     Nothing,
-    Caches,
-    CachesAndMemtables,
+    Revisions,
+    RevisionsAndMemtables,
 }
 
 /// The bytes that the store had written, in total, at two earlier times.
@@ -47,14 +49,14 @@ impl WriteHistory {
             return Release::Nothing;
         }
         if written - self.at_last_flush < FLUSH_BYTES {
-            return Release::Caches;
+            return Release::Revisions;
         }
         self.at_last_flush = written;
-        Release::CachesAndMemtables
+        Release::RevisionsAndMemtables
     }
 }
 
-/// The task that releases memory after each calm interval.
+/// The task that releases memory after each interval with writes.
 pub(super) struct MemoryReleaser {
     inner: Arc<Inner>,
     progress: watch::Receiver<Progress>,
@@ -90,17 +92,17 @@ impl Task for MemoryReleaser {
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
         let settled = std::mem::replace(&mut self.settled, self.inner.feed.current_progress().revision);
+        self.inner.key_cache.release();
+        self.inner.engine.release_cache();
         let release = self.history.end_interval(self.inner.feed.written());
         if release == Release::Nothing {
             return Ok(Next::OnWork);
         }
         self.inner.feed.release_revisions(settled);
-        self.inner.key_cache.release();
-        self.inner.engine.release_cache();
         self.released = settled;
         // A flush that runs out of space stops the store.
         let has_space = self.inner.disk_space.borrow().shortage().is_none();
-        if release == Release::CachesAndMemtables
+        if release == Release::RevisionsAndMemtables
             && has_space
             && let Err(error) = self.inner.raft.trigger().snapshot().await
         {
@@ -120,7 +122,7 @@ mod tests {
         let totals = [FLUSH_BYTES, 3 * FLUSH_BYTES, 3 * FLUSH_BYTES + 10, 3 * FLUSH_BYTES + 20];
         assert_eq!(
             totals.map(|written| history.end_interval(written)),
-            [Release::Nothing, Release::Nothing, Release::CachesAndMemtables, Release::Caches]
+            [Release::Nothing, Release::Nothing, Release::RevisionsAndMemtables, Release::Revisions]
         );
     }
 
@@ -128,6 +130,6 @@ mod tests {
     fn trickle_is_flushed_only_in_large_pieces() {
         let mut history = WriteHistory::default();
         let releases = (1..=64).map(|minute| history.end_interval(minute * FLUSH_BYTES / 32));
-        assert_eq!(releases.filter(|release| *release == Release::CachesAndMemtables).count(), 2);
+        assert_eq!(releases.filter(|release| *release == Release::RevisionsAndMemtables).count(), 2);
     }
 }

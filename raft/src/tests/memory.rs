@@ -64,6 +64,19 @@ async fn log_backlog_is_written_in_bounded_batches() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn store_that_is_never_calm_forgets_unused_keys() {
+    let cluster = Cluster::single_node(StorageKind::Memory, LogLimits::default()).await;
+    let is_cached = || cluster.store(1).inner.key_cache.get(&key("once")).is_some();
+    cluster.put(1, "once").await;
+    assert!(is_cached());
+    for _ in 0..6 {
+        cluster.propose(1, Txn::new().put(key("busy"), document(&"x".repeat(300 << 10)))).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+    }
+    assert!(!is_cached());
+}
+
+#[tokio::test(start_paused = true)]
 async fn calm_store_releases_a_burst_and_a_slow_watch_misses_nothing() {
     let cluster = Cluster::single_node(StorageKind::Memory, LogLimits::default()).await;
     let store = cluster.store(1);
