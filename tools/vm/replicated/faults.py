@@ -9,7 +9,7 @@ from .database import Database
 from .ledger import Ledger
 from .machine import Machine
 from .process import ensure, say, wait_for
-from .volumes import replicated_database, summary, wait_until_in_sync
+from .volumes import freezes, replicated_database, summary, wait_until_in_sync
 
 FAULTS = [(fault, role) for role in ("primary", "secondary") for fault in ("power cut", "partition")]
 
@@ -92,9 +92,14 @@ def restart(cluster: Cluster) -> None:
 
 
 def reboot(cluster: Cluster) -> None:
-    """The primary's machine shuts down without a timeout, also if its daemon was stopped, and its copy returns."""
+    """Each machine shuts down without a timeout, the primary also if its daemon was stopped, and its copy returns."""
     database = replicated_database(cluster)
     with Ledger(database) as ledger:
+        primary = ledger.verify()
+        earlier_freezes = freezes(primary)
+        reboot_cleanly(cluster.peer(primary))
+        wait_until_in_sync(database)
+        ensure(freezes(primary) == earlier_freezes, "the volume froze when the secondary shut down")
         for preparation in ("true", "systemctl stop quorate"):
             machine = ledger.verify()
             machine.shell(preparation)

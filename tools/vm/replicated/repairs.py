@@ -4,7 +4,7 @@ from .cluster import Cluster
 from .ledger import Ledger
 from .machine import Machine
 from .process import PATIENCE_SECONDS, ensure, say, wait_for
-from .volumes import replicated_database, slot, summary, wait_until_in_sync
+from .volumes import freezes, replicated_database, slot, summary, wait_until_in_sync
 
 
 def repair(cluster: Cluster) -> None:
@@ -41,6 +41,7 @@ def survive_disk_failure(ledger: Ledger, victim: Machine) -> None:
         ensure(states == {victim.name: "Failed", survivor.name: "Current"}, f"the copies are {states}")
         ensure("this node's disk" in (copies[victim.name]["waiting"] or ""), f"no reason names the disk: {copies}")
 
+    earlier_freezes = freezes(survivor)
     # ext4 refuses writes to an immutable file even if it is open, so the loop device fails them. An `error` table in
     # the device-mapper layer would not last, because the daemon loads its own table before each attach.
     victim.shell(f"chattr +i {image}")
@@ -51,6 +52,7 @@ def survive_disk_failure(ledger: Ledger, victim: Machine) -> None:
     finally:
         victim.shell(f"chattr -i {image}")
     wait_until_in_sync(database)
+    ensure(freezes(survivor) == earlier_freezes, f"the volume froze on {survivor.name}")
 
 
 def disk(cluster: Cluster) -> None:

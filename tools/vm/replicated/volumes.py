@@ -4,6 +4,7 @@ import re
 
 from .cluster import Cluster, Json
 from .database import Database, Workload
+from .machine import Machine
 from .process import PATIENCE_SECONDS, Failure, ensure, wait_for
 
 CLASS = "replicated"
@@ -46,3 +47,8 @@ def replicated_database(cluster: Cluster) -> Database:
     database.deploy(database.manifest(CLASS, "256Mi"))
     wait_until_in_sync(database)
     return database
+
+
+def freezes(machine: Machine) -> int:
+    """Counts the freezes of volumes since the boot. Each one can make DRBD lose a flush."""
+    return len(machine.shell("dmesg | sed -n '/susp( 0 -> 1 )/p'").splitlines())

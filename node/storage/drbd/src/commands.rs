@@ -220,6 +220,7 @@ impl Layout {
             Operation::Disconnect => {
                 vec![run!("drbdsetup", "disconnect", address(self.local), address(self.remote), "--force")]
             }
+            Operation::DismissPeer => vec![run!("drbdsetup", "disconnect", address(self.local), address(self.remote))],
             Operation::SkipInitialSync => vec![run!("drbdsetup", "new-current-uuid", minor, "--clear-bitmap")],
             Operation::Flush => vec![run!("sync", self.image(Image::Data), self.image(Image::Metadata))],
             Operation::Promote { force: false } => vec![run!("drbdsetup", "primary", minor)],

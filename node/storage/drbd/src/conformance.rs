@@ -1,6 +1,7 @@
 //! Runs one table of DRBD's transitions against the model, and against the module in guests.
 
 mod guests;
+mod lost_flush;
 mod snapshots;
 
 use crate::{
@@ -49,6 +50,7 @@ fn parse_operation(at: usize, words: &[&str]) -> Operation {
             discard: rest == ["discard"],
         },
         ["disconnect"] => Operation::Disconnect,
+        ["dismiss"] => Operation::DismissPeer,
         ["skip-sync"] => Operation::SkipInitialSync,
         ["flush"] => Operation::Flush,
         ["promote", rest @ ..] => Operation::Promote { force: rest == ["force"] },

@@ -214,6 +214,7 @@ impl Model {
                 machine.seen.status.connection = Connection::Connecting;
             }
             Operation::Disconnect => self.stand_alone(at),
+            Operation::DismissPeer => return self.disconnect_in_agreement(at),
             Operation::SkipInitialSync => return self.skip_initial_sync(at),
             Operation::Flush => machine.files.durable = machine.data,
             Operation::Promote { force } => return self.promote(at, *force),
@@ -240,7 +241,9 @@ impl Model {
             }
             Operation::Demote => return self.demote(at),
             Operation::Down => {
-                require(status.role == Role::Secondary && status.connection == Connection::StandAlone)?;
+                require(status.role == Role::Secondary)?;
+                self.disconnect_in_agreement(at)?;
+                let machine = &mut self.machines[at];
                 machine.files.durable = machine.data;
                 machine.seen = Observation::default();
             }

@@ -4,6 +4,10 @@
 //! [`Planner::next`], run the step, and report how it ended. The order matters, because a proposal
 //! states that its observation is newer than its revision. Steps never overlap, also across a
 //! restart of the daemon. The planner keeps nothing on disk: a new one adopts what it observes.
+//!
+//! DRBD never answers a flush that the disk completes during a freeze, and only a reboot ends the hang that follows.
+//! A silent peer stalls the writes, and so the flushes, before the freeze begins. A link that is dropped at once does
+//! not. So wherever the primary is to continue, the planner drops a link in a way that needs no freeze.
 
 use std::{ops::Range, time::Duration};
 
@@ -28,6 +32,11 @@ const UNPROMPTED_FENCE: Range<Duration> = Duration::from_secs(1)..Duration::from
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 /// The least time between two attempts to attach or to connect.
 pub const JOIN_INTERVAL: Duration = Duration::from_secs(2);
+/// A secondary whose disk has failed waits this long for the primary to drop the link. A primary without a
+/// quorum never does, nor one of release 0.4.
+pub const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A primary whose link has been changing for this long is reported as hung.
+pub const HANG_THRESHOLD: Duration = Duration::from_mins(1);
 
 /// A step that has succeeded, and so permits the one that directly follows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +57,9 @@ pub struct Planner {
     /// Whether this planner has cleared `standby` in the current freeze, so that no second pod can start.
     has_fenced: bool,
     disconnected_since: Option<Duration>,
+    /// Since when this node has been a secondary without a disk, and connected to a primary.
+    awaits_dismissal_since: Option<Duration>,
+    link_changing_since: Option<Duration>,
     /// Whether the peer was secondary when it was last connected, and so runs no pod.
     was_peer_secondary: bool,
     next_join_at: Duration,
@@ -66,6 +78,8 @@ impl Planner {
             frozen_since: None,
             has_fenced: false,
             disconnected_since: None,
+            awaits_dismissal_since: None,
+            link_changing_since: None,
             was_peer_secondary: false,
             next_join_at: Duration::ZERO,
             token: None,
@@ -126,7 +140,10 @@ impl Planner {
     /// Returns the next step. `now` is monotonic time.
     pub fn next(&mut self, seen: &Observation, want: Want, now: Duration) -> Step {
         let status = &seen.status;
-        self.frozen_since = status.is_suspended.then(|| self.frozen_since.unwrap_or(now));
+        let frozen_for = time_since(&mut self.frozen_since, status.is_suspended, now);
+        let awaits_dismissal = status.disk == Disk::Diskless && status.peer_role == Role::Primary;
+        let awaited_dismissal_for = time_since(&mut self.awaits_dismissal_since, awaits_dismissal, now);
+        let link_changing_for = time_since(&mut self.link_changing_since, status.is_link_changing, now);
         // Only a node with a link sets `standby` again.
         self.has_fenced &= status.is_suspended && !status.connection.is_established();
         if status.connection.is_established() {
@@ -141,7 +158,7 @@ impl Planner {
         if want == Want::Shutdown {
             return tear_down(seen).unwrap_or(Step::Idle);
         }
-        let unfenced_for = self.frozen_since.filter(|_| !self.has_fenced).map(|since| now.saturating_sub(since));
+        let unfenced_for = frozen_for.filter(|_| !self.has_fenced);
         // The device stays frozen and attached, so that a late grant can still resume it.
         if seen.has_users && unfenced_for.is_some_and(|time| time >= FREEZE_LIMIT) {
             return Step::Run(Operation::KillUsers);
@@ -160,15 +177,24 @@ impl Planner {
             token: self.token.as_deref(),
             may_join: now >= self.next_join_at,
             is_handler_late: unfenced_for.is_some_and(|time| UNPROMPTED_FENCE.contains(&time)),
+            expects_dismissal: awaited_dismissal_for.is_some_and(|time| time < DISMISSAL_TIMEOUT),
+            is_link_stuck: link_changing_for.is_some_and(|time| time >= HANG_THRESHOLD),
             has_peer_stopped: self.was_peer_secondary
                 || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
         };
         let step = situation.decide();
-        if matches!(step, Step::Run(Operation::Attach | Operation::Connect { .. })) {
+        // A dismissed peer needs a moment to stop connecting.
+        if matches!(step, Step::Run(Operation::Attach | Operation::Connect { .. } | Operation::DismissPeer)) {
             self.next_join_at = now + JOIN_INTERVAL;
         }
         step
     }
+}
+
+/// Returns the time for which a condition has held, and keeps its start in `since`.
+fn time_since(since: &mut Option<Duration>, holds: bool, now: Duration) -> Option<Duration> {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.map(|since| now.saturating_sub(since))
 }
 
 fn has_data(status: &Status) -> bool {
@@ -204,6 +230,10 @@ fn tear_down(seen: &Observation) -> Option<Step> {
     if let Some(step) = release(seen) {
         return Some(step);
     }
+    // One call of the kernel outdates the copy and detaches it, so that no restart of the daemon falls in between.
+    if seen.status.is_in_sync() && seen.status.peer_role == Role::Primary {
+        return Some(Step::Run(Operation::Down));
+    }
     if seen.status.connection != Connection::StandAlone {
         return Some(Step::Run(Operation::Disconnect));
     }
@@ -222,6 +252,8 @@ struct Situation<'a> {
     token: Option<&'a str>,
     may_join: bool,
     is_handler_late: bool,
+    expects_dismissal: bool,
+    is_link_stuck: bool,
     has_peer_stopped: bool,
 }
 
@@ -246,6 +278,7 @@ impl Situation<'_> {
             .or_else(|| self.join())
             .or_else(|| self.arm())
             .or_else(|| self.serve())
+            .or_else(|| self.continue_alone())
             .or_else(|| self.allocate(replica))
             .or_else(|| self.grow())
             .unwrap_or_else(|| self.reason_to_wait().map_or(Step::Idle, Step::Wait))
@@ -288,8 +321,23 @@ impl Situation<'_> {
         if self.just_committed(transition) { Step::Run(operation) } else { self.commit(transition) }
     }
 
+    /// Returns whether this node serves from its own copy, and may keep its peer from taking over.
+    fn can_continue_alone(&self) -> bool {
+        let status = &self.seen.status;
+        let is_working = self.is_primary() && status.disk == Disk::UpToDate && !status.is_suspended;
+        is_working && self.is_owner() && self.record.phase != Phase::Restored
+    }
+
+    /// Drops the link without a freeze. The commit stands in for the handler, which DRBD then does not call.
+    fn dismiss_peer(&self) -> Step {
+        self.run_after(Transition::Fence, Operation::DismissPeer)
+    }
+
     /// Commits `transition` only while this copy is durable and can receive nothing more.
     fn commit_in_isolation(&self, transition: Transition) -> Step {
+        if self.can_continue_alone() && self.seen.status.connection.is_established() {
+            return self.dismiss_peer();
+        }
         if self.seen.status.connection != Connection::StandAlone {
             return Step::Run(Operation::Disconnect);
         }
@@ -328,9 +376,21 @@ impl Situation<'_> {
     /// Keeps the peer from taking over, which saves the pods. I/O still resumes only through the handler.
     fn fence(&self) -> Option<Step> {
         let status = &self.seen.status;
-        let can_continue_alone = status.disk == Disk::UpToDate && !status.connection.is_established();
+        let has_only_own_copy = status.disk == Disk::UpToDate && !status.connection.is_established();
         let is_due = self.is_handler_late && self.is_primary() && self.seen.has_users;
-        (is_due && can_continue_alone).then(|| self.commit(Transition::Fence))
+        (is_due && has_only_own_copy).then(|| self.commit(Transition::Fence))
+    }
+
+    /// Dismisses a peer whose disk has failed, and records that a peer has left without a call of the handler.
+    fn continue_alone(&self) -> Option<Step> {
+        if !self.can_continue_alone() {
+            return None;
+        }
+        let status = &self.seen.status;
+        if status.connection.is_established() {
+            return (status.peer_disk == Disk::Diskless).then(|| self.dismiss_peer());
+        }
+        self.record.standby.then(|| self.commit(Transition::Fence))
     }
 
     /// Creates the copy and attaches it.
@@ -341,6 +401,9 @@ impl Situation<'_> {
         }
         if status.disk != Disk::Diskless || self.is_primary() {
             return None;
+        }
+        if self.expects_dismissal {
+            return Some(Step::Wait(Wait::Dismissal(self.peer())));
         }
         if status.connection != Connection::StandAlone {
             return Some(Step::Run(Operation::Disconnect));
@@ -500,6 +563,9 @@ impl Situation<'_> {
 
     fn reason_to_wait(&self) -> Option<Wait> {
         let status = &self.seen.status;
+        if self.is_link_stuck && self.is_primary() {
+            return Some(Wait::Hung);
+        }
         if status.is_suspended {
             return Some(Wait::Frozen);
         }

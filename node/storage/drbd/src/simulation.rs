@@ -50,12 +50,14 @@ enum Event {
     Heal,
     StoreOutage,
     PowerCut,
+    /// It ends with the next restart of the daemon, or the next move of the pod.
+    Shutdown,
     DiskFailure,
     DaemonRestart,
     Administer,
 }
 
-const WEIGHTS: [(Event, usize); 13] = [
+const WEIGHTS: [(Event, usize); 14] = [
     (Event::Task, 300),
     (Event::Kernel, 150),
     (Event::Deliver, 100),
@@ -66,6 +68,7 @@ const WEIGHTS: [(Event, usize); 13] = [
     (Event::Heal, 12),
     (Event::StoreOutage, 1),
     (Event::PowerCut, 1),
+    (Event::Shutdown, 1),
     (Event::DiskFailure, 3),
     (Event::DaemonRestart, 3),
     (Event::Administer, 1),
@@ -305,6 +308,9 @@ impl Simulation {
         node.planner = Planner::new(NODES[at]);
         node.planned = None;
         node.awaited = None;
+        if node.want == Want::Shutdown {
+            node.want = Want::Replicate;
+        }
     }
 
     /// Moves the pod to a node. The old node's pod may or may not have been told to end.
@@ -394,6 +400,7 @@ impl Simulation {
                 self.nodes[at].verdict = None;
                 self.restart_daemon(at);
             }
+            Event::Shutdown => self.nodes[at].want = Want::Shutdown,
             Event::DiskFailure => self.fail_disk(at),
             Event::DaemonRestart => self.restart_daemon(at),
             Event::Administer => self.administer(at),
@@ -432,7 +439,8 @@ impl Simulation {
         let record = &self.stored().record;
         let is_entitled = record.owner == NODES[at] && record.phase == Phase::Formatted;
         let is_working = !seen.status.is_suspended && seen.status.disk == Disk::UpToDate;
-        if is_entitled && is_working && self.nodes[at].planned == Some(Step::Run(Operation::KillUsers)) {
+        let stays_up = self.nodes[at].want != Want::Shutdown;
+        if is_entitled && is_working && stays_up && self.nodes[at].planned == Some(Step::Run(Operation::KillUsers)) {
             return Err(format!("{} kills pods that may continue: {seen:?} {record:?}", NODES[at]));
         }
         Ok(())

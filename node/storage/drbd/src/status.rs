@@ -7,6 +7,10 @@ use std::collections::BTreeMap;
 /// The most bytes of `/proc/drbd` that are parsed: enough for several thousand volumes.
 pub const MAX_STATUS_BYTES: usize = 4 << 20;
 
+/// The states of a link during its handshake, and after its loss.
+const CHANGING_LINK_STATES: [&str; 7] =
+    ["WFReportParams", "Disconnecting", "Timeout", "BrokenPipe", "NetworkFailure", "ProtocolError", "TearDown"];
+
 /// The state of the replication link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Connection {
@@ -66,6 +70,8 @@ pub enum Disk {
 pub struct Status {
     /// The state of the link.
     pub connection: Connection,
+    /// Whether DRBD is setting a link up or cleaning up after one, which takes seconds at most.
+    pub is_link_changing: bool,
     /// This node's role.
     pub role: Role,
     /// The peer's role.
@@ -84,6 +90,7 @@ impl Default for Status {
     fn default() -> Self {
         Self {
             connection: Connection::StandAlone,
+            is_link_changing: false,
             role: Role::Secondary,
             peer_role: Role::Secondary,
             disk: Disk::Diskless,
@@ -162,6 +169,7 @@ fn parse_device(text: &str) -> Option<Status> {
     let flags = words.last().filter(|flags| flags.len() == 6)?;
     Some(Status {
         connection: parse_connection(connection)?,
+        is_link_changing: CHANGING_LINK_STATES.contains(&connection),
         role: parse_role(role)?,
         peer_role: if peer_role == "Unknown" { Role::Secondary } else { parse_role(peer_role)? },
         disk: parse_disk(disk)?,
@@ -178,8 +186,8 @@ fn parse_device(text: &str) -> Option<Status> {
 fn parse_connection(word: &str) -> Option<Connection> {
     Some(match word {
         "StandAlone" => Connection::StandAlone,
-        "Disconnecting" | "Unconnected" | "Timeout" | "BrokenPipe" | "NetworkFailure" | "ProtocolError"
-        | "TearDown" | "WFConnection" | "WFReportParams" => Connection::Connecting,
+        "Unconnected" | "WFConnection" => Connection::Connecting,
+        _ if CHANGING_LINK_STATES.contains(&word) => Connection::Connecting,
         "Connected" | "VerifyS" | "VerifyT" => Connection::Connected,
         "StartingSyncS" | "WFBitMapS" | "SyncSource" | "PausedSyncS" | "Ahead" => Connection::SyncSource,
         "StartingSyncT" | "WFBitMapT" | "WFSyncUUID" | "SyncTarget" | "PausedSyncT" | "Behind" => {

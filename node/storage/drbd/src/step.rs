@@ -77,6 +77,8 @@ pub enum Operation {
     },
     /// Drops the link without telling the peer, which therefore freezes if it is primary.
     Disconnect,
+    /// Drops a primary's link after telling the peer, whose copy becomes outdated. Nothing freezes.
+    DismissPeer,
     /// Declares two new copies equal.
     SkipInitialSync,
     /// Makes the writes that this copy has received durable.
@@ -107,7 +109,8 @@ pub enum Operation {
     Unmount,
     /// Makes this node secondary.
     Demote,
-    /// Removes the DRBD device, any snapshot, the layer and the loop devices.
+    /// Removes the DRBD device, any snapshot, the layer and the loop devices. If the peer is connected and primary,
+    /// this copy first becomes outdated, so that the peer does not freeze.
     Down,
     /// Deletes the copy.
     Delete,
@@ -164,6 +167,12 @@ pub enum Wait {
     /// The disk of a secondary has failed again before its copy had caught up.
     #[error("this node's disk keeps failing; see `dmesg` there, and repair or replace the disk")]
     DiskFaulty,
+    /// The disk of a secondary has failed, and dropping the link from here would freeze the primary.
+    #[error("this node's disk has failed; waiting for node {0} to drop the link")]
+    Dismissal(String),
+    /// DRBD waits for a request that it has lost, and no command ends that.
+    #[error("DRBD hangs in the kernel, and blocks the volume's I/O; reboot this node")]
+    Hung,
     /// I/O is frozen.
     #[error("I/O is frozen until the peer returns or the store lets this node continue alone")]
     Frozen,

@@ -88,6 +88,34 @@ impl Model {
         self.machines[at].seen.status.connection = Connection::StandAlone;
     }
 
+    /// Drops the link with the peer's consent. A primary gives that once the other copy is known to be behind.
+    pub(super) fn disconnect_in_agreement(&mut self, at: usize) -> Result<(), Refused> {
+        if let Some(peer) = self.live_peer(at) {
+            for (primary, secondary) in [(at, peer), (peer, at)] {
+                if self.machines[primary].seen.status.role == Role::Primary {
+                    self.outdate(primary, secondary)?;
+                }
+            }
+            self.lose_link(peer);
+        }
+        self.stand_alone(at);
+        Ok(())
+    }
+
+    fn outdate(&mut self, primary: usize, secondary: usize) -> Result<(), Refused> {
+        let status = &mut self.machines[primary].seen.status;
+        require(status.disk == Disk::UpToDate)?;
+        if status.peer_disk == Disk::Inconsistent {
+            return Ok(());
+        }
+        status.peer_disk = Disk::Outdated;
+        self.continue_alone(primary);
+        if self.machines[secondary].seen.status.disk == Disk::UpToDate {
+            self.machines[secondary].set_disk(Disk::Outdated);
+        }
+        Ok(())
+    }
+
     pub(super) fn skip_initial_sync(&mut self, at: usize) -> Result<(), Refused> {
         let peer = self.live_peer(at).ok_or(Refused)?;
         require(self.machines[at].files.uuid == 0)?;

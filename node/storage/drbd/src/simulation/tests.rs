@@ -1,4 +1,9 @@
 use super::*;
+use crate::{
+    planner::{DISMISSAL_TIMEOUT, HANG_THRESHOLD},
+    status::Connection,
+    step::Wait,
+};
 
 /// Set `DRBD_SEEDS` to try more.
 const SEEDS: u64 = 2000;
@@ -31,17 +36,16 @@ fn every_mutant_is_detected() {
     let mut survivors = Vec::new();
     // Each search starts at a seed that is known to detect the mutant, which only saves time.
     for (mutant, first) in [
-        (Mutant::PromoteConsistent, 5),
-        (Mutant::AttachKeepsStandby, 1_327),
-        (Mutant::ArmIgnoresRevision, 489),
-        (Mutant::FenceSkipsUnchangedWrite, 1_608),
-        (Mutant::FenceIgnoresOwner, 28_144),
-        (Mutant::ReleaseWithoutKill, 574),
-        (Mutant::ConstantToken, 4_786),
-        (Mutant::PromoteWithoutFlush, 2_338),
-        (Mutant::NeverDiscard, 64),
-        (Mutant::RestoreTrustsRecord, 211),
-        (Mutant::FirstReadIsStale, 4_626),
+        (Mutant::PromoteConsistent, 51),
+        (Mutant::ArmIgnoresRevision, 862),
+        (Mutant::FenceSkipsUnchangedWrite, 3_686),
+        (Mutant::FenceIgnoresOwner, 31_154),
+        (Mutant::ReleaseWithoutKill, 2_442),
+        (Mutant::ConstantToken, 4_885),
+        (Mutant::PromoteWithoutFlush, 3_300),
+        (Mutant::NeverDiscard, 90),
+        (Mutant::RestoreTrustsRecord, 1_331),
+        (Mutant::FirstReadIsStale, 4_752),
     ] {
         let fails = |seed: u64, mutant| Simulation::new(seed, mutant).run().is_err();
         match (first..first + MUTANT_SEEDS).find(|seed| fails(*seed, Some(mutant))) {
@@ -53,6 +57,30 @@ fn every_mutant_is_detected() {
         }
     }
     assert_eq!(survivors, []);
+}
+
+/// Random histories rarely meet this one, because a primary that reaches the store clears `standby` first.
+#[test]
+fn copy_that_catches_up_before_the_primary_knows_may_not_take_over() {
+    let run = |mutant| {
+        let mut simulation = serving();
+        simulation.mutant = mutant;
+        simulation.nodes[0].reaches_store = false;
+        simulation.fail_disk(1);
+        while simulation.model.observe(1).status.connection != Connection::SyncTarget {
+            assert!(simulation.now < Duration::from_mins(5), "no resynchronisation");
+            for event in [Event::Task, Event::Deliver, Event::Tick] {
+                simulation.apply(event, 1)?;
+            }
+            simulation.model.detect_link_loss(0);
+            simulation.model.handshake(1);
+        }
+        simulation.model.advance_resync(1);
+        simulation.model.set_cut_off(0, true);
+        simulation.apply(Event::Write, 0)
+    };
+    assert_eq!(run(None), Ok(()));
+    assert!(run(Some(Mutant::AttachKeepsStandby)).unwrap_err().starts_with("b lacks an acknowledged write"));
 }
 
 #[test]
@@ -133,6 +161,77 @@ fn switchover_waits_for_the_pod_and_kills_nothing() {
 
     simulation.model.run(0, &Operation::KillUsers).unwrap();
     simulation.settle("switched", is_switched).unwrap();
+}
+
+/// Runs without faults until `is_done`, and fails if the primary freezes meanwhile.
+fn settle_without_freeze(simulation: &mut Simulation, is_done: impl Fn(&mut Simulation) -> bool) {
+    for _ in 0..400 {
+        for at in 0..NODES.len() {
+            simulation.apply(Event::Task, at).unwrap();
+            simulation.deliver();
+            simulation.model.detect_link_loss(0);
+            assert!(!simulation.model.observe(0).status.is_suspended, "the primary froze");
+            (0..4).for_each(|choice| simulation.run_kernel(at, choice));
+        }
+        simulation.now += TICK;
+        if is_done(simulation) {
+            return;
+        }
+    }
+    panic!("never done: {:?}", simulation.stored());
+}
+
+#[test]
+fn shutdown_of_the_secondary_does_not_freeze_the_primary() {
+    let mut simulation = serving();
+    simulation.nodes[1].want = Want::Shutdown;
+    settle_without_freeze(&mut simulation, |simulation| {
+        simulation.model.observe(1).data_loop_bytes.is_none() && !simulation.stored().record.standby
+    });
+    simulation.restart_daemon(1);
+    settle_without_freeze(&mut simulation, Simulation::is_serving);
+}
+
+#[test]
+fn failed_disk_of_the_secondary_does_not_freeze_the_primary() {
+    let mut simulation = serving();
+    simulation.fail_disk(1);
+    settle_without_freeze(&mut simulation, Simulation::is_serving);
+}
+
+#[test]
+fn replacement_of_a_connected_copy_does_not_freeze_the_primary() {
+    let mut simulation = serving();
+    let mut record = simulation.stored().record.clone();
+    record.request_replacement("b", Replica::new("c", 3)).unwrap();
+    simulation.put(record);
+    settle_without_freeze(&mut simulation, Simulation::is_serving);
+}
+
+/// Returns the steps that a node plans at two times, if its observation does not change.
+fn steps_at(simulation: &Simulation, at: usize, seen: &Observation, times: [Duration; 2]) -> [Step; 2] {
+    let mut planner = Planner::new(NODES[at]);
+    planner.read_succeeded(simulation.stored());
+    times.map(|now| planner.next(seen, simulation.nodes[at].want, now))
+}
+
+#[test]
+fn failed_disk_is_attached_again_although_the_primary_keeps_the_link() {
+    let mut simulation = serving();
+    simulation.fail_disk(1);
+    let steps = steps_at(&simulation, 1, &simulation.model.observe(1), [Duration::ZERO, DISMISSAL_TIMEOUT]);
+    assert_eq!(steps, [Step::Wait(Wait::Dismissal("a".to_owned())), Step::Run(Operation::Disconnect)]);
+}
+
+#[test]
+fn handshake_that_never_ends_is_reported() {
+    let mut simulation = serving();
+    simulation.nodes[1].want = Want::Shutdown;
+    simulation.settle("fenced", |simulation| !simulation.stored().record.standby).unwrap();
+    let mut seen = simulation.model.observe(0);
+    seen.status.is_link_changing = true;
+    let steps = steps_at(&simulation, 0, &seen, [Duration::ZERO, HANG_THRESHOLD]);
+    assert_eq!(steps, [Step::Wait(Wait::Peer("b".to_owned())), Step::Wait(Wait::Hung)]);
 }
 
 #[test]

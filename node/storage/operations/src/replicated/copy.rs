@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use quorate_drbd::{
     planner::Planner,
-    status::Role,
     step::{Observation, Operation, Step, Wait, Want},
 };
 use quorate_proto::limits::backoff::Backoff;
@@ -149,8 +148,8 @@ impl CopyTask<'_> {
             Ok(seen) => seen,
             Err(error) => return self.report_unobservable(&error),
         };
-        let has_disk_failed_again = self.disk.observe(&seen) > 1;
-        if has_disk_failed_again && seen.status.role == Role::Secondary {
+        self.disk.observe(&seen);
+        if self.disk.take_pause(&seen) {
             self.wait = Some(Wait::DiskFaulty);
             self.announce(&seen, false);
             return Next::Retry(FAILING_DISK_DELAY);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_drbd::{
-    status::{Disk, Role},
+    status::{Connection, Disk, Role},
     step::{Observation, Operation, Wait},
 };
 use quorate_storage::replicated_volume::{Health, Report, Slot};
@@ -42,21 +42,28 @@ pub(super) struct DiskHistory {
     is_attached: bool,
     /// The failures since the copy was last current.
     failures: u32,
+    /// Whether the next attempt to attach the disk has yet to be delayed.
+    is_pause_due: bool,
 }
 
 impl DiskHistory {
-    /// Returns the number of failures in a row if the disk has just failed, and otherwise 0.
-    pub(super) fn observe(&mut self, seen: &Observation) -> u32 {
+    pub(super) fn observe(&mut self, seen: &Observation) {
         match seen.status.disk {
             Disk::Diskless if std::mem::take(&mut self.is_attached) => {
                 self.failures = self.failures.saturating_add(1);
-                return self.failures;
+                self.is_pause_due = self.has_failed();
             }
             Disk::Diskless | Disk::Changing => {}
-            Disk::UpToDate => *self = Self { is_attached: true, failures: 0 },
+            Disk::UpToDate => *self = Self { is_attached: true, ..Self::default() },
             Disk::Inconsistent | Disk::Outdated | Disk::Unknown | Disk::Consistent => self.is_attached = true,
         }
-        0
+    }
+
+    /// Returns `true` once for each repeated failure, as soon as DRBD has stopped connecting. Until then, the
+    /// primary would have to dismiss this node again and again.
+    pub(super) fn take_pause(&mut self, seen: &Observation) -> bool {
+        let is_idle = seen.status.role == Role::Secondary && seen.status.connection == Connection::StandAlone;
+        is_idle && std::mem::take(&mut self.is_pause_due)
     }
 
     pub(super) fn will_run(&mut self, operation: &Operation) {
@@ -113,7 +120,7 @@ pub(super) async fn keep_current(
 
 #[cfg(test)]
 mod tests {
-    use quorate_drbd::status::{Connection, Status};
+    use quorate_drbd::status::Status;
 
     use super::*;
 
@@ -148,7 +155,27 @@ mod tests {
         assert_eq!(disks.map(&mut pass), [false, false, false, false, true, true]);
         assert!(!pass(Disk::UpToDate));
         history.will_run(&Operation::Down);
-        assert_eq!(history.observe(&Observation::default()), 0);
+        history.observe(&Observation::default());
+        assert_eq!(history.failures, 0);
+    }
+
+    #[test]
+    fn repeated_failure_pauses_once_after_the_link_is_dropped() {
+        let mut history = DiskHistory::default();
+        let passes = [
+            (Disk::UpToDate, Connection::Connected),
+            (Disk::Diskless, Connection::StandAlone),
+            (Disk::Inconsistent, Connection::SyncTarget),
+            (Disk::Diskless, Connection::Connected),
+            (Disk::Diskless, Connection::StandAlone),
+            (Disk::Diskless, Connection::StandAlone),
+        ];
+        let pauses = passes.map(|(disk, connection)| {
+            let seen = seen(Role::Secondary, disk, connection);
+            history.observe(&seen);
+            history.take_pause(&seen)
+        });
+        assert_eq!(pauses, [false, false, false, false, true, false]);
     }
 
     #[test]
