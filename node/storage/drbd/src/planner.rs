@@ -7,7 +7,7 @@
 //!
 //! DRBD never answers a flush that the disk completes during a freeze, and only a reboot ends the hang that follows.
 //! A silent peer stalls the writes, and so the flushes, before the freeze begins. A link that is dropped at once does
-//! not. So wherever the primary is to continue, the planner drops a link in a way that needs no freeze.
+//! not. So the planner prefers the two ways of dropping a link that need no freeze.
 
 use std::{ops::Range, time::Duration};
 
@@ -32,8 +32,8 @@ const UNPROMPTED_FENCE: Range<Duration> = Duration::from_secs(1)..Duration::from
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 /// The least time between two attempts to attach or to connect.
 pub const JOIN_INTERVAL: Duration = Duration::from_secs(2);
-/// A secondary whose disk has failed waits this long for the primary to drop the link. A primary without a
-/// quorum never does, nor one of release 0.4.
+/// A secondary whose disk has failed waits this long for the primary to drop the link. One of release 0.4
+/// never does.
 pub const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A primary whose link has been changing for this long is reported as hung.
 pub const HANG_THRESHOLD: Duration = Duration::from_mins(1);
@@ -230,7 +230,7 @@ fn tear_down(seen: &Observation) -> Option<Step> {
     if let Some(step) = release(seen) {
         return Some(step);
     }
-    // One call of the kernel outdates the copy and detaches it, so that no restart of the daemon falls in between.
+    // This outdates the copy first, so that the primary continues without a freeze.
     if seen.status.is_in_sync() && seen.status.peer_role == Role::Primary {
         return Some(Step::Run(Operation::Down));
     }
@@ -271,6 +271,8 @@ impl Situation<'_> {
         };
         self.step_down()
             .or_else(|| self.fence())
+            // Any command would hang too, and its timeout would hide the reason.
+            .or_else(|| (self.is_link_stuck && self.is_primary()).then_some(Step::Wait(Wait::Hung)))
             .or_else(|| self.prepare(replica))
             .or_else(|| self.promote())
             .or_else(|| self.replace())
@@ -404,6 +406,10 @@ impl Situation<'_> {
         }
         if self.expects_dismissal {
             return Some(Step::Wait(Wait::Dismissal(self.peer())));
+        }
+        if status.peer_role == Role::Primary {
+            // Without a quorum, the primary's freeze would not end, and this node could not attach its disk anyway.
+            return Some(self.run_after(Transition::Confirm, Operation::Disconnect));
         }
         if status.connection != Connection::StandAlone {
             return Some(Step::Run(Operation::Disconnect));
@@ -563,9 +569,6 @@ impl Situation<'_> {
 
     fn reason_to_wait(&self) -> Option<Wait> {
         let status = &self.seen.status;
-        if self.is_link_stuck && self.is_primary() {
-            return Some(Wait::Hung);
-        }
         if status.is_suspended {
             return Some(Wait::Frozen);
         }

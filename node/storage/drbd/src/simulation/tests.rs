@@ -208,30 +208,42 @@ fn replacement_of_a_connected_copy_does_not_freeze_the_primary() {
     settle_without_freeze(&mut simulation, Simulation::is_serving);
 }
 
-/// Returns the steps that a node plans at two times, if its observation does not change.
-fn steps_at(simulation: &Simulation, at: usize, seen: &Observation, times: [Duration; 2]) -> [Step; 2] {
-    let mut planner = Planner::new(NODES[at]);
-    planner.read_succeeded(simulation.stored());
-    times.map(|now| planner.next(seen, simulation.nodes[at].want, now))
-}
-
 #[test]
-fn failed_disk_is_attached_again_although_the_primary_keeps_the_link() {
+fn secondary_with_a_failed_disk_drops_the_link_only_late_and_with_a_quorum() {
     let mut simulation = serving();
     simulation.fail_disk(1);
-    let steps = steps_at(&simulation, 1, &simulation.model.observe(1), [Duration::ZERO, DISMISSAL_TIMEOUT]);
-    assert_eq!(steps, [Step::Wait(Wait::Dismissal("a".to_owned())), Step::Run(Operation::Disconnect)]);
+    // The primary's task does not run, so it dismisses nobody.
+    let mut keeps_link_for = |time: Duration, reaches_store| {
+        simulation.nodes[1].reaches_store = reaches_store;
+        let end = simulation.now + time;
+        while simulation.now < end {
+            for event in [Event::Task, Event::Deliver, Event::Tick] {
+                simulation.apply(event, 1).unwrap();
+            }
+        }
+        simulation.model.observe(1).status.connection.is_established()
+    };
+    assert!(keeps_link_for(DISMISSAL_TIMEOUT, true));
+    assert!(keeps_link_for(DISMISSAL_TIMEOUT, false));
+    assert!(!keeps_link_for(DISMISSAL_TIMEOUT, true));
 }
 
 #[test]
-fn handshake_that_never_ends_is_reported() {
+fn handshake_that_never_ends_is_reported_even_if_a_replacement_is_due() {
     let mut simulation = serving();
     simulation.nodes[1].want = Want::Shutdown;
     simulation.settle("fenced", |simulation| !simulation.stored().record.standby).unwrap();
     let mut seen = simulation.model.observe(0);
     seen.status.is_link_changing = true;
-    let steps = steps_at(&simulation, 0, &seen, [Duration::ZERO, HANG_THRESHOLD]);
-    assert_eq!(steps, [Step::Wait(Wait::Peer("b".to_owned())), Step::Wait(Wait::Hung)]);
+    let mut stored = simulation.stored().clone();
+    let mut planner = Planner::new(NODES[0]);
+    planner.read_succeeded(&stored);
+    assert_eq!(planner.next(&seen, Want::Serve, Duration::ZERO), Step::Wait(Wait::Peer("b".to_owned())));
+
+    stored.record.request_replacement("b", Replica::new("c", 3)).unwrap();
+    stored.revision += 1;
+    planner.offer_record(&stored);
+    assert_eq!(planner.next(&seen, Want::Serve, HANG_THRESHOLD), Step::Wait(Wait::Hung));
 }
 
 #[test]
