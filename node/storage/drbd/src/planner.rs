@@ -58,7 +58,7 @@ pub struct Planner {
     has_fenced: bool,
     disconnected_since: Option<Duration>,
     /// Since when this node has been a secondary without a disk, and connected to a primary.
-    awaits_dismissal_since: Option<Duration>,
+    dismissal_due_since: Option<Duration>,
     link_changing_since: Option<Duration>,
     /// Whether the peer was secondary when it was last connected, and so runs no pod.
     was_peer_secondary: bool,
@@ -78,7 +78,7 @@ impl Planner {
             frozen_since: None,
             has_fenced: false,
             disconnected_since: None,
-            awaits_dismissal_since: None,
+            dismissal_due_since: None,
             link_changing_since: None,
             was_peer_secondary: false,
             next_join_at: Duration::ZERO,
@@ -141,8 +141,8 @@ impl Planner {
     pub fn next(&mut self, seen: &Observation, want: Want, now: Duration) -> Step {
         let status = &seen.status;
         let frozen_for = time_since(&mut self.frozen_since, status.is_suspended, now);
-        let awaits_dismissal = status.disk == Disk::Diskless && status.peer_role == Role::Primary;
-        let awaited_dismissal_for = time_since(&mut self.awaits_dismissal_since, awaits_dismissal, now);
+        let is_dismissal_due = status.disk == Disk::Diskless && status.peer_role == Role::Primary;
+        let dismissal_due_for = time_since(&mut self.dismissal_due_since, is_dismissal_due, now);
         let link_changing_for = time_since(&mut self.link_changing_since, status.is_link_changing, now);
         // Only a node with a link sets `standby` again.
         self.has_fenced &= status.is_suspended && !status.connection.is_established();
@@ -177,7 +177,7 @@ impl Planner {
             token: self.token.as_deref(),
             may_join: now >= self.next_join_at,
             is_handler_late: unfenced_for.is_some_and(|time| UNPROMPTED_FENCE.contains(&time)),
-            expects_dismissal: awaited_dismissal_for.is_some_and(|time| time < DISMISSAL_TIMEOUT),
+            expects_dismissal: dismissal_due_for.is_some_and(|time| time < DISMISSAL_TIMEOUT),
             is_link_stuck: link_changing_for.is_some_and(|time| time >= HANG_THRESHOLD),
             has_peer_stopped: self.was_peer_secondary
                 || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
