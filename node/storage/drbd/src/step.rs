@@ -170,8 +170,8 @@ pub enum Wait {
     /// The disk of a secondary has failed, and dropping the link from here would freeze the primary.
     #[error("this node's disk has failed; waiting for node {0} to drop the link")]
     Dismissal(String),
-    /// DRBD waits for a request that it has lost, and no command ends that.
-    #[error("DRBD hangs in the kernel, and blocks the volume's I/O; reboot this node")]
+    /// DRBD waits for a request that it has lost. No command ends that, and an orderly reboot would hang too.
+    #[error("DRBD hangs in the kernel, and blocks the volume's I/O; run `reboot -fn` on this node")]
     Hung,
     /// I/O is frozen.
     #[error("I/O is frozen until the peer returns or the store lets this node continue alone")]
