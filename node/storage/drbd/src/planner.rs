@@ -5,9 +5,9 @@
 //! states that its observation is newer than its revision. Steps never overlap, also across a
 //! restart of the daemon. The planner keeps nothing on disk: a new one adopts what it observes.
 //!
-//! DRBD never answers a flush that the disk completes during a freeze, and only a reboot ends the hang that follows.
-//! A silent peer stalls the writes, and so the flushes, before the freeze begins. A link that is dropped at once does
-//! not. So the planner prefers the two ways of dropping a link that need no freeze.
+//! DRBD never answers a flush that the disk completes during a freeze, and only a reset of the machine ends the hang
+//! that follows. A silent peer stalls the writes, and so the flushes, before the freeze begins. A link that is dropped
+//! at once does not. So the planner prefers [`Operation::DismissPeer`] and [`Operation::Down`], which need no freeze.
 
 use std::{ops::Range, time::Duration};
 
@@ -32,8 +32,8 @@ const UNPROMPTED_FENCE: Range<Duration> = Duration::from_secs(1)..Duration::from
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 /// The least time between two attempts to attach or to connect.
 pub const JOIN_INTERVAL: Duration = Duration::from_secs(2);
-/// A secondary whose disk has failed waits this long for the primary to drop the link. One of release 0.4
-/// never does.
+/// A secondary whose disk has failed waits this long for the primary to drop the link. A primary of
+/// release 0.4 never does.
 pub const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A primary whose link has been changing for this long is reported as hung.
 pub const HANG_THRESHOLD: Duration = Duration::from_mins(1);
@@ -144,13 +144,11 @@ impl Planner {
         let is_dismissal_due = status.disk == Disk::Diskless && status.peer_role == Role::Primary;
         let dismissal_due_for = time_since(&mut self.dismissal_due_since, is_dismissal_due, now);
         let link_changing_for = time_since(&mut self.link_changing_since, status.is_link_changing, now);
+        let disconnected_for = time_since(&mut self.disconnected_since, !status.connection.is_established(), now);
         // Only a node with a link sets `standby` again.
         self.has_fenced &= status.is_suspended && !status.connection.is_established();
         if status.connection.is_established() {
-            self.disconnected_since = None;
             self.was_peer_secondary = status.peer_role == Role::Secondary;
-        } else {
-            self.disconnected_since.get_or_insert(now);
         }
         let previous = self.previous.take();
 
@@ -179,8 +177,7 @@ impl Planner {
             is_handler_late: unfenced_for.is_some_and(|time| UNPROMPTED_FENCE.contains(&time)),
             expects_dismissal: dismissal_due_for.is_some_and(|time| time < DISMISSAL_TIMEOUT),
             is_link_stuck: link_changing_for.is_some_and(|time| time >= HANG_THRESHOLD),
-            has_peer_stopped: self.was_peer_secondary
-                || self.disconnected_since.is_some_and(|since| now >= since + TAKEOVER_DELAY),
+            has_peer_stopped: self.was_peer_secondary || disconnected_for.is_some_and(|time| time >= TAKEOVER_DELAY),
         };
         let step = situation.decide();
         // A dismissed peer needs a moment to stop connecting.
@@ -271,8 +268,7 @@ impl Situation<'_> {
         };
         self.step_down()
             .or_else(|| self.fence())
-            // Any command would hang too, and its timeout would hide the reason.
-            .or_else(|| (self.is_link_stuck && self.is_primary()).then_some(Step::Wait(Wait::Hung)))
+            .or_else(|| self.report_hang())
             .or_else(|| self.prepare(replica))
             .or_else(|| self.promote())
             .or_else(|| self.replace())
@@ -381,6 +377,12 @@ impl Situation<'_> {
         let has_only_own_copy = status.disk == Disk::UpToDate && !status.connection.is_established();
         let is_due = self.is_handler_late && self.is_primary() && self.seen.has_users;
         (is_due && has_only_own_copy).then(|| self.commit(Transition::Fence))
+    }
+
+    /// Holds the later steps back, because their commands would hang too, and their timeouts would hide the reason.
+    fn report_hang(&self) -> Option<Step> {
+        let is_hung = self.is_primary() && self.is_link_stuck;
+        is_hung.then_some(Step::Wait(Wait::Hung))
     }
 
     /// Dismisses a peer whose disk has failed, and records that a peer has left without a call of the handler.
