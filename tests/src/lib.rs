@@ -13,6 +13,7 @@ pub mod loopback;
 pub mod packages;
 pub mod program;
 pub mod progress;
+pub mod released_site;
 pub mod seeds;
 pub mod sim;
 pub mod store_sim;

@@ -1,4 +1,6 @@
-//! Rolling upgrade from an earlier release: `make test-upgrade OLD=path/to/quorate`.
+//! Upgrades from an earlier release: `make test-upgrade OLD=path/to/quorate`.
+
+mod stopped_site;
 
 use std::{
     collections::BTreeMap,

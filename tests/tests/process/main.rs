@@ -25,6 +25,7 @@ mod notifications;
 mod owners;
 mod problems;
 mod recovery;
+mod released_backups;
 mod retirement;
 mod rotation;
 mod security_settings;
