@@ -240,44 +240,39 @@ pub enum Request {
         /// The start time as a Unix timestamp.
         since: i64,
     },
-    /// Any write to an object, with all options. Release 0.1 cannot decode it. Response: `Changed`.
+    /// Any write to an object, with all options. Response: `Changed`.
     Write(WriteRequest),
-    /// Adds, lists or revokes users. Release 0.1 cannot decode it. Response: see [`UserRequest`].
+    /// Adds, lists or revokes users. Response: see [`UserRequest`].
     User(UserRequest),
-    /// One page of a list. Release 0.1 cannot decode it. Responses: `Continue` if more objects
-    /// follow the page, then those of `List`.
+    /// One page of a list. Responses: `Continue` if more objects follow the page, then those of
+    /// `List`.
     ListPage {
         /// The objects to list.
         selection: Selection,
         /// The part of the list to return.
         page: ListPage,
     },
-    /// Administers node roles and keys. Release 0.1 cannot decode it. Response: see
-    /// [`ClusterRequest`].
+    /// Administers node roles and keys. Response: see [`ClusterRequest`].
     Cluster(ClusterRequest),
-    /// Lists the problems that the user may see. Releases before 0.3 cannot decode it. Response:
-    /// `Problems`.
+    /// Lists the problems that the user may see. Response: `Problems`.
     Problems {
         /// The only namespace whose objects are included. `None` selects all.
         namespace: Option<String>,
     },
-    /// Counts the nodes, for any user. Releases before 0.3 cannot decode it. Response: `Overview`, with
-    /// a [`nodes::NodeSummary`].
+    /// Counts the nodes, for any user. Response: `Overview`, with a [`nodes::NodeSummary`].
     NodeSummary,
-    /// Lists, moves, backs up or restores volumes. Releases before 0.3 cannot decode it. Response:
-    /// `Volume`.
+    /// Lists, moves, backs up or restores volumes. Response: `Volume`.
     Volume(VolumeRequest),
-    /// Predicts what the loss of a node would cost. Releases before 0.4 cannot decode it. Response:
-    /// `Overview`, with a [`node_loss::NodeLoss`].
+    /// Predicts what the loss of a node would cost. Response: `Overview`, with a
+    /// [`node_loss::NodeLoss`].
     NodeLoss {
         /// The node's name. `None` requests the [`node_loss::LossSummary`] of all nodes instead.
         node: Option<String>,
     },
-    /// Runs the self-test of the node, which accepts this only on its Unix socket. Releases before 0.4
-    /// cannot decode it. Response: `Overview`, with a list of [`self_test::CheckReport`].
+    /// Runs the self-test of the node, which accepts this only on its Unix socket. Response: `Overview`,
+    /// with a list of [`self_test::CheckReport`].
     SelfTest,
-    /// Lets a source of `quorate follow` act with the caller's rights. Releases before 0.5 cannot decode it.
-    /// Response: `Done`.
+    /// Lets a source of `quorate follow` act with the caller's rights. Response: `Done`.
     Delegate(Delegation),
 }
 
@@ -417,8 +412,7 @@ pub struct Logs {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container. `None` selects the default container, but older versions
-    /// reject it for pods with several containers.
+    /// The container. `None` selects the default container.
     pub container: Option<String>,
     /// Whether to stream until the container exits.
     pub follow: bool,
@@ -440,7 +434,6 @@ impl Logs {
     #[must_use]
     pub fn request(self, since: Option<Timestamp>) -> Request {
         match since {
-            // Older nodes understand this variant too.
             None => Request::Logs(self),
             Some(since) => Request::LogsSince { logs: self, since: since.as_second() },
         }

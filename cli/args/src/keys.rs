@@ -17,14 +17,6 @@ pub enum Ca {
         #[arg(short, long, value_enum, default_value_t = StatusOutput::Table)]
         output: StatusOutput,
     },
-    /// Store all Secrets in clear text, so that members can run release 0.1
-    Decrypt {
-        /// Confirm that the disk of every member will hold the Secrets in clear text
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Encrypt the Secrets again after they were decrypted
-    Encrypt(WaitFlags),
 }
 
 #[derive(Debug, Args)]

@@ -3,8 +3,6 @@
 //! A rotation continues in the cluster if the command times out or is interrupted. It invalidates
 //! the caller's own certificate, so the command renews that before it waits.
 
-mod encryption;
-
 use std::{path::Path, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
@@ -73,8 +71,6 @@ pub fn run<'a>(
     Box::pin(async move {
         match command {
             Ca::Status { output } => print_status(session, output).await,
-            Ca::Decrypt { yes } => encryption::decrypt(session, yes).await,
-            Ca::Encrypt(waiting) => encryption::encrypt(session, &waiting).await,
             Ca::Rotate(arguments) => {
                 if let Some(contexts) = contexts {
                     // Learn all endpoints first, so that the wait survives the loss of a node.
@@ -121,7 +117,7 @@ pub(crate) const fn describe_encryption(state: EncryptionState) -> &'static str 
     match state {
         EncryptionState::Encrypted => "encrypted",
         EncryptionState::Migrating => "being encrypted with the current data key",
-        EncryptionState::Paused => "stored in clear text, for members of release 0.1",
+        EncryptionState::Paused => "still stored in clear text",
     }
 }
 

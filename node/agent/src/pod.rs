@@ -54,7 +54,7 @@ pub(crate) struct BoundPod {
     pub(crate) modified: Revision,
     pub(crate) metadata: ObjectMeta,
     pub(crate) spec: PodSpec,
-    /// The container options. They can be invalid if an API server before release 0.3 admitted the pod.
+    /// The container options. They can be invalid in a pod that a release before 0.3 stored.
     pub(crate) options: Result<PodOptions, OptionsError>,
     /// The ephemeral containers, each with its `targetContainerName`.
     ephemeral: Vec<(Container, Option<String>)>,

@@ -230,7 +230,10 @@ impl ImagePeers for Arc<FakeStore> {
         for (name, runtime) in others.into_iter().filter(|(name, _)| !except.contains(name)) {
             let Some(image) = runtime.image(id).await? else { continue };
             match check_architecture(&image, "amd64") {
-                Ok(()) => return Ok((name, ImageOffer::whole(runtime.export(id).await?))),
+                Ok(()) => {
+                    let archive = runtime.export(id).await?;
+                    return Ok((name, ImageOffer::new(Vec::new(), |_| archive)));
+                }
                 Err(mismatch) => missing = mismatch,
             }
         }

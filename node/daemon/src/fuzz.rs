@@ -113,13 +113,7 @@ fn sealer() -> SecretSealer {
         authority: SealedAuthority { certificate: String::new(), sealed_key: String::new() },
         bridges: Vec::new(),
         rotation: None,
-        encryption: Some(Encryption {
-            keys: vec![key],
-            paused: false,
-            awaits_old_member: false,
-            settled: true,
-            erase_before: Revision(0),
-        }),
+        encryption: Some(Encryption { keys: vec![key], paused: false, settled: true, erase_before: Revision(0) }),
     });
     sealer
 }

@@ -7,7 +7,6 @@
 //!  └─ data keys    encrypt Secrets
 //! ```
 
-pub(crate) mod clear_text;
 pub(crate) mod envelope;
 pub(crate) mod rotation;
 pub mod sealer;

@@ -46,7 +46,6 @@ use crate::{
         docker_writers::DockerWriters,
         faults::NodeFaults,
         heartbeat::{self, HeartbeatSender},
-        kubelet_port::KubeletPort,
         network::NetworkSetup,
         node_status, revocation,
         status_reporter::{AgentlessStatus, ApiReporter},
@@ -117,7 +116,7 @@ pub struct NodeDeps {
     /// The faults that the node reports in its status.
     pub faults: NodeFaults,
     /// The port of the kubelet API, which the node reports in its status.
-    pub kubelet_port: watch::Sender<Option<KubeletPort>>,
+    pub kubelet_port: watch::Sender<Option<u16>>,
     /// Time source.
     pub clock: Arc<dyn Clock>,
     /// Source of IDs, names and secrets.

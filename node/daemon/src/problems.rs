@@ -26,8 +26,6 @@ use quorate_proto::{
     },
 };
 
-use crate::keys::clear_text;
-
 /// The name of the background task that sends a node's heartbeats to the leader.
 pub(crate) const HEARTBEAT_TASK: &str = "heartbeat";
 
@@ -111,7 +109,6 @@ fn check_cluster(snapshot: &Snapshot, health: &ClusterHealth) -> Vec<Finding> {
     {
         findings.push(Finding::warning("UpgradeStopped", summary).hint("run `quorate upgrade status`"));
     }
-    findings.extend(clear_text::alarm(snapshot).map(|alarm| Finding::warning("SecretEncryption", alarm)));
     findings
 }
 

@@ -16,10 +16,7 @@ use std::{
 };
 
 use quorate_agent::Reporter;
-use quorate_objects::{
-    capability::Capability, feature_gate, kinds::PERSISTENTVOLUMES, node_fault::NodeFault, object::Object,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::PERSISTENTVOLUMES, node_fault::NodeFault, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::Instant,
     error::chain,
@@ -136,10 +133,6 @@ impl SpaceMonitor {
         let free_bytes = free_bytes(&self.data_dir).await?;
         let snapshot = Arc::clone(&self.reader.snapshots.borrow());
         let Some(node) = snapshot.node_by_id(self.reader.local.node) else { return Ok(()) };
-        // An older member cannot decode the update, and would let any editor of Nodes forge its result.
-        if feature_gate::member_without(&snapshot, Capability::VolumeUsage).is_some() {
-            return Ok(());
-        }
         let volumes = persistent_volume::on_node(&snapshot, &node.object);
         let slots: Vec<Slot> = volumes.filter_map(|volume| Slot::of(&volume.object)).collect();
         let file_systems = measure_file_systems(&self.data_dir, slots).await?;

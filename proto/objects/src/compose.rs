@@ -21,7 +21,7 @@ pub const POPULATION_SOURCE: &str = "quorate.dev/compose-fill";
 /// The port of a Service that has no other, because a cluster IP needs one. It is that of Discard (RFC 863).
 pub const PLACEHOLDER_PORT: u16 = 9;
 
-/// Marks a claim that needs no further population. Release 0.2 reads and writes it too.
+/// Marks a claim that needs no further population.
 pub const POPULATED: &str = "quorate.dev/compose-populated";
 
 /// The value of [`POPULATION_SOURCE`] on a claim that `quorate volume import` has written to.

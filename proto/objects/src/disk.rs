@@ -34,22 +34,6 @@ pub fn is_built_in(driver: &str) -> bool {
     DRIVERS.contains(&driver) || driver == flex_volume::DRIVER
 }
 
-/// Names a field of a PersistentVolume that only the built-in drivers honour, and so only release 0.3.
-#[must_use]
-pub fn driver_field(volume: &Object) -> Option<&'static str> {
-    if let Some(disk) = SanDisk::of_volume(volume) {
-        return Some(if matches!(disk, SanDisk::Iscsi(_)) { "`spec.iscsi`" } else { "`spec.fc`" });
-    }
-    if flex_volume::handle_of(volume).is_some() {
-        return Some("`spec.flexVolume`");
-    }
-    volume.as_volume().local()?;
-    if volume.as_volume().local_fs_type().is_some_and(|name| !name.is_empty()) {
-        return Some("`spec.local.fsType`");
-    }
-    (!volume.as_volume().mount_options().is_empty()).then_some("`spec.mountOptions`")
-}
-
 /// Returns the built-in driver and the handle of an `iscsi`, `fc` or `flexVolume` PersistentVolume.
 #[must_use]
 pub fn built_in_source(volume: &Object) -> Option<(&'static str, String)> {

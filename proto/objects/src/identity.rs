@@ -4,7 +4,7 @@ pub mod token;
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 
-use crate::{capability::Capability, feature_gate, snapshot::Snapshot};
+use crate::snapshot::Snapshot;
 
 /// The group whose members bypass RBAC.
 pub const MASTERS: &str = "system:masters";
@@ -117,11 +117,10 @@ pub fn to_pem(mut rest: &str) -> Option<String> {
     Some(format!("{pem}{PEM_DASHES}END CERTIFICATE{PEM_DASHES}\n"))
 }
 
-/// Returns whether pods can be given API credentials: the cluster has a CA, and all of its nodes
-/// can issue and verify tokens.
+/// Returns whether pods can be given API credentials, which needs the cluster's CA.
 #[must_use]
 pub fn is_supported(snapshot: &Snapshot) -> bool {
-    encoded_root_ca(snapshot).is_some() && feature_gate::member_without(snapshot, Capability::Rbac).is_none()
+    encoded_root_ca(snapshot).is_some()
 }
 
 /// Returns the certificate of the issuing CA in base64. It changes with the key that signs tokens.

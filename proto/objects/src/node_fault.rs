@@ -3,7 +3,7 @@
 //! Each is a condition of the Node that exists only while the fault does, so `quorate status`,
 //! `explain why` and `kubectl describe` all show it.
 
-use crate::{accessors::Condition, capability::Capability, object::Object};
+use crate::{accessors::Condition, object::Object};
 
 /// The condition that is set while the machine has devices that cannot be allocated to containers.
 pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
@@ -11,7 +11,7 @@ pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
 /// The reason of [`DEVICES_WITHHELD`] if a device plugin is not connected or has unhealthy devices.
 pub const DEVICE_PLUGIN_FAULT: &str = "DevicePluginFault";
 
-/// A fault of a node's machine. The variants are in the order of their releases.
+/// A fault of a node's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeFault {
     /// The machine's clock is wrong.
@@ -190,11 +190,7 @@ impl NodeFault {
     /// Returns the condition of this fault, if `node` reports it.
     #[must_use]
     pub fn condition(self, node: &Object) -> Option<Condition<'_>> {
-        let condition = node.as_node().status().condition(self.condition_type()).filter(|found| found.is_true())?;
-        // After a rollback, the earlier release leaves the conditions that it does not know in place.
-        let is_outdated = (self >= Self::SafeMode && !node.supports(Capability::SelfTest))
-            || (self >= Self::HostPathReadOnly && !node.supports(Capability::OutcomeChecks));
-        (!is_outdated).then_some(condition)
+        node.as_node().status().condition(self.condition_type()).filter(|found| found.is_true())
     }
 
     /// Returns the message of this fault, if `node` reports it.

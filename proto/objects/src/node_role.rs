@@ -29,9 +29,6 @@ pub const PROMOTION_ALLOWED: &str = "allowed";
 /// The worker is to become a member now.
 pub const PROMOTION_REQUESTED: &str = "requested";
 
-/// The annotation that holds the version with which a node of release 0.1 joined.
-pub const JOINED_VERSION: &str = "quorate.dev/joined-version";
-
 /// The label that marks a worker whose link is billed by volume.
 pub const METERED_LABEL: &str = "quorate.dev/metered";
 
@@ -107,8 +104,7 @@ pub fn worker_lost_after(node: &Object) -> Option<Duration> {
 /// Returns the version that a node runs, in the form that `quorate --version` prints.
 #[must_use]
 pub fn version(node: &Object) -> Option<&str> {
-    // A node that has just joined has not reported its version yet.
-    let version = node.as_node().status().kubelet_version().or_else(|| node.annotation(JOINED_VERSION))?;
+    let version = node.as_node().status().kubelet_version()?;
     Some(version.strip_prefix('v').unwrap_or(version))
 }
 

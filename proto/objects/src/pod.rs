@@ -4,7 +4,6 @@
 pub mod apparmor;
 pub mod container_options;
 pub mod default_container;
-pub mod extended_spec;
 pub mod features;
 pub mod host_port;
 pub mod huge_pages;

@@ -142,7 +142,7 @@ pub fn resolve<'s>(
     if matches!(entry.source, ClaimSource::Generated(_)) && !claim.object.is_controlled_by(pod) {
         return Err(ClaimError::NotOwned { claim: name.to_owned() });
     }
-    // Release 0.2 stores such a claim without admission, and the label may have been removed.
+    // Release 0.2 stored such a claim without admission, and the label may have been removed.
     if !is_allocated(&claim.object)
         && requests_admin_access(&claim.object)
         && let Some(namespace) = snapshot.find(&NAMESPACES, None, pod.namespace().unwrap_or_default())

@@ -34,7 +34,7 @@ mod in_place;
 mod inline_disks;
 mod leader_writes;
 mod limit_range;
-pub mod mountable_secrets;
+mod mountable_secrets;
 mod resource_quota;
 mod runtime_class;
 mod service_account;

@@ -3,7 +3,7 @@
 //!
 //! The settings decide who can authenticate, so a write to this ConfigMap needs a permission of its
 //! own. The API server rejects a ConfigMap with an invalid entry. If one is stored regardless, as by
-//! an older node, that entry never grants more than its default.
+//! an earlier release, that entry never grants more than its default.
 
 mod audit;
 mod oidc;

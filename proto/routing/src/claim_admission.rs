@@ -90,7 +90,7 @@ pub fn preview_write(snapshot: &Snapshot, key: &Key, object: &Object) -> Result<
 }
 
 /// Returns whether the leader must now record claims that an object's record lacks. That happens if an
-/// older node has updated the object, or if its class has become built in.
+/// earlier release has updated the object, or if its class has become built in.
 #[must_use]
 pub fn is_due_for_recording(snapshot: &Snapshot, stored: &Stored) -> bool {
     let mut unrecorded = current_claims(snapshot, stored);

@@ -47,7 +47,7 @@ pub use self::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
     },
     reachability::UnreachableNodes,
-    sctp::{has_sctp_port, sctp_limitation},
+    sctp::sctp_limitation,
     slices::{SERVICE_NAME, slices_of},
 };
 pub(crate) use self::{

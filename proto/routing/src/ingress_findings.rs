@@ -23,7 +23,6 @@ use crate::{
         htpasswd::unusable_entries,
         is_builtin, skipped_warning,
     },
-    isolation::outdated_node_violations,
 };
 
 /// Returns the findings of [`check_annotations`] in a complete snapshot, worded for all its readers.
@@ -45,9 +44,6 @@ pub fn check_annotations(inspector: Inspector<'_>, ingress: &Object) -> Vec<Find
     findings.extend(options.basic_auth.as_ref().and_then(|auth| check_password_secret(inspector, ingress, auth)));
     if !is_served {
         return findings;
-    }
-    for violation in outdated_node_violations(ingress, inspector.snapshot) {
-        findings.push(violation.into_finding("AccessControlNotEnforced"));
     }
     findings.extend(options.basic_auth.as_ref().and_then(|auth| check_passwords(inspector, ingress, auth)));
     if let Some(certificates) = &options.client_certificates {
@@ -333,7 +329,7 @@ fn siblings<'a>(snapshot: &'a Snapshot, ingress: &Object) -> Vec<&'a Object> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::{INGRESSCLASSES, NODES};
+    use quorate_objects::kinds::INGRESSCLASSES;
     use serde_json::{Map, Value, json};
 
     use super::*;
@@ -451,13 +447,5 @@ mod tests {
         assert!(!report(&first, &snapshot).contains("ClientCaConflict"));
         assert!(report(&second, &snapshot).contains("the Ingress `first` has another `auth-tls-secret`"));
         assert!(report(&guest, &snapshot).contains("only the namespace that owns `shop.test`"));
-    }
-
-    #[test]
-    fn older_node_that_serves_a_protected_ingress_is_found() {
-        let mut snapshot = cluster();
-        let ingress = add_ingress(&mut snapshot, "shop/site", "auth-url=http://web/");
-        patch(&mut snapshot, &NODES, "n1", &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.2.0"}}}));
-        assert!(report(&ingress, &snapshot).starts_with("AccessControlNotEnforced"));
     }
 }

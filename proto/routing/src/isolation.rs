@@ -19,8 +19,7 @@ use quorate_objects::{
 };
 use serde_json::Value;
 
-pub(crate) use self::ingresses::outdated_node_violations;
-pub use self::ingresses::{ignored_service_annotations, manifest_violations, outdated_ingress_node};
+pub use self::ingresses::{ignored_service_annotations, manifest_violations};
 use crate::{
     addresses::{AddressClass, BackendAccessError, check_pod_address, classify},
     endpoints::{
@@ -95,17 +94,13 @@ fn violations_within(compile_budget: usize, kind: &Kind, object: &Object, snapsh
     found
 }
 
-/// Returns all that a write may not add to an object: an excess over a limit, its violations, and the
-/// access control of an Ingress that some nodes lack.
+/// Returns all that a write may not add to an object: an excess over a limit, and its violations.
 #[must_use]
 pub fn write_violations(kind: &Kind, object: &Object, snapshot: &Snapshot) -> Vec<Violation> {
     let exceeded = Limit::ALL.into_iter().filter(|limit| limit.kind() == kind && !limit.admits(object, snapshot));
     let mut found: Vec<Violation> = exceeded.map(Violation::from).collect();
     let compile_budget = if found.is_empty() { MAX_INGRESS_SIZE } else { 0 };
     found.extend(violations_within(compile_budget, kind, object, snapshot));
-    if kind == &INGRESSES {
-        found.extend(outdated_node_violations(object, snapshot));
-    }
     found
 }
 

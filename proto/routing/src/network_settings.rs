@@ -1,7 +1,7 @@
 //! Cluster-wide network settings, which users keep in the ConfigMap `kube-system/quorate-network`.
 //!
 //! The API server rejects a ConfigMap with an invalid entry. If one is stored regardless, as by an
-//! older node, that entry keeps its default.
+//! earlier release, that entry keeps its default.
 
 use std::{
     net::{IpAddr, SocketAddr},

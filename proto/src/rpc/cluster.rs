@@ -1,4 +1,4 @@
-//! Requests that administer node roles, keys and upgrades. Release 0.1 cannot decode them.
+//! Requests that administer node roles, keys and upgrades.
 
 use std::fmt;
 
@@ -64,12 +64,11 @@ pub enum ClusterRequest {
     RotateDataKey,
     /// Unseals the keys of a locked node. Only its Unix socket accepts it. Response: `Done`.
     Unlock(Passphrase),
-    /// Starts to store all Secrets in clear text, for members of release 0.1. Idempotent. Release 0.2
-    /// cannot decode it. Response: `Done`.
+    /// The request of `quorate ca decrypt` in release 0.5. It is always refused.
     DecryptSecrets,
-    /// Starts to encrypt the Secrets again. Idempotent. Release 0.2 cannot decode it. Response: `Done`.
+    /// The request of `quorate ca encrypt` in release 0.5. It is always refused.
     EncryptSecrets,
-    /// A request of `quorate upgrade`. Release 0.2 cannot decode it. Response: see [`UpgradeRequest`].
+    /// A request of `quorate upgrade`. Response: see [`UpgradeRequest`].
     Upgrade(UpgradeRequest),
 }
 

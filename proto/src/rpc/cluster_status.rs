@@ -56,19 +56,16 @@ pub struct ClusterHealth {
     /// Blocked operations and what they wait for, one sentence each.
     #[serde(default)]
     pub waits: Vec<String>,
-    /// For each node name, the first entry of `waits` that concerns that node. Releases before 0.3
-    /// do not report it.
+    /// For each node name, the first entry of `waits` that concerns that node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_waits: Option<BTreeMap<String, String>>,
     /// Problems of the responding node and the leader that need operator action, one sentence each.
     #[serde(default)]
     pub alarms: Vec<String>,
-    /// The entries of `alarms` that report low disk space, by node name. Releases before 0.3 do not
-    /// report it.
+    /// The entries of `alarms` that report low disk space, by node name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub disk_alarms: BTreeMap<String, String>,
     /// The entries of `alarms` about backups and clocks, at most one for each node and reason.
-    /// Releases before 0.3 do not report it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub node_alarms: Vec<NodeAlarm>,
     /// The election timing of the responding node.
@@ -88,8 +85,7 @@ pub struct ClusterHealth {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<String>,
     /// The background tasks of the responding node and of the members and witnesses that responded
-    /// to it, by node and name. Nodes before release 0.3 report none, and a worker or a witness
-    /// shows only its own.
+    /// to it, by node and name. A worker or a witness shows only its own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskStatus>,
 }
@@ -178,7 +174,7 @@ pub enum EncryptionState {
     Encrypted,
     /// The leader is encrypting them with the current data key.
     Migrating,
-    /// They are stored in clear text, for members of release 0.1.
+    /// An earlier release has left them in clear text, and the leader has yet to resume encryption.
     Paused,
 }
 

@@ -19,9 +19,9 @@ pub const MAX_ADDRESSES: usize = 16;
 /// The handshake frame, sent by the dialling side first. New variants must be appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hello {
-    /// Since 0.1. Sent by nodes in the first epoch.
+    /// Sent by nodes in the first epoch.
     V1(PeerInfo),
-    /// Since 0.1. Sent by nodes in any later epoch.
+    /// Sent by nodes in any later epoch.
     V2 {
         /// The sender's epoch.
         epoch: Epoch,

@@ -43,7 +43,7 @@ pub struct HealthCheck {
     pub timeout_millis: u64,
     /// The number of consecutive failures that make the container unhealthy.
     pub retries: u32,
-    /// The time after the start in which failures do not count. Nodes before release 0.4 do not report it.
+    /// The time after the start in which failures do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_period_millis: Option<u64>,
 }

@@ -1,7 +1,6 @@
 //! Messages of clients that have an ID token instead of a certificate, or want to obtain one.
 //!
-//! Such a client uses a protocol of its own, which releases before 0.3 refuse in the handshake. Each
-//! of its streams starts with a [`BearerHeader`].
+//! Such a client uses a protocol of its own. Each of its streams starts with a [`BearerHeader`].
 
 use std::fmt;
 
@@ -45,8 +44,7 @@ pub enum LoginResponse {
         #[serde(deserialize_with = "bounded_vec::at_most::<10_000, _, _>")]
         groups: Vec<String>,
     },
-    /// Replaces [`Self::Settings`] if the provider demands a client secret. Releases before 0.5 can
-    /// neither decode this nor log in with such a provider.
+    /// Replaces [`Self::Settings`] if the provider demands a client secret.
     SettingsWithSecret {
         /// The way to log in.
         settings: LoginSettings,

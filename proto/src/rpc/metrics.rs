@@ -27,7 +27,7 @@ pub struct MetricsSample {
     /// The reason the node could not collect metrics. `containers` is then empty.
     #[serde(default)]
     pub problem: Option<String>,
-    /// The whole machine. Simulated nodes and releases before 0.3 do not report it.
+    /// The whole machine. Simulated nodes do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine: Option<MachineCounters>,
 }

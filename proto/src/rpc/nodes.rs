@@ -12,17 +12,17 @@ use crate::ids::ClusterId;
 pub struct NodeSummary {
     /// The number of members and workers.
     pub node_count: usize,
-    /// Whether one of them runs release 0.1 or 0.2.
+    /// Always false. The CLI of release 0.5 reads it.
     pub has_legacy_nodes: bool,
-    /// Whether all of them serve volumes in place, and keep a container that is restarted.
+    /// Always true. The CLI of release 0.5 reads it.
     #[serde(default)]
     pub supports_projects: bool,
-    /// Whether one of them runs its pods on a Docker Engine. Release 0.3 does not tell.
+    /// Whether one of them runs its pods on a Docker Engine. `None` until they have reported their runtimes.
     #[serde(default)]
     pub has_docker_node: Option<bool>,
-    /// Whether all of them can copy the data of a Compose release, and keep the images of a namespace apart.
+    /// Always true. The CLI of release 0.5 reads it.
     pub supports_releases: bool,
-    /// The name of the user who asks, as the author of what it deploys. Releases before 0.5 do not tell.
+    /// The name of the user who asks, as the author of what it deploys.
     pub user: String,
 }
 

@@ -63,7 +63,7 @@ pub enum StatusUpdate {
         image: TemplateImage,
     },
     /// The image that a pod's container resolved to because its pinned image is gone. The first report
-    /// replaces that pin. A member sends it only to its own API server, so no earlier release reads it.
+    /// replaces that pin. A member sends it only to its own API server.
     ImageReplaced {
         /// The pod's namespace.
         namespace: String,
@@ -78,13 +78,13 @@ pub enum StatusUpdate {
         /// The pin whose image is gone.
         gone: Box<TemplateImage>,
     },
-    /// All CSI drivers that are registered on the node. Members read it from release 0.3 on.
+    /// All CSI drivers that are registered on the node.
     CsiDrivers {
         /// The drivers. An empty list creates the node's CSINode too.
         #[serde(deserialize_with = "bounded_vec::at_most::<1024, _, _>")]
         drivers: Vec<CsiDriverReport>,
     },
-    /// The node's step of expanding a claim that one of its pods uses. Members read it from release 0.3 on.
+    /// The node's step of expanding a claim that one of its pods uses.
     ClaimExpansion {
         /// The claim's namespace.
         namespace: String,
@@ -97,12 +97,11 @@ pub enum StatusUpdate {
         /// The progress.
         step: ExpansionStep,
     },
-    /// A DRA driver has left the node, so its ResourceSlices of the node are deleted. Members read it from
-    /// release 0.3 on.
+    /// A DRA driver has left the node, so its ResourceSlices of the node are deleted.
     DraDriverRemoved {
         /// The driver's name.
         driver: String,
     },
-    /// The free space for the node's volumes, or the usage of one of them. Members read it from release 0.3 on.
+    /// The free space for the node's volumes, or the usage of one of them.
     VolumeSpace(SpaceReport),
 }

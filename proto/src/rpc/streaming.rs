@@ -34,8 +34,7 @@ pub struct Connect {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
-    /// The container, which port forwarding does not need. `None` selects the default
-    /// container, but older versions reject it for pods with several containers.
+    /// The container, which port forwarding does not need. `None` selects the default container.
     pub container: Option<String>,
     /// The kind of stream.
     pub purpose: StreamKind,
@@ -77,7 +76,7 @@ pub enum StreamKind {
     /// Connects to a port of the pod. Responses: `Data`, then `End` when the pod closes its sending
     /// side. The pod may still be reading.
     Port(u16),
-    /// Like `Exec`, with the options of `docker exec`. Releases 0.1 and 0.2 cannot decode it.
+    /// Like `Exec`, with the options of `docker exec`.
     ExecWith {
         /// The program and its arguments, at most [`MAX_ARGS`].
         #[serde(deserialize_with = "words")]
@@ -90,8 +89,8 @@ pub enum StreamKind {
         options: Box<ExecOptions>,
     },
     /// Attaches to a container that waits for a client, and then starts it, so that no output is
-    /// missed. Fails with `Conflict` unless the container is waiting. Releases 0.1 and 0.2 cannot
-    /// decode it. Responses: `Done` when the container has started, then those of `Attach`.
+    /// missed. Fails with `Conflict` unless the container is waiting. Responses: `Done` when the
+    /// container has started, then those of `Attach`.
     AttachAndStart {
         /// Whether to forward the client's input. Requires a container with `stdin` enabled.
         stdin: bool,

@@ -1,4 +1,4 @@
-//! User management requests. Release 0.1 cannot decode them.
+//! User management requests.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -95,7 +95,7 @@ pub enum VolumeRequest {
         /// Whether to change nothing, and only report what may be lost.
         dry_run: bool,
     },
-    /// Like [`Self::SetSchedule`], with the settings that release 0.3 cannot decode.
+    /// Like [`Self::SetSchedule`], with all settings of a schedule.
     SetFullSchedule {
         /// The idempotency key.
         request: RequestId,
@@ -342,7 +342,7 @@ pub struct OperationStatus {
 pub struct VolumeList {
     /// The claims, by namespace and name.
     pub items: Vec<VolumeSummary>,
-    /// The data that no backup covers. `None` from a node of release 0.3, which does not tell.
+    /// The data that no backup covers.
     #[serde(default)]
     pub unprotected: Option<Vec<UnprotectedData>>,
 }

@@ -1,8 +1,7 @@
 //! Write requests: every change that a client can make to an object, with its options.
 //!
 //! The API server converts the older request variants, such as `Request::Patch`, to a
-//! [`WriteRequest`] and handles them identically. Release 0.1 cannot decode `Request::Write` and
-//! responds with `BadRequest`, so clients use the older variants for whatever those can express.
+//! [`WriteRequest`] and handles them identically. The CLI of release 0.5 sends them.
 //!
 //! Invariant: a write request is never forwarded. The receiving node plans it and sends only the
 //! resulting transaction to the leader, which may therefore run an older release.

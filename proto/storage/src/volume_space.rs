@@ -26,7 +26,7 @@ const NEARLY_FULL_PERCENT: u64 = 85;
 /// The percentage below which it no longer is. The gap keeps a volume from being reported again and again.
 const RELIEVED_PERCENT: u64 = 80;
 
-/// Returns a node's free space for volumes, within about 10%. A node before release 0.3 reports none.
+/// Returns a node's free space for volumes, within about 10%. A node that has just joined has reported none.
 #[must_use]
 pub fn free_bytes(node: &Object) -> Option<u64> {
     node.annotation(FREE_BYTES)?.parse().ok()

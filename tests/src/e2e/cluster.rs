@@ -295,7 +295,7 @@ impl DevCluster {
     /// If a command fails.
     #[must_use]
     pub fn dump_state(&self) -> String {
-        let kinds: Vec<_> = quorate_objects::kinds::RELEASE_0_1_KINDS.iter().map(|kind| &*kind.plural).collect();
+        let kinds: Vec<_> = quorate_objects::kinds::BASIC_KINDS.iter().map(|kind| &*kind.plural).collect();
         let kinds = kinds.join(",");
         let mut all: Value = serde_json::from_str(&self.run_ok(&format!("get {kinds} -A -o json"))).unwrap();
         let items = all["items"].as_array_mut().unwrap();

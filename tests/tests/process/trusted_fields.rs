@@ -5,7 +5,6 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command};
 
 use quorate_mesh::{ANY_NODE, UserIdentity};
-use quorate_proto::rpc::cluster_status::EncryptionState;
 use quorate_tests::{
     e2e::{
         output::CommandOutput,
@@ -141,30 +140,6 @@ fn forged_node_status_switches_off_neither_encryption_nor_revocation() {
         assert_eq!(SECRET.files_in(&cluster.data_dir(node)), Vec::<PathBuf>::new());
     }
     let _ = cluster.run_on("n1", "ca rotate --wait=false").expect_success();
-}
-
-#[test]
-fn secrets_return_to_clear_text_only_on_an_administrators_command() {
-    let mut cluster = LoopbackCluster::new();
-    cluster.start("n1", None);
-    cluster.apply("n1", "secret", &SECRET.manifest());
-    let clear_text = || SECRET.files_in(&cluster.data_dir("n1"));
-    let rotator = User::with_rules(&cluster, "rotator", &[rule(&["update"], "quorate.dev", "clusterkeys")]);
-    rotator.run("ca decrypt --yes").assert_error_hint_optional(1, &["cannot delete resource \"clusterkeys\""]);
-    cluster.run_on("n1", "ca decrypt").assert_error(2, &["clear text", "--yes"]);
-    assert!(clear_text().is_empty());
-
-    let _ = cluster.run_on("n1", "ca decrypt --yes").expect_success();
-    wait_for("the Secret in clear text", WAIT_TIMEOUT, || ensure(!clear_text().is_empty(), "it is in no file"));
-    cluster.wait_for_keys("n1", |keys| keys.encryption == EncryptionState::Paused);
-    cluster.wait_for_output("n1", "status", |status| status.contains("run `quorate ca encrypt`"));
-
-    assert_eq!(cluster.run_on("n1", "ca encrypt --timeout 120s").expect_success(), "Secrets are encrypted.\n");
-    wait_for("the clear text to be erased", WAIT_TIMEOUT, || {
-        let files = clear_text();
-        ensure(files.is_empty(), format!("{files:?}"))
-    });
-    cluster.wait_for_secret("n1", &SECRET);
 }
 
 #[test]

@@ -63,32 +63,6 @@ async fn data_key_rotation_waits_for_a_different_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn decrypt_sends_nothing_without_confirmation() {
-    let transport = MockTransport::new([Ok(vec![Response::Done])]);
-    let printed = run_with_transport(&transport, "quorate ca decrypt", "").await;
-    assert!(printed.contains("in clear text to the disk of every member") && printed.contains("--yes"), "{printed}");
-    let printed = run_with_transport(&transport, "quorate ca decrypt --yes", "").await;
-    assert!(printed.contains("Started to store Secrets in clear text"), "{printed}");
-    assert_eq!(transport.requests(), [Request::Cluster(ClusterRequest::DecryptSecrets)]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn encrypt_waits_until_all_secrets_are_encrypted() {
-    let pending = |state| reported("old", state, None);
-    let responses = vec![
-        Ok(vec![Response::Done]),
-        pending(EncryptionState::Paused),
-        pending(EncryptionState::Migrating),
-        settled("old"),
-    ];
-    let printed = run_command("quorate ca encrypt", "", responses).await;
-    assert!(printed.contains("Secrets are encrypted."), "{printed}");
-    let unknown = ApiError::new(Reason::BadRequest, "failed to read the request", "unknown variant");
-    let printed = run_command("quorate ca encrypt", "", vec![Err(unknown)]).await;
-    assert!(printed.contains("a member that runs release 0.3 or later"), "{printed}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn missing_key_status_hints_at_release_0_1() {
     for line in ["quorate ca rotate", "quorate ca status"] {
         let printed = run_command(line, "", vec![health_response(&overview())]).await;

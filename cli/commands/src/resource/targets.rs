@@ -4,7 +4,7 @@
 //! Invariant: every target has a registered kind that is visible to users.
 
 use quorate_client::{error::CliError, session::Session};
-use quorate_objects::kinds::{ALL, Kind, RELEASE_0_1_KINDS, Registry};
+use quorate_objects::kinds::{ALL, BASIC_KINDS, Kind, Registry};
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::resource::custom_kinds;
@@ -64,8 +64,7 @@ fn parse_in(registry: &'static Registry, what: &[String]) -> Result<Vec<Target>,
     for word in first.split(',').filter(|word| !word.is_empty()) {
         let category: Vec<_> = registry.served().filter(|kind| registry.categories(kind).contains(&word)).collect();
         match find_kind_in(registry, word) {
-            // An older node cannot list the newer kinds of the category.
-            _ if word == "all" => kinds.extend(ALL.into_iter().filter(|kind| RELEASE_0_1_KINDS.contains(kind))),
+            _ if word == "all" => kinds.extend(ALL.into_iter().filter(|kind| BASIC_KINDS.contains(kind))),
             Err(_) if !category.is_empty() => kinds.extend(category),
             found => kinds.push(found?),
         }

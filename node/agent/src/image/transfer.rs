@@ -54,12 +54,6 @@ impl ImageOffer {
         Self { layers, export: Box::new(export) }
     }
 
-    /// Creates the offer of a node that sends every layer.
-    #[must_use]
-    pub fn whole(archive: Archive) -> Self {
-        Self::new(Vec::new(), |_| archive)
-    }
-
     /// Starts the transfer.
     #[must_use]
     pub fn accept(self, selection: LayerSelection) -> Archive {

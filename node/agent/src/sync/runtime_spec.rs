@@ -162,18 +162,16 @@ fn process_target(bound: &BoundPod, container: &str) -> Result<Option<String>, C
 
 /// Returns the options of a container, if its namespace allows those of the pod.
 ///
-/// Admission has normally judged them. An API server before release 0.3 does not, so without this
-/// check a tenant could gain a device through one, or through an annotation that awaits the upgrade.
+/// Admission has normally judged them. Releases before 0.3 stored the annotation unchecked, so without
+/// this check a pod from that time could gain a device.
 fn container_options(
     bound: &BoundPod,
     container: &str,
     snapshot: &Snapshot,
 ) -> Result<ContainerOptions, ContainerConfigError> {
     let options = bound.options.as_ref().map_err(|error| ContainerConfigError::InvalidOptions(error.clone()))?;
-    if options.needs_extended_spec()
-        && let Some(namespace) = snapshot.find(&NAMESPACES, None, &bound.reference.namespace)
-    {
-        // Those releases know only the namespace's label, and no cluster-wide default.
+    if let Some(namespace) = snapshot.find(&NAMESPACES, None, &bound.reference.namespace) {
+        // Those releases knew only the namespace's label, and no cluster-wide default.
         let level = PodSecurityDefaults::default().levels(&namespace.object).enforce;
         if let Some(violations) = Violations::of_options(level, options) {
             return Err(ContainerConfigError::ForbiddenOptions(violations));

@@ -268,7 +268,7 @@ impl Shared {
         caller: Caller,
         mut request: Request,
     ) -> Result<ResponseStream, ApiError> {
-        request_scope::scope_ids(&mut request, &caller, &*self.objects)?;
+        request_scope::scope_ids(&mut request, &caller)?;
         let removal = idempotency::removal(&request);
         match (Arc::clone(self).dispatch(caller, request).await, removal) {
             (Err(error), Some((request, response))) if error.reason == Reason::NotFound => {

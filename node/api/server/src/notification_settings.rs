@@ -270,7 +270,7 @@ pub fn check_name(name: &str) -> Result<(), ReceiverError> {
 pub struct NotificationSettings {
     /// The valid receivers, by name.
     pub receivers: BTreeMap<String, Receiver>,
-    /// The keys that are not valid receivers. A node of an earlier release accepts any.
+    /// The keys that are not valid receivers. An earlier release may have stored some.
     pub invalid: BTreeMap<String, ReceiverError>,
 }
 

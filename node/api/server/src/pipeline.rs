@@ -389,23 +389,20 @@ fn plan_create(
     }
     strategy.prepare_for_create(&mut object);
     strategy.set_requester(&mut object, context.options.requester);
-    admission::check_node_versions(kind, &subject, &object, snapshot)?;
     let mut txn = admission::create(kind, &subject, &mut object, snapshot)?;
     txn = custom_resources::admit_create(kind, &subject, snapshot, txn)?;
     admission::resolve_priority(kind, &subject, &mut object, snapshot)?;
     admission::check_single_default_class(kind, &subject, &object, snapshot)?;
     admission::networking::set_default_class(kind, &mut object, snapshot);
-    admission::networking::check(kind, &subject, &object, snapshot)?;
     let problems = strategy.create_errors(&object);
     if !problems.is_empty() {
         return Err(subject.invalid(&problems));
     }
     admission::storage::check(&subject, None, &object, snapshot)?;
-    admission::older_members::check(&subject, None, &object, snapshot)?;
     warnings.extend(inventory::ineffective_key_warnings(kind, None, &object));
     // This follows validation, which rejects a provisioned volume instead of making it a static one.
     warnings.extend(inventory::enforce(kind, None, &mut object));
-    warnings.extend(admission::placeholder_node::mark(kind, &subject, &mut object, snapshot)?);
+    warnings.extend(admission::placeholder_node::mark(kind, &mut object));
     warnings.extend(admission::isolation::check(kind, &subject, None, &object, snapshot, context)?);
     metadata::create(strategy, &mut object, context);
     defaults::explicit::set_initial(kind, &mut object);

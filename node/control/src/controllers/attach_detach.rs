@@ -62,7 +62,7 @@ pub(crate) fn reconcile_volume(
     let mut acquirers: Vec<&str> = Vec::new();
     let mut obstacles = Vec::new();
     for usage in &volume.usages {
-        let acquisition = match step::next(state.objects, &volume, usage) {
+        let acquisition = match step::next(&volume, usage) {
             Step::Keep => continue,
             Step::Revoke(node) => {
                 decision.propose(grants::revoke(node, |name| name == volume.unique_name));

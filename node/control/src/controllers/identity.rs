@@ -184,7 +184,7 @@ pub(super) fn ensure(
         repair(&mut object);
         return (object != stored.object).then(|| update(Txn::new(), stored, &object));
     }
-    // Checked only here, so that a task whose objects exist does not depend on the nodes.
+    // Checked only here, so that a task whose objects exist does not depend on the `Cluster` object.
     if !identity::is_supported(objects) {
         return None;
     }
@@ -206,8 +206,8 @@ mod tests {
     use super::*;
     use crate::testing::Cluster;
 
-    /// Returns a settled cluster with a CA, whose node runs `version`.
-    fn cluster(version: &str) -> Cluster {
+    /// Returns a settled cluster with a CA.
+    fn cluster() -> Cluster {
         let mut cluster = Cluster::with_nodes(1);
         let spec = json!({"serviceRange": "10.213.0.0/16", "authority": {"certificate": "A".repeat(80)}});
         cluster.apply(
@@ -216,17 +216,13 @@ mod tests {
         for name in ["default", "shop"] {
             cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}));
         }
-        upgrade(&mut cluster, version);
-        cluster
-    }
-
-    fn upgrade(cluster: &mut Cluster, version: &str) {
         let status = json!({
-            "nodeInfo": {"kubeletVersion": version}, "daemonEndpoints": {"kubeletEndpoint": {"Port": 7443}},
+            "daemonEndpoints": {"kubeletEndpoint": {"Port": 7443}},
             "addresses": [{"type": "InternalIP", "address": "192.0.2.1"}],
         });
         cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"status": status}));
         cluster.settle();
+        cluster
     }
 
     fn find(cluster: &Cluster, kind: &Kind, namespace: &str, name: &str) -> Option<Object> {
@@ -234,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_created_once_all_nodes_are_upgraded() {
+    fn standard_objects_are_created() {
         let expected = [
             (&SERVICEACCOUNTS, "shop", "default"),
             (&CONFIGMAPS, "shop", ROOT_CA_CONFIG_MAP),
@@ -244,9 +240,7 @@ mod tests {
         ];
         let exists =
             |cluster: &Cluster| expected.map(|(kind, namespace, name)| find(cluster, kind, namespace, name).is_some());
-        let mut cluster = cluster("v0.1.0+8cc39183b0dd");
-        assert_eq!(exists(&cluster), [false; 5]);
-        upgrade(&mut cluster, "v0.2.0");
+        let cluster = cluster();
         assert_eq!(exists(&cluster), [true; 5]);
         let service = find(&cluster, &SERVICES, "default", API_SERVICE).unwrap();
         assert_eq!(service.text(&["spec", "clusterIP"]), Some("10.213.0.1"));
@@ -254,7 +248,7 @@ mod tests {
 
     #[test]
     fn root_ca_is_restored_until_the_namespace_is_deleted() {
-        let mut cluster = cluster("v0.2.0");
+        let mut cluster = cluster();
         let key = CONFIGMAPS.key(Some("shop"), ROOT_CA_CONFIG_MAP).unwrap();
         cluster.patch(&key, &json!({"data": {"ca.crt": "edited"}}));
         cluster.settle();
@@ -268,7 +262,7 @@ mod tests {
 
     #[test]
     fn aggregated_rules_follow_their_source_transitively() {
-        let mut cluster = cluster("v0.2.0");
+        let mut cluster = cluster();
         let rule = json!({"verbs": ["get"], "apiGroups": ["example.com"], "resources": ["gizmos"]});
         let metadata = json!({"name": "gizmos", "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}});
         let key = cluster.apply(json!({"apiVersion": CLUSTERROLES.api_version(), "kind": "ClusterRole", "metadata": metadata, "rules": [rule]}));
@@ -283,7 +277,7 @@ mod tests {
 
     #[test]
     fn default_binding_is_repaired_unless_it_opts_out() {
-        let mut cluster = cluster("v0.2.0");
+        let mut cluster = cluster();
         let key = CLUSTERROLEBINDINGS.key(None, "system:discovery").unwrap();
         for (auto_update, expected) in [("true", 2), ("false", 1)] {
             let subjects = [default_policy::reference("User", "ada")];

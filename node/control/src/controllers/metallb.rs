@@ -7,8 +7,6 @@
 //! turn the built-in load balancer off.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     identity::pod_service_account,
     json_list::items,
     kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, DEPLOYMENTS},
@@ -32,13 +30,10 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, _: &ReconcileContext<'_>) -> D
     let objects = state.objects;
     let mut decision = Decision::default();
     match (find_controller(objects), metallb_record(objects)) {
-        // An older member would keep serving the Services itself, and publish that as the leader.
-        (Some(controller), None) if feature_gate::member_without(objects, Capability::MetalLb).is_none() => {
-            match write_metallb_record(objects) {
-                Ok(txn) => decision.propose(txn),
-                Err(error) => decision.explain(&controller.key, error.to_string()),
-            }
-        }
+        (Some(controller), None) => match write_metallb_record(objects) {
+            Ok(txn) => decision.propose(txn),
+            Err(error) => decision.explain(&controller.key, error.to_string()),
+        },
         (None, Some(record)) => decision.propose(Txn::new().remove(record.key.clone(), record.modified)),
         _ => {}
     }

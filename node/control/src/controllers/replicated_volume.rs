@@ -8,8 +8,6 @@
 //! neither switched, replaced nor grown.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::STORAGECLASSES,
     snapshot::{Snapshot, Stored},
 };
@@ -41,8 +39,7 @@ const COMPONENT: &str = "replicated-volume-controller";
 pub(crate) fn reconcile_class(state: &ClusterState<'_>, context: &ReconcileContext<'_>) -> Decision {
     let objects = state.objects;
     let mut decision = Decision::default();
-    let exists = objects.find(&STORAGECLASSES, None, CLASS).is_some();
-    if !exists && feature_gate::member_without(objects, Capability::ReplicatedVolumes).is_none() {
+    if objects.find(&STORAGECLASSES, None, CLASS).is_none() {
         let class = persistent_volume::replicated_class();
         decision.propose_each(ensure(objects, context, &STORAGECLASSES, &class, |_| {}));
     }

@@ -186,9 +186,6 @@ impl SchedulerCache {
         self.class_generation += u64::from(new);
         let qos = if is_best_effort(pod) { "best effort" } else { "" };
         let mut constraints_key = intern_key(node_constraints::key_fields(pod), qos);
-        if node_constraints::needs_extended_spec(pod) {
-            constraints_key.push_str("\ncontainer options");
-        }
         constraints_key.extend(["\n", PodFeatures::required_by(pod.as_pod().spec()).encode().as_str()]);
         let images = ImageArchitectures::from_pod(pod, &self.objects);
         for ImageArchitectures { image, architectures } in &images {

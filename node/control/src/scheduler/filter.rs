@@ -31,8 +31,6 @@ pub(super) enum FitError {
     NodeSelector,
     #[error("node(s) can't run image {image}, which is loaded only for {architectures}")]
     ImageArchitecture { image: String, architectures: String },
-    #[error("node(s) run a release before 0.3, which ignores settings of the pod")]
-    OldRelease,
     #[error("node(s) don't support {} (needs {})", .0.setting(), .0.requirement())]
     MissingFeature(PodFeature),
     #[error("node(s) were not ready")]
@@ -49,8 +47,6 @@ pub(super) enum FitError {
     HostPort(u64),
     #[error("Insufficient {0}")]
     Insufficient(ResourceName),
-    #[error("node(s) run a release before 0.3, which cannot mount the pod's volumes")]
-    VolumeOldRelease,
     #[error("node(s) had volume node affinity conflict for claim {0}")]
     VolumeNodeConflict(String),
     #[error("node(s) had no available volume zone for claim {0}")]

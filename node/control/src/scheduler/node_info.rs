@@ -5,8 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use quorate_objects::{
-    capability::Capability, k8s::api::core::v1::Taint, node_fault::NodeFault, object::Object,
-    pod::features::PodFeatures, snapshot::Stored,
+    k8s::api::core::v1::Taint, node_fault::NodeFault, object::Object, pod::features::PodFeatures, snapshot::Stored,
 };
 
 use super::{
@@ -42,7 +41,6 @@ pub(super) struct RegisteredNode {
     pub(super) name: Arc<str>,
     pub(super) ready: bool,
     pub(super) cordoned: bool,
-    pub(super) lacks_extended_specs: bool,
     pub(super) features: PodFeatures,
     pub(super) taints: Vec<Taint>,
     /// Whether it fails a part of its self-test, which counts like a `PreferNoSchedule` taint.
@@ -59,7 +57,6 @@ impl RegisteredNode {
             name: node.name().into(),
             ready: node.as_node().is_ready() && !node.is_terminating(),
             cordoned: node.as_node().spec().unschedulable(),
-            lacks_extended_specs: !node.supports(Capability::ExtendedSpecs),
             features: PodFeatures::supported_by(node),
             taints: taints(node),
             is_discouraged: NodeFault::DISCOURAGING.iter().any(|fault| fault.condition(node).is_some()),
@@ -72,10 +69,10 @@ impl RegisteredNode {
         &self.stored.object
     }
 
-    /// Returns whether both versions have the same readiness, cordon, support for container options,
-    /// features, taints, labels and architecture.
+    /// Returns whether both versions have the same readiness, cordon, features, taints, labels and
+    /// architecture.
     pub(super) fn filters_like(&self, other: &Self) -> bool {
-        let is = |registered: &Self| (registered.ready, registered.cordoned, registered.lacks_extended_specs);
+        let is = |registered: &Self| (registered.ready, registered.cordoned);
         let has_same_architecture = self.object().as_node().architecture() == other.object().as_node().architecture();
         let runs_the_same_pods = has_same_architecture && self.features == other.features;
         let has_same_taints = self.taints == other.taints && self.is_discouraged == other.is_discouraged;

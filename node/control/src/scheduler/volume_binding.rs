@@ -33,7 +33,6 @@ use crate::{
 
 mod attach_limit;
 mod claim;
-mod release;
 mod topology;
 
 /// A claim that keeps its pod from being bound to any node.

@@ -19,7 +19,7 @@ use quorate_proto::{
 
 use super::cluster::NodeClusterBackend;
 use crate::{
-    keys::{clear_text, rotation},
+    keys::rotation,
     membership::{join_tokens, registration, roles},
 };
 
@@ -30,7 +30,6 @@ impl NodeClusterBackend {
     pub(super) async fn handle_cluster_request(&self, request: ClusterRequest) -> Result<Response, ApiError> {
         match request {
             ClusterRequest::CreateWorkerToken { request, lifetime_seconds, uses } => {
-                roles::check_supported("failed to create a join token", &self.objects.latest())?;
                 let lifetime = Duration::from_secs(lifetime_seconds);
                 self.create_join_token(request, lifetime, (uses, NodeRole::Worker)).await.map(Response::Token)
             }
@@ -43,8 +42,12 @@ impl NodeClusterBackend {
                 self.commit(|snapshot| rotation::rotate_data_key(snapshot, &self.sealer)).await
             }
             ClusterRequest::Unlock(_) => Ok(Response::Done),
-            ClusterRequest::DecryptSecrets => self.commit(clear_text::decrypt).await,
-            ClusterRequest::EncryptSecrets => self.commit(clear_text::encrypt).await,
+            ClusterRequest::DecryptSecrets | ClusterRequest::EncryptSecrets => {
+                let because =
+                    "`quorate ca decrypt` and `quorate ca encrypt` have been removed, and Secrets are always encrypted";
+                Err(ApiError::new(Reason::Invalid, "failed to change the encryption of Secrets", because)
+                    .hint("`quorate ca status` shows the state of the encryption"))
+            }
             ClusterRequest::Upgrade(request) => Box::pin(self.handle_upgrade_request(request)).await,
         }
     }

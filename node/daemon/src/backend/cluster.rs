@@ -52,7 +52,7 @@ use crate::{
         volumes::NodeVolumeBackend,
     },
     cache::Snapshots,
-    keys::{clear_text, rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
+    keys::{rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
     local::faults::NodeFaults,
     membership::{join_tokens, registration},
@@ -225,7 +225,6 @@ impl ClusterBackend for NodeClusterBackend {
             cluster_status::add_node_alarm(&mut overview, alarm);
         }
         overview.keys = rotation::status(&snapshot, self.clock.wall()).ok();
-        overview.alarms.extend(clear_text::alarm(&snapshot));
         for alarm in cluster_status::clock_skew_alarms(&self.name, &self.links.clock_skews(), &snapshot) {
             cluster_status::add_node_alarm(&mut overview, alarm);
         }

@@ -163,14 +163,14 @@ impl ImageService {
         let request = protocol::read_request(&mut reader).await?;
         let Ok(_permit) = self.0.transfers.try_acquire() else {
             // The requester tries another node or retries later.
-            return protocol::respond(writer, reader, &request, Answer::Busy).await;
+            return protocol::respond(writer, reader, Answer::Busy).await;
         };
         let answer = match self.0.offer_to_peer(to, &request.id, request.revision).await {
             Some(Ok(offer)) => Answer::Image(offer),
             Some(Err(RuntimeError::ArchitectureMismatch { image, machine })) => Answer::Unfit { image, machine },
             Some(Err(_)) | None => Answer::Nothing,
         };
-        protocol::respond(writer, reader, &request, answer).await
+        protocol::respond(writer, reader, answer).await
     }
 }
 

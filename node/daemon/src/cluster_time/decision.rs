@@ -34,7 +34,7 @@ pub(super) struct TimeInUse {
 pub(super) struct PeerClock {
     /// The clock of its machine.
     pub system: Timestamp,
-    /// `None` if only a handshake is known, as with releases 0.1 and 0.2.
+    /// `None` if only a handshake is known.
     pub in_use: Option<TimeInUse>,
 }
 

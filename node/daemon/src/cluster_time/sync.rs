@@ -267,7 +267,7 @@ impl ClockSync {
         sources
     }
 
-    /// Asks a peer for the time. Failure is normal: the peer may be down, or run an earlier release.
+    /// Asks a peer for the time. Failure is normal: the peer may be down.
     async fn poll(&self, node: NodeId, answers: &watch::Sender<Answers>) {
         let sent = self.clock.now();
         let reading = match timeout(POLL_TIMEOUT, Box::pin(self.ask(node))).await {

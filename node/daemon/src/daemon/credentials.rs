@@ -37,7 +37,6 @@ use crate::{
     cache::Snapshots,
     data_dir::DataDir,
     keys::{
-        rotation,
         sealer::SecretSealer,
         state::{self, KeyState},
     },
@@ -127,8 +126,7 @@ impl Task for Renewal {
         let is_cut_off = self.cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
         let mut result = manager.update_locally(&snapshot).await;
         let is_outdated = matches!(result, Ok(false));
-        // Release 0.1 counts a renewal as a failed join.
-        let must_ask = (is_outdated || is_cut_off) && rotation::old_member(&snapshot).is_none();
+        let must_ask = is_outdated || is_cut_off;
         if !must_ask {
             self.backoff.reset();
             self.ask_at = Instant::now();
@@ -148,7 +146,7 @@ impl Task for Renewal {
             self.ask_at = Instant::now() + self.backoff.next_delay();
         }
         result.map_err(|error| chain(&*error))?;
-        if is_outdated && must_ask {
+        if is_outdated {
             pass.inconclusive();
         }
         Ok(Next::After(if !must_ask && has_upstream { POLL_INTERVAL } else { INITIAL_BACKOFF }))

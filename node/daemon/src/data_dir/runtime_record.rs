@@ -1,8 +1,6 @@
 //! The record of a node's container runtime.
 //!
-//! It is a file of its own, because release 0.2.0 rewrites `node.json` without the fields that it does
-//! not know, and rejects unknown keys in the config file. It outlives the node's identity, as the
-//! containers and images do.
+//! It is a file of its own, because it outlives the node's identity, as the containers and images do.
 
 use std::{
     fmt, fs,

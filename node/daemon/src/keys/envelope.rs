@@ -1,7 +1,7 @@
 //! Envelope encryption of Secrets, between the API server and the store.
 //!
 //! The whole object is encrypted, because annotations such as `last-applied-configuration` repeat
-//! its values. The stored form is still a valid Secret, which release 0.1 can replicate:
+//! its values. The stored form is still a valid Secret:
 //!
 //! ```text
 //! {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": …, "namespace": …},
@@ -154,7 +154,7 @@ mod tests {
         let (cluster, (key, plain)) = (KeyedCluster::new(), secret("a", b"hunter2"));
         let (_, mut sealed) = stored(&cluster, (key.clone(), plain.clone()));
         assert!(!String::from_utf8_lossy(&sealed.0).contains("hunter2"));
-        assert_eq!(Object::from_document(&sealed).unwrap().name(), "a", "release 0.1 must be able to parse it");
+        assert_eq!(Object::from_document(&sealed).unwrap().name(), "a", "the stored form is a valid Secret");
         assert!(open(&secret("b", b"").0, &mut sealed.clone(), &cluster.sealer).is_err());
         open(&key, &mut sealed, &cluster.sealer).unwrap();
         assert_eq!(sealed, plain);

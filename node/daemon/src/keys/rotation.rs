@@ -15,7 +15,6 @@ use std::{fmt, sync::Arc};
 use data_encoding::BASE64;
 use quorate_mesh::{ClusterKey, MAX_BRIDGES};
 use quorate_objects::{
-    capability::Capability,
     kinds::JOINTOKENS,
     node_role::{ISSUER, PUBLIC_KEY},
     object::Object,
@@ -46,7 +45,7 @@ pub(crate) enum Step {
     /// Propose this transaction.
     Commit(Txn),
     /// Rewrite the Secrets that are not stored under this data key, and then [`settle`].
-    Reencrypt(Option<String>),
+    Reencrypt(String),
 }
 
 /// A condition that keeps a CA rotation from finishing.
@@ -85,38 +84,32 @@ struct Progress<'a> {
     waits: Vec<Wait<'a>>,
 }
 
-/// Returns the name of a member that runs release 0.1.
-pub(crate) fn old_member(snapshot: &Snapshot) -> Option<&str> {
-    snapshot
-        .members()
-        .map(|node| &node.object)
-        .find(|node| node.is_member_without(Capability::EncryptedSecrets))
-        .map(Object::name)
-}
-
-/// Returns whether every member is known to be able to read encrypted Secrets.
-fn can_all_members_decrypt(snapshot: &Snapshot) -> bool {
-    // A member that has not reported its version may run release 0.1, which records no key.
-    let have_recorded_keys = snapshot.members().all(|node| node.object.annotation(PUBLIC_KEY).is_some());
-    have_recorded_keys && old_member(snapshot).is_none()
-}
-
 /// Returns the `Cluster` object, which holds the state of the keys.
-pub(super) fn stored_cluster(snapshot: &Snapshot) -> Result<&Stored, SecretError> {
+fn stored_cluster(snapshot: &Snapshot) -> Result<&Stored, SecretError> {
     state::cluster(snapshot).ok_or(SecretError::Missing("spec"))
 }
 
-/// Returns the encryption state, if all members support rotation.
-fn rotatable<'a>(what: &str, snapshot: &Snapshot, state: &'a mut KeyState) -> Result<&'a mut Encryption, ApiError> {
-    let refuse = |because: String| ApiError::new(Reason::Conflict, what, because);
-    if let Some(name) = old_member(snapshot) {
-        return Err(refuse(format!("node {name} runs release 0.1")).hint("upgrade or remove it first"));
-    }
+/// Returns the error for an operation that needs the Secrets to be encrypted.
+fn clear_text_error(what: &str) -> ApiError {
+    ApiError::new(Reason::Conflict, what, "Secrets are still stored in clear text")
+        .hint("the leader encrypts them by itself: finish the upgrade if one is running, and try again")
+}
+
+/// Returns the encryption state, if its keys can be rotated.
+fn rotatable<'a>(what: &str, state: &'a mut KeyState) -> Result<&'a mut Encryption, ApiError> {
     // While encryption is paused, the history is not erased, and the old keys would stay in it.
-    if state.encryption.as_ref().is_some_and(|encryption| encryption.paused) {
-        return Err(refuse("Secrets are stored in clear text".to_owned()).hint("run `quorate ca encrypt` first"));
+    state.encryption.as_mut().filter(|encryption| !encryption.paused).ok_or_else(|| clear_text_error(what))
+}
+
+/// Checks that a witness would receive no Secret in clear text. Returns the compare to add to its
+/// registration. `what` is the operation that an error names.
+pub(crate) fn admit_witness(what: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
+    let cluster = stored_cluster(snapshot)?;
+    if KeyState::of(&cluster.object)?.encryption.is_none_or(|encryption| encryption.paused) {
+        return Err(clear_text_error(what));
     }
-    state.encryption.as_mut().ok_or_else(|| refuse("the upgrade is not complete yet".to_owned()).hint("try again"))
+    // A member of the previous release can still pause encryption.
+    Ok(Txn::new().expect(cluster.key.clone(), Some(cluster.modified)))
 }
 
 /// Plans the start of a CA rotation. Returns an empty transaction if one is running.
@@ -135,7 +128,7 @@ pub(crate) fn start(
     let random = sealer.random();
     let (authority, bridge) = sealer.authority(snapshot)?.successor(wall, &**random).map_err(SecretError::Authority)?;
     let next = SecretSealer::new(ClusterKey::generate(&**random), Arc::clone(random));
-    let encryption = rotatable(WHAT, snapshot, &mut state)?;
+    let encryption = rotatable(WHAT, &mut state)?;
     if let Some(node) = snapshot.nodes().find(|node| node.object.annotation(PUBLIC_KEY).is_none()) {
         let because = format!("node {} has not recorded its key, and would be locked out", node.object.name());
         return Err(ApiError::new(Reason::Conflict, WHAT, because).hint("start that node, or delete it"));
@@ -165,7 +158,7 @@ pub(crate) fn rotate_data_key(snapshot: &Snapshot, sealer: &SecretSealer) -> Res
     let cluster = stored_cluster(snapshot)?;
     let mut state = KeyState::of(&cluster.object)?;
     let key = generate_data_key(&state, sealer)?;
-    let encryption = rotatable("failed to rotate the data key", snapshot, &mut state)?;
+    let encryption = rotatable("failed to rotate the data key", &mut state)?;
     encryption.keys.insert(0, key);
     encryption.settled = false;
     Ok(state.update(cluster))
@@ -190,37 +183,17 @@ pub(crate) fn next_step(
     let may_finish = progress(snapshot, &state, wall)?.is_some_and(|progress| progress.waits.is_empty());
 
     let Some(encryption) = &mut state.encryption else {
-        // The cluster was created by release 0.1. Encryption begins when its upgrade is complete.
-        if !can_all_members_decrypt(snapshot) {
-            return Ok(None);
-        }
+        // The cluster was created by release 0.1, which stored Secrets in clear text.
         let keys = vec![generate_data_key(&state, sealer)?];
-        state.encryption = Some(Encryption {
-            keys,
-            paused: false,
-            awaits_old_member: false,
-            settled: false,
-            erase_before: Revision(0),
-        });
+        state.encryption = Some(Encryption { keys, paused: false, settled: false, erase_before: Revision(0) });
         return Ok(Some(Step::Commit(state.update(cluster))));
     };
 
-    // A member of unknown version does not let encryption resume.
-    let may_resume = encryption.paused && !encryption.awaits_old_member && can_all_members_decrypt(snapshot);
-    if may_resume {
+    if encryption.paused {
         encryption.resume();
-    } else if encryption.awaits_old_member && old_member(snapshot).is_some() {
-        // A member was downgraded instead of joining. From now on, it is what keeps encryption paused.
-        encryption.awaits_old_member = false;
-    } else if !encryption.paused && old_member(snapshot).is_some() {
-        // That member writes Secrets in clear text, so they are all checked once it is gone. Only an
-        // administrator can decrypt the others for it.
-        if !encryption.settled {
-            return Ok(None);
-        }
-        encryption.settled = false;
     } else if !encryption.settled {
-        return Ok(Some(Step::Reencrypt(encryption.active_key().map(str::to_owned))));
+        let key = encryption.active_key().ok_or(SecretError::Missing("data key"))?;
+        return Ok(Some(Step::Reencrypt(key.to_owned())));
     } else if may_finish {
         // Settling again erases the history, which has the new cluster key under the old one.
         encryption.settled = false;
@@ -242,16 +215,14 @@ fn outdated_join_token<'a>(snapshot: &'a Snapshot, state: &KeyState, sealer: &Se
 }
 
 /// Plans the end of a re-encryption. The history before `compacted` is gone from the store.
-pub(crate) fn settle(snapshot: &Snapshot, compacted: Option<Revision>) -> Result<Txn, SecretError> {
+pub(crate) fn settle(snapshot: &Snapshot, compacted: Revision) -> Result<Txn, SecretError> {
     let cluster = stored_cluster(snapshot)?;
     let mut state = KeyState::of(&cluster.object)?;
     let encryption = state.encryption.as_mut().ok_or(SecretError::Missing("encryption"))?;
     encryption.settled = true;
-    if let Some(compacted) = compacted {
-        // Neither a Secret nor an old revision of one needs the other keys any more.
-        encryption.keys.truncate(1);
-        encryption.erase_before = compacted;
-    }
+    // Neither a Secret nor an old revision of one needs the other keys any more.
+    encryption.keys.truncate(1);
+    encryption.erase_before = compacted;
     Ok(state.update(cluster))
 }
 
@@ -302,9 +273,8 @@ pub(crate) fn status(snapshot: &Snapshot, wall: Timestamp) -> Result<KeyStatus, 
     let state = KeyState::read(snapshot)?;
     let encryption = match &state.encryption {
         Some(Encryption { paused: false, settled: true, .. }) => EncryptionState::Encrypted,
-        Some(Encryption { paused: false, .. }) => EncryptionState::Migrating,
-        None if old_member(snapshot).is_none() => EncryptionState::Migrating,
-        _ => EncryptionState::Paused,
+        Some(Encryption { paused: true, .. }) => EncryptionState::Paused,
+        _ => EncryptionState::Migrating,
     };
     let data_key = state.encryption.as_ref().and_then(Encryption::active_key).map(str::to_owned);
     let rotation = progress(snapshot, &state, wall)?.map(|progress| RotationProgress {
@@ -316,4 +286,4 @@ pub(crate) fn status(snapshot: &Snapshot, wall: Timestamp) -> Result<KeyStatus, 
 }
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

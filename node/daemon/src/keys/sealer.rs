@@ -162,7 +162,6 @@ impl SecretSealer {
         let encryption = Encryption {
             keys: vec![self.generate_data_key()?],
             paused: false,
-            awaits_old_member: false,
             settled: true,
             erase_before: Revision(0),
         };

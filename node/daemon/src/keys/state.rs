@@ -55,7 +55,7 @@ pub(crate) struct KeyState {
     pub bridges: Vec<String>,
     /// The rotation in progress.
     pub rotation: Option<Rotation>,
-    /// `None` in a cluster from release 0.1, until its last member is upgraded.
+    /// `None` in a cluster from release 0.1, until the leader has created its first data key.
     pub encryption: Option<Encryption>,
 }
 
@@ -88,13 +88,10 @@ pub(crate) struct Rotation {
 pub(crate) struct Encryption {
     /// The data keys. The first one encrypts, and the others remain until nothing needs them.
     pub keys: Vec<DataKey>,
-    /// Whether Secrets are written in clear text, for a member of release 0.1.
+    /// Whether Secrets are written in clear text. Releases up to 0.5 could set this, and the leader
+    /// clears it.
     pub paused: bool,
-    /// Whether an administrator has paused encryption for a member of release 0.1 that has yet to
-    /// join or be downgraded. The leader does not resume it meanwhile.
-    #[serde(default)]
-    pub awaits_old_member: bool,
-    /// Whether all Secrets have the form that `keys` and `paused` call for.
+    /// Whether all Secrets are encrypted with the first of `keys`.
     pub settled: bool,
     /// The revision before which each replica must erase its history from disk.
     pub erase_before: Revision,
@@ -117,7 +114,6 @@ impl Encryption {
     /// Ends a pause. The leader then encrypts all Secrets.
     pub(crate) const fn resume(&mut self) {
         self.paused = false;
-        self.awaits_old_member = false;
         self.settled = false;
     }
 

@@ -58,7 +58,7 @@ async fn reconcile(leader: &LeaderTasks) -> Result<(), ApiError> {
     while KeyState::read(&snapshot).is_ok() {
         match rotation::next_step(&snapshot, &leader.sealer, leader.clock.wall())? {
             Some(Step::Commit(txn)) => commit(leader, vec![txn]).await?,
-            Some(Step::Reencrypt(key)) => reencrypt(leader, &snapshot, key.as_deref()).await?,
+            Some(Step::Reencrypt(key)) => reencrypt(leader, &snapshot, &key).await?,
             None => break,
         }
         // Without a change, the step was stale, and the next pass repeats it.
@@ -71,7 +71,7 @@ async fn reconcile(leader: &LeaderTasks) -> Result<(), ApiError> {
 }
 
 /// Rewrites the Secrets that are not stored under the data key `wanted`, or settles if none is left.
-async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: Option<&str>) -> Result<(), ApiError> {
+async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: &str) -> Result<(), ApiError> {
     // The old data keys are dropped afterwards, so this node must not skip a Secret for lack of a key.
     if !leader.sealer.is_current(&KeyState::read(snapshot)?) {
         return Err(SecretError::Missing("cluster key").into());
@@ -82,7 +82,7 @@ async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: Option<&st
         let (revision, secrets) = leader.store.rows(&SECRETS.prefix(None)).map_err(|error| unavailable(&error))?;
         rows.extend(secrets);
         let mut writes = Vec::new();
-        for (key, mut row) in rows.into_iter().filter(|(_, row)| envelope::key_id(&row.document) != wanted) {
+        for (key, mut row) in rows.into_iter().filter(|(_, row)| envelope::key_id(&row.document) != Some(wanted)) {
             match envelope::open(&key, &mut row.document, &leader.sealer) {
                 Ok(()) => writes.push(Txn::new().update(key, row.modified, row.document)),
                 Err(error) => tracing::error!(%key, error = %chain(&error), "skipping a Secret that no key decrypts"),
@@ -91,16 +91,14 @@ async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: Option<&st
         Ok::<_, ApiError>((revision, writes))
     })?;
     if !writes.is_empty() {
-        tracing::info!(count = writes.len(), data_key = wanted.unwrap_or("none"), "rewriting Secrets");
+        tracing::info!(count = writes.len(), data_key = wanted, "rewriting Secrets");
         return commit(leader, writes).await;
     }
-    if wanted.is_some() {
-        match leader.store.compact(leader.random.request_id(), revision).await {
-            Ok(_) | Err(CommandError::Rejected(CommandRejection::Compacted { .. })) => {}
-            Err(error) => return Err(unavailable(&error)),
-        }
+    match leader.store.compact(leader.random.request_id(), revision).await {
+        Ok(_) | Err(CommandError::Rejected(CommandRejection::Compacted { .. })) => {}
+        Err(error) => return Err(unavailable(&error)),
     }
-    commit(leader, vec![rotation::settle(snapshot, wanted.map(|_| revision))?]).await
+    commit(leader, vec![rotation::settle(snapshot, revision)?]).await
 }
 
 fn unavailable(error: &dyn std::error::Error) -> ApiError {

@@ -12,8 +12,6 @@ use std::{
 use async_trait::async_trait;
 use quorate_control::{StandbyImage, standby_images};
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{IMAGES, NODES, PODS},
     node_role::{self, NodeRole},
     snapshot::Snapshot,
@@ -103,7 +101,7 @@ impl Task for StandbyCopier {
         let snapshot = Arc::clone(&self.leader.snapshots.borrow());
         let previous = self.needed.clone();
         if has_changed(&self.seen, &snapshot) {
-            self.needed = offload(|| plan(&snapshot));
+            self.needed = offload(|| standby_images(&snapshot));
             let wanted: BTreeSet<Placement> = self.needed.iter().flat_map(placements).collect();
             self.attempts.retain(|placement, _| wanted.contains(placement));
         }
@@ -126,15 +124,6 @@ fn has_changed(seen: &Snapshot, snapshot: &Snapshot) -> bool {
         || snapshot
             .changes_since(seen)
             .any(|change| [&PODS, &NODES, &IMAGES].iter().any(|kind| kind.matches_key(change.key)))
-}
-
-fn plan(snapshot: &Snapshot) -> BTreeSet<StandbyImage> {
-    let mut needed = standby_images(snapshot);
-    if feature_gate::member_without(snapshot, Capability::PinnedStandbyImages).is_some() {
-        // Earlier releases send a pinned image only to nodes that run its pods.
-        needed.retain(|image| image.is_loaded);
-    }
-    needed
 }
 
 fn placements(image: &StandbyImage) -> Vec<Placement> {

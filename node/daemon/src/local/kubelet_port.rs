@@ -6,10 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{
-    daemon_ports::may_publish_kubelet_port, kinds::CONFIGMAPS, node_fault::NodeFault, settings::NAMESPACE,
-    snapshot::Snapshot,
-};
+use quorate_objects::{kinds::CONFIGMAPS, node_fault::NodeFault, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_routing::network_settings::{NAME, NetworkSettings};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use tokio::sync::watch;
@@ -18,17 +15,8 @@ use tokio_util::sync::DropGuard;
 use super::faults::NodeFaults;
 use crate::cache::Snapshots;
 
-/// Interval between attempts to listen, and between checks of the other nodes' releases.
-const POLL_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The port on which this node serves the kubelet API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KubeletPort {
-    /// The port.
-    pub number: u16,
-    /// Whether it belongs in the Node's `status.daemonEndpoints`.
-    pub is_published: bool,
-}
+/// Interval between attempts to listen.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts a server on an address. The server stops when the guard is dropped.
 pub(crate) type Listen = dyn Fn(SocketAddr) -> std::io::Result<DropGuard> + Send + Sync;
@@ -41,7 +29,7 @@ pub(crate) struct KubeletPortManager {
     pub snapshots: Snapshots,
     pub faults: NodeFaults,
     /// Receives the port for the Node's status.
-    pub served: watch::Sender<Option<KubeletPort>>,
+    pub served: watch::Sender<Option<u16>>,
     pub open: Option<OpenPort>,
     /// The text of the setting in the last pass.
     pub seen_setting: Option<String>,
@@ -64,11 +52,9 @@ impl Task for KubeletPortManager {
         self.seen_setting = setting_text(&snapshot).map(str::to_owned);
         let (wanted, open) = (NetworkSettings::read(&snapshot).kubelet_port, self.open.take());
         self.open = self.reconcile(open, wanted);
-        let describe =
-            |open: &OpenPort| KubeletPort { number: open.number, is_published: may_publish_kubelet_port(&snapshot) };
-        let served = self.open.as_ref().map(describe);
+        let served = self.open.as_ref().map(|open| open.number);
         self.served.send_if_modified(|known| std::mem::replace(known, served) != served);
-        Ok(if wanted.is_some() { Next::After(POLL_INTERVAL) } else { Next::OnWork })
+        Ok(if served == wanted { Next::OnWork } else { Next::After(RETRY_INTERVAL) })
     }
 }
 

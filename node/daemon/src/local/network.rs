@@ -17,7 +17,6 @@ use quorate_network::{
     proxy::{self, Proxy},
 };
 use quorate_objects::{
-    capability::Capability,
     identity::api_service_address,
     kinds::{NETWORKPOLICIES, PERSISTENTVOLUMECLAIMS, PODS},
     node_role::{self, NodeRole},
@@ -169,8 +168,7 @@ pub(crate) fn describe_mode(mode: &Result<Mode, RelayReason>) -> ModeCondition {
 
 /// Converts a Node for the data plane.
 pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
-    // Release 0.1 would keep the condition after a downgrade.
-    let condition = node.condition(POD_NETWORK_RELAYED).filter(|_| node.supports(Capability::RoutedPodNetwork));
+    let condition = node.condition(POD_NETWORK_RELAYED);
     let mode = match condition.and_then(|condition| condition["reason"].as_str()) {
         Some("Tunnel") => Mode::Tunnel,
         Some("Direct") => Mode::Direct,

@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 
 use super::{
     faults::FaultMessages,
-    kubelet_port::KubeletPort,
     network::{POD_NETWORK_RELAYED, RelayReason, describe_mode},
 };
 use crate::membership::registration;
@@ -50,7 +49,7 @@ pub(crate) struct LocalStatus<'a> {
     /// The node's addresses, best first. All use the same port.
     pub addresses: &'a [SocketAddr],
     /// The port of the kubelet API, if the node serves it.
-    pub kubelet_port: Option<KubeletPort>,
+    pub kubelet_port: Option<u16>,
     /// Runtime and machine information, or `None` if not yet known.
     pub info: Option<&'a RuntimeInfo>,
     /// The node's devices, or `None` if not yet known.
@@ -167,7 +166,7 @@ pub(crate) fn witness_patch(
     node: &Object,
     own: &super::LocalNode,
     faults: &FaultMessages,
-    kubelet_port: Option<KubeletPort>,
+    kubelet_port: Option<u16>,
     wall: Timestamp,
 ) -> Option<Value> {
     let ready = condition(node, ["Ready", "True", "WitnessReady", "node votes, and runs no pods"], wall);
@@ -184,7 +183,7 @@ pub(crate) fn safe_mode_patch(
     node: &Object,
     own: &super::LocalNode,
     faults: &FaultMessages,
-    kubelet_port: Option<KubeletPort>,
+    kubelet_port: Option<u16>,
     wall: Timestamp,
 ) -> Option<Value> {
     // Without the fault, which is set and cleared by another task, the node would report Ready.
@@ -199,11 +198,11 @@ pub(crate) fn safe_mode_patch(
 }
 
 /// Sets the addresses and the published port of a status.
-fn set_endpoints(status: &mut Value, addresses: &[SocketAddr], kubelet_port: Option<KubeletPort>) {
+fn set_endpoints(status: &mut Value, addresses: &[SocketAddr], kubelet_port: Option<u16>) {
     registration::set_addresses(status, addresses);
     // The same patch has the `serving_condition`, from which peers then take the API's port.
-    if let Some(port) = kubelet_port.filter(|port| port.is_published && !addresses.is_empty()) {
-        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port.number}});
+    if let Some(port) = kubelet_port.filter(|_| !addresses.is_empty()) {
+        status["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": port}});
     }
 }
 
@@ -211,10 +210,10 @@ fn set_endpoints(status: &mut Value, addresses: &[SocketAddr], kubelet_port: Opt
 fn serving_condition(
     node: &Object,
     addresses: &[SocketAddr],
-    kubelet_port: Option<KubeletPort>,
+    kubelet_port: Option<u16>,
     wall: Timestamp,
 ) -> Option<Value> {
-    let ports = DaemonPorts { kubelet: kubelet_port?.number, api: addresses.first()?.port() };
+    let ports = DaemonPorts { kubelet: kubelet_port?, api: addresses.first()?.port() };
     Some(condition(node, [daemon_ports::CONDITION, "True", "Listening", &ports.encode()], wall))
 }
 
@@ -420,9 +419,8 @@ mod tests {
     #[test]
     fn peers_dial_the_api_port_whichever_port_is_published() {
         let addresses = ["10.99.0.1:7443".parse().unwrap()];
-        let serving = |is_published| Some(KubeletPort { number: 10250, is_published });
         let mut node = node();
-        for (kubelet_port, published) in [(serving(false), 7443), (serving(true), 10250), (None, 7443)] {
+        for (kubelet_port, published) in [(Some(10250), 10250), (None, 7443)] {
             let own = LocalStatus { addresses: &addresses, kubelet_port, ..LocalStatus::default() };
             let status = patch(&node, &own, at(0)).unwrap();
             node.merge(&json!({ "status": status }));

@@ -416,11 +416,11 @@ mod tests {
             let key = kind.key(object.namespace(), object.name()).unwrap();
             snapshot.commit(&Txn::new().create(key, object.to_document())).unwrap();
         };
-        for (number, version) in [(1, "v0.1.0"), (2, "v0.2.0")] {
+        for (number, relayed, reason) in [(1, "True", "Relay"), (2, "False", "Tunnel")] {
             let provider = provider_id(ClusterId(1), NodeId(number));
             let spec = json!({"podCIDR": format!("10.214.{number}.0/24"), "providerID": provider});
-            let condition = json!({"type": POD_NETWORK_RELAYED, "status": "False", "reason": "Tunnel"});
-            let status = json!({"nodeInfo": {"kubeletVersion": version}, "conditions": [condition]});
+            let condition = json!({"type": POD_NETWORK_RELAYED, "status": relayed, "reason": reason});
+            let status = json!({"conditions": [condition]});
             let metadata = json!({"name": format!("n{number}")});
             create(
                 &NODES,

@@ -34,7 +34,6 @@ use crate::{
     local::{
         LocalNode,
         faults::FaultMessages,
-        kubelet_port::KubeletPort,
         network::NetworkStatus,
         node_status::{self, LocalStatus},
         resend_backoff::ResendBackoff,
@@ -76,7 +75,7 @@ pub(crate) struct StatusSender {
     pub own: LocalNode,
     pub snapshots: Snapshots,
     pub faults: watch::Receiver<FaultMessages>,
-    pub kubelet_port: watch::Receiver<Option<KubeletPort>>,
+    pub kubelet_port: watch::Receiver<Option<u16>>,
     pub reporter: Arc<dyn Reporter>,
     pub clock: Arc<dyn Clock>,
     pub resends: ResendBackoff,
@@ -199,7 +198,7 @@ impl StatusSender {
 }
 
 /// Returns the patch for a Node whose status comes from no agent, unless it is current.
-type AgentlessPatch = fn(&Object, &LocalNode, &FaultMessages, Option<KubeletPort>, Timestamp) -> Option<Value>;
+type AgentlessPatch = fn(&Object, &LocalNode, &FaultMessages, Option<u16>, Timestamp) -> Option<Value>;
 
 /// Like [`AgentStatus`], for a node without an agent.
 pub(crate) struct AgentlessStatus {

@@ -18,8 +18,6 @@ use std::net::SocketAddr;
 
 use quorate_mesh::join::DiskCopy;
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -36,8 +34,7 @@ use serde_json::{Value, json};
 
 use crate::membership::registration;
 
-/// Annotation that records the retired ID and the request that retired it. Members of releases 0.1
-/// and 0.2 recognise a retry by it.
+/// Annotation that records the retired ID and the request that retired it.
 const REPLACED: &str = "quorate.dev/replaced";
 
 /// Separates the hash from which an ID is derived from all others.
@@ -99,8 +96,7 @@ pub(crate) fn next_step(
             find_awaiting_node(snapshot, replacement, last_index).ok_or_else(|| retired_error(replacement.old))?
         }
         Some(DiskCopy::Older { .. }) | None => {
-            let node: &Stored =
-                snapshot.node_by_id(replacement.old).ok_or_else(|| unknown_error(snapshot, replacement.old))?;
+            let node: &Stored = snapshot.node_by_id(replacement.old).ok_or_else(|| unknown_error(replacement.old))?;
             node
         }
     };
@@ -113,7 +109,7 @@ pub(crate) fn next_step(
     object.set(&["spec", "providerID"], registration::provider_id(cluster, replacement.new_id()));
     object.set(&["metadata", "annotations", REPLACED], format!("{} {}", replacement.old, replacement.request));
     object.unset(&["metadata", "annotations", ISSUER]);
-    record_key(&mut object, replacement.key);
+    object.set(&["metadata", "annotations", PUBLIC_KEY], replacement.key);
     match replacement.copy {
         Some(DiskCopy::Older { required_index }) if disk_rollback::has_local_volumes(snapshot, &node.object) => {
             disk_rollback::hold(&mut object, required_index);
@@ -162,7 +158,7 @@ fn resume(node: &Stored, replacement: &IdReplacement<'_>) -> Result<Step, ApiErr
         ));
     }
     let mut object = node.object.clone();
-    record_key(&mut object, replacement.key);
+    object.set(&["metadata", "annotations", PUBLIC_KEY], replacement.key);
     if object == node.object {
         return Ok(Step::Grant);
     }
@@ -170,23 +166,10 @@ fn resume(node: &Stored, replacement: &IdReplacement<'_>) -> Result<Step, ApiErr
     Ok(Step::Commit(Txn::new().update(node.key.clone(), node.modified, object.to_document())))
 }
 
-/// Records the new key. A member of release 0.1 gets no record, because one would be taken to mean
-/// that it can read encrypted Secrets.
-fn record_key(node: &mut Object, key: &str) {
-    let path = ["metadata", "annotations", PUBLIC_KEY];
-    if node.is_member_without(Capability::EncryptedSecrets) { node.unset(&path) } else { node.set(&path, key) }
-}
-
 /// Returns the error for a request that matches no Node.
-fn unknown_error(snapshot: &Snapshot, old: NodeId) -> ApiError {
-    let error = retired_error(old)
-        .hint("the node was deleted: run `quorate token create`, then `quorate join TOKEN --fresh` on its machine");
-    // An earlier release assigns a random ID, which only such a member finds again if its response was
-    // lost. The node goes on to the next member unless the refusal is final.
-    if feature_gate::member_without(snapshot, Capability::IdReplacement).is_some() {
-        return ApiError { reason: Reason::Unavailable, ..error };
-    }
-    error
+fn unknown_error(old: NodeId) -> ApiError {
+    retired_error(old)
+        .hint("the node was deleted: run `quorate token create`, then `quorate join TOKEN --fresh` on its machine")
 }
 
 fn retired_error(old: NodeId) -> ApiError {
@@ -327,17 +310,6 @@ mod tests {
         let node = complete(&mut cluster, &request(1, "new")).unwrap();
         assert_eq!((node.name(), node_role::role(&node)), ("w2", NodeRole::Worker));
         assert_eq!(cluster.snapshot.node_by_id(NodeId(1)).unwrap().object.annotation(PUBLIC_KEY), Some("n1"));
-    }
-
-    #[test]
-    fn retry_is_left_to_a_member_of_an_earlier_release() {
-        let mut cluster = cluster();
-        let provider = registration::provider_id(CLUSTER, NodeId(77));
-        cluster.patch_node("w2", &json!({"spec": {"providerID": provider}}));
-        for (version, reason) in [("v0.2.0", Reason::Unavailable), ("v0.3.0", Reason::NotFound)] {
-            cluster.patch_node("n1", &json!({"status": {"nodeInfo": {"kubeletVersion": version}}}));
-            assert_eq!(complete(&mut cluster, &request(1, "new")).unwrap_err().reason, reason);
-        }
     }
 
     #[test]

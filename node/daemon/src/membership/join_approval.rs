@@ -18,7 +18,6 @@ use quorate_mesh::{
     request_fingerprint,
 };
 use quorate_objects::{
-    capability::Capability,
     kinds::JOINTOKENS,
     node_role::{self, ISSUER, NodeRole},
     object::Object,
@@ -42,7 +41,7 @@ use tokio::{
 
 use crate::{
     cluster_config::ClusterSettings,
-    keys::{clear_text, sealer::SecretSealer, state::KeyState},
+    keys::{rotation, sealer::SecretSealer, state::KeyState},
     membership::{
         id_replacement::{self, IdReplacement, REPLACEMENT_FAILED, Step},
         registration::{self, CreationContext, JOIN_FAILED, JoinCandidate, Registration},
@@ -106,7 +105,7 @@ impl JoinApprover {
     async fn register(
         &self,
         mut candidate: JoinCandidate<'_>,
-        (requested, build): (NodeRole, &str),
+        requested: NodeRole,
         key: &str,
     ) -> Result<(NodeId, Arc<Snapshot>), ApiError> {
         for _ in 0..MAX_ATTEMPTS {
@@ -116,16 +115,13 @@ impl JoinApprover {
             }
             let moment = CreationContext { wall: self.clock.wall(), random: &*self.random };
             let token = registration::usable_token(&snapshot, candidate.token, moment.wall)?;
-            candidate.privileges = roles::admit(&snapshot, &token.object, requested, build)?;
-            let is_old = candidate.privileges.old_version.is_some();
-            if !is_old {
-                candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
-            }
+            candidate.privileges = roles::admit(&snapshot, &token.object, requested)?;
+            candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
             let Registration { mut txn, name, .. } =
                 registration::register(&snapshot, &settings(&snapshot)?, &candidate, &moment)?;
-            let encryption = clear_text::admit(JOIN_FAILED, &snapshot, candidate.privileges.role, is_old)?;
-            txn.compares.extend(encryption.compares);
-            txn.writes.extend(encryption.writes);
+            if candidate.privileges.role == NodeRole::Witness {
+                txn.compares.extend(rotation::admit_witness(JOIN_FAILED, &snapshot)?.compares);
+            }
             match self.objects.propose(self.random.request_id(), txn).await? {
                 Outcome::Applied(revision) => {
                     tracing::info!(node = name, id = %candidate.node, role = %candidate.privileges.role, "node joined");
@@ -175,12 +171,7 @@ impl JoinApprover {
             node: id,
             name: node.name().to_owned(),
             leaf: leaf.map_err(|error| internal(&error))?,
-            // Release 0.1 would trust the bridges.
-            authorities: if node.is_member_without(Capability::CaRotation) {
-                state.roots()?
-            } else {
-                state.authorities()?
-            },
+            authorities: state.authorities()?,
             cluster_key: (&key).into(),
             peers: peers(snapshot),
             settings: serde_json::to_vec(&join_settings).map_err(|error| internal(&error))?.into(),
@@ -210,7 +201,7 @@ impl JoinAdmission for JoinApprover {
             addresses: &join_request.addresses,
             privileges: roles::Privileges::default(),
         };
-        let (node, snapshot) = self.register(candidate, (role, &join_request.build), &key).await?;
+        let (node, snapshot) = self.register(candidate, role, &key).await?;
         self.grant(&snapshot, node, &join_request.signing_request)
     }
 

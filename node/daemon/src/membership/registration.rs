@@ -118,7 +118,7 @@ pub fn find_existing(snapshot: &Snapshot, candidate: &JoinCandidate<'_>, key: &s
     let is_same_join = |node: &Object| {
         let has_reported = node.as_node().status().node_info().is_some();
         // The key ties the request to this Node even if the annotation is forged, or the Node has a
-        // new identity by now. A join that involves release 0.1 records none.
+        // new identity by now. A Node that release 0.1 registered may have none.
         let has_other_key = node.annotation(node_role::PUBLIC_KEY).is_some_and(|recorded| recorded != key);
         node.annotation(JOINED_WITH) == Some(&joined_with) && !has_reported && !has_other_key
     };

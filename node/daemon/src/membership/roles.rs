@@ -6,17 +6,13 @@
 //!
 //! Invariant: a node that joined with a worker token becomes a member only on an explicit request.
 
-use std::{cell::LazyCell, time::Duration};
+use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
-    capability::Capability,
     kinds::NODES,
-    node_role::{
-        self, ISSUER, JOINED_VERSION, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY,
-    },
+    node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
-    pod::features::{self, FeatureUse},
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
@@ -27,7 +23,7 @@ use quorate_proto::{
 };
 use serde_json::json;
 
-use crate::{keys::rotation::old_member, membership::registration::JOIN_FAILED};
+use crate::membership::registration::JOIN_FAILED;
 
 /// Number of members beyond which machines join as workers.
 pub const MAX_MEMBERS: usize = 15;
@@ -45,8 +41,6 @@ pub struct Privileges {
     pub role: NodeRole,
     /// Whether the leader may promote this worker.
     pub is_promotable: bool,
-    /// The version, if it is release 0.1.
-    pub old_version: Option<String>,
     /// The fingerprints of the node's key and of the CA that certifies it.
     pub certificate: Option<(String, String)>,
 }
@@ -56,7 +50,7 @@ impl Privileges {
     pub(crate) fn record(&self, node: &mut Object) {
         node_role::set_role(node, self.role);
         let promotion = self.is_promotable.then_some(PROMOTION_ALLOWED);
-        node.merge(&json!({"metadata": {"annotations": {PROMOTION: promotion, JOINED_VERSION: self.old_version}}}));
+        node.merge(&json!({"metadata": {"annotations": {PROMOTION: promotion}}}));
         if let Some((key, issuer)) = &self.certificate {
             node.merge(&json!({"metadata": {"annotations": {PUBLIC_KEY: key, ISSUER: issuer}}}));
         }
@@ -84,25 +78,6 @@ fn edit(node: &Stored, change: impl FnOnce(&mut Object)) -> Txn {
     Txn::new().update(node.key.clone(), node.modified, object.to_document())
 }
 
-/// Fails unless all members know about roles. An older leader would send the log to every node.
-pub(crate) fn check_supported(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
-    old_member(snapshot).map_or(Ok(()), |name| {
-        let because = format!("node {name} runs release 0.1, which supports neither workers nor witnesses");
-        Err(ApiError::new(Reason::Conflict, what, because).hint("upgrade all nodes first"))
-    })
-}
-
-/// Fails if a node of `version` may not become a member. As the leader, a release before 0.3 would
-/// bind any pod to an old node, which would run it without its user namespace or its limits.
-fn check_knows_pod_features(what: &str, version: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
-    if Capability::PodFeatures.is_in_version(version) {
-        return Ok(());
-    }
-    let Some(FeatureUse { object, feature }) = features::find_use(snapshot) else { return Ok(()) };
-    let because = format!("{object} uses {}, which a member before release 0.3 would ignore", feature.setting());
-    Err(ApiError::new(Reason::Conflict, what, because).hint("upgrade the machine first"))
-}
-
 /// Fails while the Raft `group` has a node that was deleted or demoted. It still receives the log, in
 /// which a rotation stores the new cluster key under the old one.
 pub(crate) fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> Result<(), ApiError> {
@@ -121,38 +96,19 @@ pub(crate) fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> 
     Ok(())
 }
 
-/// Decides the role of a machine that joins with `token` and runs version `build`.
-pub(crate) fn admit(
-    snapshot: &Snapshot,
-    token: &Object,
-    requested: NodeRole,
-    build: &str,
-) -> Result<Privileges, ApiError> {
-    let refuse = |because: &str, hint: &str| Err(ApiError::new(Reason::Conflict, JOIN_FAILED, because).hint(hint));
+/// Decides the role of a machine that joins with `token`.
+pub(crate) fn admit(snapshot: &Snapshot, token: &Object, requested: NodeRole) -> Result<Privileges, ApiError> {
     let workers_only = token.text(&["spec", "role"]).is_some();
-    if !Capability::NodeRoles.is_in_version(build) {
-        let has_roles = snapshot.members().count() < snapshot.nodes().count();
-        let is_rotating = crate::keys::state::KeyState::read(snapshot).is_ok_and(|state| state.rotation.is_some());
-        if workers_only || has_roles || is_rotating {
-            return refuse("release 0.1 supports no workers, witnesses or CA rotation", "upgrade this machine");
-        }
-        check_knows_pod_features(JOIN_FAILED, build, snapshot)?;
-        return Ok(Privileges { old_version: Some(build.chars().take(32).collect()), ..Privileges::default() });
-    }
-    let is_full = snapshot.members().count() >= MAX_MEMBERS && old_member(snapshot).is_none();
+    let is_full = snapshot.members().count() >= MAX_MEMBERS;
     let (role, is_promotable) = match requested {
         NodeRole::Witness if workers_only => {
-            return refuse("the token admits only workers", "create a token without --worker for the witness");
+            return Err(ApiError::new(Reason::Conflict, JOIN_FAILED, "the token admits only workers")
+                .hint("create a token without --worker for the witness"));
         }
         NodeRole::Member if workers_only => (NodeRole::Worker, false),
         NodeRole::Member if is_full => (NodeRole::Worker, true),
         role => (role, false),
     };
-    if role == NodeRole::Member {
-        check_knows_pod_features(JOIN_FAILED, build, snapshot)?;
-    } else {
-        check_supported(JOIN_FAILED, snapshot)?;
-    }
     Ok(Privileges { role, is_promotable, ..Privileges::default() })
 }
 
@@ -169,14 +125,13 @@ fn find<'a>(what: &str, snapshot: &'a Snapshot, name: &str) -> Result<&'a Stored
 /// Plans the promotion of a worker. The transaction is empty for a member.
 ///
 /// # Errors
-/// Fails if the node does not exist, is a witness, or runs a release that would ignore a pod's settings.
+/// Fails if the node does not exist, or is a witness.
 pub fn promote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
     let what = format!("failed to promote node {name}");
     let node = find(&what, snapshot, name)?;
     if node_role::role(&node.object) == NodeRole::Member {
         return Ok(Txn::new());
     }
-    check_knows_pod_features(&what, node_role::version(&node.object).unwrap_or_default(), snapshot)?;
     Ok(request_promotion(node))
 }
 
@@ -191,7 +146,6 @@ fn request_promotion(node: &Stored) -> Txn {
 pub fn demote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
     let what = format!("failed to demote node {name}");
     let node = find(&what, snapshot, name)?;
-    check_supported(&what, snapshot)?;
     let is_successor =
         |other: &Stored| other.key != node.key && other.object.as_node().is_ready() && may_vote(&other.object);
     let Some(successor) = snapshot.members().find(|other| is_successor(other)) else {
@@ -224,10 +178,7 @@ pub(crate) fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Optio
     if members + with(PROMOTION_REQUESTED).count() >= MAX_MEMBERS {
         return None;
     }
-    let uses_pod_features = LazyCell::new(|| features::find_use(snapshot).is_some());
-    let is_too_old = |node: &Object| !node.supports(Capability::PodFeatures) && *uses_pod_features;
-    let candidate =
-        with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object) && !is_too_old(&node.object))?;
+    let candidate = with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object))?;
     Some((candidate.key.name(), request_promotion(candidate)))
 }
 
@@ -249,15 +200,10 @@ mod tests {
         cluster
     }
 
-    fn join(
-        cluster: &KeyedCluster,
-        token_role: Option<&str>,
-        requested: NodeRole,
-        build: &str,
-    ) -> Result<Privileges, String> {
+    fn join(cluster: &KeyedCluster, token_role: Option<&str>, requested: NodeRole) -> Result<Privileges, String> {
         let token =
             json!({"apiVersion": "v1", "kind": "JoinToken", "metadata": {"name": "t"}, "spec": {"role": token_role}});
-        admit(&cluster.snapshot, &Object::from_value(token).unwrap(), requested, build).map_err(|error| error.because)
+        admit(&cluster.snapshot, &Object::from_value(token).unwrap(), requested).map_err(|error| error.because)
     }
 
     fn add(cluster: &mut KeyedCluster, name: &str, privileges: &Privileges) {
@@ -268,13 +214,10 @@ mod tests {
 
     #[test]
     fn only_workers_that_overflowed_replace_a_lost_member() {
-        assert_eq!(
-            join(&with_members(MAX_MEMBERS - 1), None, NodeRole::Member, "0.2.0").unwrap().role,
-            NodeRole::Member
-        );
+        assert_eq!(join(&with_members(MAX_MEMBERS - 1), None, NodeRole::Member).unwrap().role, NodeRole::Member);
         let mut cluster = with_members(MAX_MEMBERS);
         for (name, token) in [("a", Some("worker")), ("b", None), ("c", None)] {
-            let privileges = join(&cluster, token, NodeRole::Member, "0.2.0").unwrap();
+            let privileges = join(&cluster, token, NodeRole::Member).unwrap();
             assert_eq!(privileges.role, NodeRole::Worker);
             add(&mut cluster, name, &privileges);
         }
@@ -287,39 +230,9 @@ mod tests {
     }
 
     #[test]
-    fn old_release_cannot_become_a_member_while_a_pod_uses_a_feature() {
-        let mut cluster = with_members(1);
-        add(&mut cluster, "old", &Privileges { role: NodeRole::Worker, is_promotable: true, ..Privileges::default() });
-        cluster.patch_node("old", &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.2.0"}}}));
-        assert!(replace_lost_member(&cluster.snapshot, at(0)).is_some());
-
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "namespace": "shop"},
-            "spec": {"hostUsers": false}});
-        let key = quorate_objects::kinds::PODS.key(Some("shop"), "web").unwrap();
-        cluster.snapshot.commit(&Txn::new().put(key, Object::from_value(pod).unwrap().to_document())).unwrap();
-        let refusal = "pod shop/web uses `hostUsers: false`, which a member before release 0.3 would ignore";
-        assert_eq!(join(&cluster, None, NodeRole::Member, "0.2.0").unwrap_err(), refusal);
-        assert_eq!(promote(&cluster.snapshot, "old").unwrap_err().because, refusal);
-        assert_eq!(replace_lost_member(&cluster.snapshot, at(0)), None);
-        assert!(join(&cluster, Some("worker"), NodeRole::Member, "0.2.0").is_ok());
-        assert!(join(&cluster, None, NodeRole::Member, "0.3.0").is_ok());
-    }
-
-    #[test]
-    fn worker_token_admits_neither_a_witness_nor_release_0_1() {
-        let mut cluster = with_members(1);
-        assert_eq!(
-            join(&cluster, Some("worker"), NodeRole::Witness, "0.2.0").unwrap_err(),
-            "the token admits only workers"
-        );
-        assert!(join(&cluster, Some("worker"), NodeRole::Member, "0.1.0").is_err());
-        let old = join(&cluster, None, NodeRole::Member, "0.1.0").unwrap();
-        add(&mut cluster, "old", &old);
-        assert!(
-            join(&cluster, Some("worker"), NodeRole::Member, "0.2.0")
-                .unwrap_err()
-                .starts_with("node old runs release 0.1")
-        );
+    fn worker_token_admits_no_witness() {
+        let cluster = with_members(1);
+        assert_eq!(join(&cluster, Some("worker"), NodeRole::Witness).unwrap_err(), "the token admits only workers");
     }
 
     #[test]

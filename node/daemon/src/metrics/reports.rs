@@ -6,7 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_agent::{Agent, PodStats};
 use quorate_apiserver::NodeReport;
-use quorate_objects::{capability::Capability, kinds::NODES, node_role};
+use quorate_objects::node_role;
 use quorate_offload::offload;
 use quorate_peer::{self as peer, ConnectionClass, LinkError, Reader, StreamHeader, Writer};
 use quorate_proto::{
@@ -92,21 +92,12 @@ impl NodeReports {
         }
         let id = registration::id_of(&snapshots.borrow(), name);
         let id = id.ok_or_else(|| failed(Reason::NotFound, "the cluster has no such node".to_owned()))?;
-        let is_old = snapshots
-            .borrow()
-            .find(&NODES, None, name)
-            .is_some_and(|node| !node.object.supports(Capability::ProbeMetrics));
-        if is_old && *report == NodeReport::Probes {
-            let because = "its release has no metrics of probes".to_owned();
-            return Err(failed(Reason::NotFound, because).hint("upgrade the node to version 0.3"));
-        }
         let because = match tokio::time::timeout(PEER_TIMEOUT, self.fetch(id, report)).await {
             Ok(Ok(result)) => return result,
             Ok(Err(error)) => chain(&error),
             Err(_) => format!("it did not respond within {} s", PEER_TIMEOUT.as_secs()),
         };
-        Err(failed(Reason::Unavailable, because)
-            .hint("check that `quorate nodes` shows it as Ready, and not at version 0.1"))
+        Err(failed(Reason::Unavailable, because).hint("check that `quorate nodes` shows it as Ready"))
     }
 
     async fn fetch(&self, node: NodeId, report: &NodeReport) -> Result<Result<Bytes, ApiError>, LinkError> {

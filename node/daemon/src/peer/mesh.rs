@@ -337,7 +337,7 @@ mod tests {
         assert!(!confirmed(&[], 42));
         assert!(!confirmed(&[(1, 40), (3, 41)], 42), "the node joined at revision 42");
         assert!(confirmed(&[(1, 40), (3, 42)], 42));
-        assert!(!confirmed(&[(1, 0)], 42), "an older version does not report its revision");
+        assert!(!confirmed(&[(1, 0)], 42), "the peer has not reported its revision");
         assert!(!confirmed(&[(1, 40)], 0), "the node has just joined and has no state yet");
     }
 }

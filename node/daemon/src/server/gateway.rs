@@ -15,7 +15,7 @@ use std::{
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
 use quorate_mesh::{Handler, Stream, WeakMesh};
-use quorate_objects::{capability::Capability, live_nodes::live_members, snapshot::Snapshot};
+use quorate_objects::{live_nodes::live_members, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, Reader, StreamHeader, Upstream, Writer};
 use quorate_proto::{error::chain, ids::NodeId, limits::connection_pool::ConnectionPool};
 use quorate_routing::network_settings::NetworkSettings;
@@ -117,12 +117,6 @@ impl Gateway {
 
     async fn pass_through(&self, header: StreamHeader, mut client: impl AsyncRead + AsyncWrite + Unpin) {
         let (preferred, mut members) = (*self.upstream.borrow(), live_members(&self.snapshots.borrow(), self.own));
-        if header == StreamHeader::KubeletClient {
-            let snapshot = self.snapshots.borrow();
-            members.retain(|member| {
-                snapshot.node_by_id(*member).is_some_and(|node| node.object.supports(Capability::KubeletApi))
-            });
-        }
         members.sort_by_key(|member| Some(*member) != preferred);
         for member in members {
             match peer::open(&*self.links, member, ConnectionClass::Data, header).await {

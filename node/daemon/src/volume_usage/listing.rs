@@ -9,7 +9,6 @@ use std::{
 use futures_util::future::join_all;
 use quorate_apiserver::NodeReport;
 use quorate_objects::{
-    capability::Capability,
     kinds::{NAMESPACES, NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
     snapshot::Snapshot,
@@ -59,8 +58,7 @@ pub(crate) async fn list(reports: &NodeReports, snapshot: &Snapshot, namespace: 
 
 fn can_measure(snapshot: &Snapshot, node: &str) -> bool {
     let Some(node) = snapshot.find(&NODES, None, node) else { return false };
-    let is_unreachable = node.object.as_node().ready_status() == Some("Unknown");
-    !is_unreachable && node.object.supports(Capability::VolumeUsage)
+    node.object.as_node().ready_status() != Some("Unknown")
 }
 
 /// Returns a node's name with its usage, which is empty if it does not answer.

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use async_trait::async_trait;
 use parking_lot::Mutex;
 use quorate_agent::{IssuedToken, ReportError, Reporter, TokenSource};
-use quorate_objects::{capability::Capability, identity::token::Claims, kinds::PODS};
+use quorate_objects::{identity::token::Claims, kinds::PODS};
 use quorate_offload::offload;
 use quorate_peer::{self as peer, PeerTransport, StreamHeader, Upstream};
 use quorate_proto::{
@@ -82,14 +82,6 @@ impl MemberClient {
         }
     }
 
-    /// Returns whether the current member is known to decode the reports of plugins. An older one sends
-    /// no versions in its view, so the feature gate cannot detect it.
-    fn accepts_plugin_reports(&self) -> bool {
-        let Some(member) = *self.upstream.borrow() else { return false };
-        let snapshot = Arc::clone(&self.snapshots.borrow());
-        snapshot.node_by_id(member).is_some_and(|node| node.object.is_known_to_support(Capability::PluginReports))
-    }
-
     /// Stores a token, and drops those of pods that are gone.
     fn remember(&self, request: TokenRequest, token: String) {
         let Some(storage) = &self.storage else { return };
@@ -111,21 +103,6 @@ impl MemberClient {
 #[async_trait]
 impl Reporter for MemberClient {
     async fn report(&self, updates: Vec<StatusUpdate>) -> Result<(), ReportError> {
-        let is_plugin_report = |update: &StatusUpdate| {
-            matches!(
-                update,
-                StatusUpdate::CsiDrivers { .. }
-                    | StatusUpdate::ClaimExpansion { .. }
-                    | StatusUpdate::DraDriverRemoved { .. }
-                    | StatusUpdate::VolumeSpace(_)
-            )
-        };
-        if updates.iter().any(is_plugin_report) && !self.accepts_plugin_reports() {
-            let because = "this worker is not connected to a member of release 0.3 or later";
-            return Err(ReportError(
-                ApiError::new(Reason::Unavailable, "failed to report the state of plugins", because).into(),
-            ));
-        }
         // A report is idempotent by its contents, so members ignore its ID.
         match self.call(StreamHeader::ApiRequest, &Request::Report { request: RequestId::default(), updates }).await {
             Ok(Response::Error(error)) | Err(error) => Err(ReportError(error.into())),

@@ -87,11 +87,7 @@ pub(super) fn node(node: &Object) -> Object {
             &["status", "nodeInfo", "architecture"],
         ],
     );
-    // Workers of release 0.2 dial this port, so it is never that of the kubelet API.
-    if let Some(port) = daemon_ports::api_port(node) {
-        part.set(&["status", "daemonEndpoints"], json!({"kubeletEndpoint": {"Port": port}}));
-    }
-    // What a worker may report and send depends on the releases of the members and witnesses.
+    // A worker of the previous release reports its plugins and tests its peers only if it knows their versions.
     if let Some(version) = node_role::version(node).filter(|_| node_role::role(node) != NodeRole::Worker) {
         part.set(&["status", "nodeInfo", "kubeletVersion"], format!("v{version}"));
     }

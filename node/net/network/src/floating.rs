@@ -78,8 +78,6 @@ pub(crate) struct FloatingState {
 pub(crate) struct Assignment {
     /// How well this node can serve the address. `None` if it cannot.
     pub(crate) fitness: Option<Fitness>,
-    /// The nodes among which release 0.2 elects the holder.
-    pub(crate) legacy_candidates: BTreeSet<NodeId>,
     /// Whether the kernel forwards the connections, so that they can outlive the daemon and a move.
     pub(crate) is_forwarded: bool,
     /// Whether this node's Ingress proxy serves it, whose connections outlive the daemon but not a move.
@@ -192,9 +190,9 @@ impl Announcer {
             let offer = self.decide(address, state, &claims, now);
             offers.extend(state.addresses.contains_key(&address).then_some((address, offer)));
         }
-        self.advertise(state, offers, now);
+        self.advertise(state, offers);
         self.publish(state, now);
-        self.shutdown_plan.send_replace(self.plan_shutdown(state, now));
+        self.shutdown_plan.send_replace(self.plan_shutdown(state));
 
         for lease in self.lan.leases() {
             let interface = self.lan.placement(lease.address).map(|placement| placement.interface.index());
@@ -218,9 +216,6 @@ impl Announcer {
                 }
                 None => tracing::debug!(%node, "ignoring a malformed advertisement"),
             }
-        }
-        for node in &state.nodes {
-            self.peers.record_heartbeat(node.id, self.tunnel.last_heartbeat(node.id));
         }
     }
 
@@ -254,7 +249,7 @@ impl Announcer {
         let others = claimants.filter(|mac| !self.lan.macs().contains(*mac));
         let answer = others.map(|mac| self.peers.classify(address, *mac, now)).max();
         let observation = Observation {
-            is_elected: assignment.is_some_and(|assignment| self.peers.is_won(address, offer, assignment, now)),
+            is_elected: assignment.is_some() && self.peers.is_won(address, offer, now),
             is_leased,
             knows_all_peers: self.peers.are_all_known(),
             is_settled: self.peers.is_settled(now),
@@ -278,7 +273,7 @@ impl Announcer {
         offer
     }
 
-    fn advertise(&self, state: &FloatingState, offers: BTreeMap<IpAddr, Offer>, now: Instant) {
+    fn advertise(&self, state: &FloatingState, offers: BTreeMap<IpAddr, Offer>) {
         let announces = state.nodes.iter().any(|node| node.id == self.node && node.announces);
         if !announces && !self.has_held {
             return;
@@ -286,10 +281,6 @@ impl Announcer {
         let bytes = Advertisement { macs: self.lan.macs().to_vec(), offers }.encode();
         for node in state.nodes.iter().filter(|node| node.id != self.node && node.announces) {
             self.tunnel.send_advertisement(node.id, &bytes);
-            // Release 0.2 understands only heartbeats.
-            if !self.peers.is_advertising(node.id, now) {
-                self.tunnel.send_heartbeat(node.id);
-            }
         }
     }
 
@@ -359,16 +350,14 @@ impl Announcer {
         result
     }
 
-    fn plan_shutdown(&self, state: &FloatingState, now: Instant) -> ShutdownPlan {
-        // Release 0.2 does not probe, so it would become a second holder.
-        let may_keep = !self.peers.has_legacy_peer(now);
+    fn plan_shutdown(&self, state: &FloatingState) -> ShutdownPlan {
         let mut plan = ShutdownPlan::default();
         for (address, _) in self.phases.iter().filter(|(_, phase)| **phase == Phase::Held) {
             let Some(placement) = self.lan.placement(*address) else { continue };
             let lease = Lease { interface: placement.interface.index(), address: *address };
             // The connections that end in the daemon are lost anyway, so their address is better off elsewhere.
             let outlives_daemon = |assignment: &Assignment| assignment.is_forwarded || assignment.is_served_by_ingress;
-            if may_keep && state.addresses.get(address).is_some_and(outlives_daemon) {
+            if state.addresses.get(address).is_some_and(outlives_daemon) {
                 plan.keep.push(lease);
             } else {
                 plan.release.push(lease);

@@ -20,7 +20,7 @@ pub enum Mode {
     /// IP packets travel unencrypted to nodes on the same LAN that also use this mode, and through
     /// the tunnel to all others.
     Direct,
-    /// The userspace proxy relays connections, as in release 0.1.
+    /// The userspace proxy relays connections.
     Relay,
 }
 

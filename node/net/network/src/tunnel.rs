@@ -46,11 +46,11 @@ const IPV6_DESTINATION: usize = 24;
 /// Delay after a failed read, so that a lasting error does not cause a busy loop.
 const ERROR_DELAY: Duration = Duration::from_millis(1);
 
-/// The packet by which a node shows that it is alive. No IP packet is this short.
+/// A packet that release 0.5 sends beside its advertisements, and that is ignored. No IP packet is this short.
 const HEARTBEAT: &[u8] = &[0];
 
 /// The start of a packet that carries an advertisement of floating addresses. No virtio header has these
-/// flags. Release 0.2 finds no IP version behind them, and drops the packet.
+/// flags.
 const ADVERTISEMENT: &[u8] = &[0xff, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 /// Sends packets to other nodes, encrypted and without retransmission.
@@ -82,8 +82,6 @@ pub struct Tunnel {
     dual_stack: DualStack,
     transport: Box<dyn PacketTransport>,
     routes: watch::Sender<Routes>,
-    /// The time of each node's last heartbeat.
-    heartbeats: Mutex<BTreeMap<NodeId, Instant>>,
     /// Each node's last advertisement that has not been taken, with its time.
     advertisements: Mutex<BTreeMap<NodeId, (Instant, Vec<u8>)>>,
 }
@@ -103,7 +101,6 @@ impl Tunnel {
             dual_stack,
             transport,
             routes: watch::Sender::default(),
-            heartbeats: Mutex::default(),
             advertisements: Mutex::default(),
         })
     }
@@ -121,7 +118,6 @@ impl Tunnel {
     /// Passes a packet from an authenticated node to the kernel.
     pub fn deliver(&self, from: NodeId, packet: &[u8]) {
         if packet == HEARTBEAT {
-            self.heartbeats.lock().insert(from, Instant::now());
             return;
         }
         if let Some(bytes) = packet.strip_prefix(ADVERTISEMENT) {
@@ -228,14 +224,6 @@ impl Tunnel {
     pub(crate) fn take_advertisements(&self) -> Vec<(NodeId, Instant, Vec<u8>)> {
         let pending = std::mem::take(&mut *self.advertisements.lock());
         pending.into_iter().map(|(node, (time, bytes))| (node, time, bytes)).collect()
-    }
-
-    pub(crate) fn send_heartbeat(&self, to: NodeId) {
-        self.transport.send(to, HEARTBEAT);
-    }
-
-    pub(crate) fn last_heartbeat(&self, from: NodeId) -> Option<Instant> {
-        self.heartbeats.lock().get(&from).copied()
     }
 }
 

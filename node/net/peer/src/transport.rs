@@ -60,10 +60,9 @@ pub enum StreamHeader {
     Image,
     /// Queries the accepting node for the addresses of other nodes.
     AddressLookup,
-    /// Requests the accepting node's metrics or usage history. Release 0.1 cannot decode it.
+    /// Requests the accepting node's metrics or usage history.
     Report,
-    /// A worker's subscription to its view of the cluster. This and all later variants are used only
-    /// in clusters without release 0.1.
+    /// A worker's subscription to its view of the cluster.
     WorkerSync,
     /// The workers from which a member has had heartbeats, for the leader.
     WorkerHeartbeats,
@@ -73,17 +72,17 @@ pub enum StreamHeader {
     QuicClient,
     /// A client's TLS connection over TCP, which a worker or witness passes through.
     HttpsClient,
-    /// Asks a member or witness for the time. Releases 0.1 and 0.2 cannot decode it.
+    /// Asks a member or witness for the time.
     Clock,
-    /// A request for the state or a package of an upgrade. Release 0.2 cannot decode it.
+    /// A request for the state or a package of an upgrade.
     Upgrade,
-    /// A client's TLS connection to the kubelet API of a worker or witness. Release 0.2 cannot decode it.
+    /// A client's TLS connection to the kubelet API of a worker or witness.
     KubeletClient,
-    /// A worker's call about its step of a volume operation. Release 0.2 cannot decode it.
+    /// A worker's call about its step of a volume operation.
     VolumeCall,
-    /// The copy of a moving volume, which its new node requests. Release 0.2 cannot decode it.
+    /// The copy of a moving volume, which its new node requests.
     VolumeTransfer,
-    /// Asks a member for its part in the opening node's self-test. Releases before 0.4 cannot decode it.
+    /// Asks a member for its part in the opening node's self-test.
     SelfTest,
 }
 

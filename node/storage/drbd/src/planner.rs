@@ -32,8 +32,7 @@ const UNPROMPTED_FENCE: Range<Duration> = Duration::from_secs(1)..Duration::from
 pub const TAKEOVER_DELAY: Duration = Duration::from_secs(10);
 /// The least time between two attempts to attach or to connect.
 pub const JOIN_INTERVAL: Duration = Duration::from_secs(2);
-/// A secondary whose disk has failed waits this long for the primary to drop the link. A primary of
-/// release 0.4 never does.
+/// A secondary whose disk has failed waits this long for the primary to drop the link.
 pub const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// A primary whose link has been changing for this long is reported as hung.
 pub const HANG_THRESHOLD: Duration = Duration::from_mins(1);

@@ -51,7 +51,7 @@ pub(crate) struct RepositoryAccess {
     pub location: Location,
     /// They have the password that is derived for the namespace.
     pub credentials: TargetCredentials,
-    /// The recorded identity of the repository. A leader of release 0.3 records none.
+    /// The recorded identity of the repository, if it has one yet.
     #[serde(default)]
     pub fingerprint: Option<String>,
 }

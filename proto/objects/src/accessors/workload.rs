@@ -30,7 +30,6 @@ object_views! {
         strategy_rolling_update: Option<&'a Value> = ["spec", "strategy", "rollingUpdate"];
         update_strategy_type: Option<&'a str> = ["spec", "updateStrategy", "type"];
         update_strategy_rolling_update: Option<&'a Value> = ["spec", "updateStrategy", "rollingUpdate"];
-        max_surge: Option<&'a Value> = ["spec", "updateStrategy", "rollingUpdate", "maxSurge"];
         partition: Option<i64> = ["spec", "updateStrategy", "rollingUpdate", "partition"];
         observed_generation: Option<i64> = ["status", "observedGeneration"];
         status_replicas: Option<i64> = ["status", "replicas"];
@@ -83,7 +82,6 @@ object_views! {
         job_labels_json: Option<&'a Value> = ["spec", "jobTemplate", "metadata", "labels"];
         job_annotations_json: Option<&'a Value> = ["spec", "jobTemplate", "metadata", "annotations"];
         job_spec: Option<&'a Value> = ["spec", "jobTemplate", "spec"];
-        job_managed_by: Option<&'a str> = ["spec", "jobTemplate", "spec", "managedBy"];
         pod_template: Option<&'a Value> = ["spec", "jobTemplate", "spec", "template"];
         pod_labels_json: Option<&'a Value> = ["spec", "jobTemplate", "spec", "template", "metadata", "labels"];
         active, set_active_jobs: &'a [Value] = ["status", "active"];

@@ -1,8 +1,8 @@
 //! Pins per architecture.
 //!
 //! One name has another image ID on each architecture, so each has its own pin. They are listed in one
-//! annotation next to the template's *first pin*, which earlier releases follow on every machine. An
-//! architecture without a pin starts from the first pin's digest, so that all run the same release.
+//! annotation next to the template's *first pin*. An architecture without a pin starts from the first
+//! pin's digest, so that all run the same release.
 //!
 //! Invariant: a pin changes only if a member reports that exactly this pin's image is gone.
 

@@ -1,7 +1,7 @@
 //! Records of loaded images, which map a name to one image ID per architecture.
 //!
-//! `spec.variants` holds that map. `spec.id` repeats one of its IDs for earlier releases, which read
-//! and write nothing else. If such a release has written another ID, the map is void.
+//! `spec.variants` holds that map. `spec.id` repeats one of its IDs. Releases before 0.3 wrote only
+//! that field, so the map is void if it lacks that ID.
 
 use std::collections::BTreeMap;
 

@@ -65,7 +65,7 @@ pub fn is_pin_record(object: &Object) -> bool {
 /// Looks up the first pin for a container with image `name` in a template.
 #[must_use]
 pub fn pinned(template: &Object, container: &str, name: &str, snapshot: &Snapshot) -> Option<TemplateImage> {
-    // The template comes first, because nodes of earlier releases read nothing else.
+    // The template comes first, because an earlier release may have pinned it, and its pods run that image.
     annotated_pin(template, container, name).or_else(|| annotated_pin(pin_record(template, snapshot)?, container, name))
 }
 

@@ -493,8 +493,8 @@ builtin_kinds! {
 /// The kinds that have a settable replica count.
 pub const SCALABLE: &[&Kind] = &[&DEPLOYMENTS, &REPLICASETS, &REPLICATIONCONTROLLERS, &STATEFULSETS];
 
-/// The kinds that release 0.1 serves. A client that must work with every release can list these.
-pub const RELEASE_0_1_KINDS: &[&Kind] = &[
+/// The basic kinds: workloads, their configuration and storage, Services, and the objects that limit them.
+pub const BASIC_KINDS: &[&Kind] = &[
     &NAMESPACES,
     &NODES,
     &LIMITRANGES,

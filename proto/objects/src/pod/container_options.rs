@@ -65,7 +65,6 @@ pub struct PodOptions {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<IpAddr>,
     /// The owner of the file that a `subPath` mounts from a ConfigMap or a Secret, by the volume's name.
-    /// Release 0.3 rejects it.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub file_owners: BTreeMap<String, FileOwner>,
     /// The options of each container, by its name.
@@ -101,7 +100,7 @@ pub struct ContainerOptions {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stays_completed: bool,
     /// The state that each of these containers must reach before this one starts. They precede it in
-    /// `spec.containers`. It stops before them, within half of the pod's grace period. Needs release 0.4.
+    /// `spec.containers`. It stops before them, within half of the pod's grace period.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub starts_after: BTreeMap<String, StartCondition>,
 }
@@ -165,17 +164,6 @@ impl PodOptions {
         let mut options = self.clone();
         options.containers.retain(|_, container| *container != ContainerOptions::default());
         (options != Self::default()).then(|| serde_json::json!(options).to_string())
-    }
-
-    /// Returns whether the pod would lose a setting on a node before release 0.3, which ignores the
-    /// annotation. `staysCompleted` does not count, because such a node then follows `restartPolicy`.
-    #[must_use]
-    pub fn needs_extended_spec(&self) -> bool {
-        let mut others = self.clone();
-        for container in others.containers.values_mut() {
-            container.stays_completed = false;
-        }
-        others.to_annotation().is_some()
     }
 
     /// Returns whether a container has the option `staysCompleted`.
@@ -258,16 +246,6 @@ impl<'a> PodDefinition<'a> {
         let options = PodOptions::parse(self.annotation)?;
         validate::check_against_spec(&options, self.spec)?;
         Ok(options)
-    }
-}
-
-/// Returns whether the pod with this [`ANNOTATION`] must not run on a node before release 0.3. Such
-/// a node would also run a pod whose options are invalid.
-#[must_use]
-pub fn needs_extended_spec(annotation: Option<&str>) -> bool {
-    match PodOptions::parse(annotation) {
-        Ok(options) => options.needs_extended_spec(),
-        Err(_) => true,
     }
 }
 

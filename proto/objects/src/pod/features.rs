@@ -8,14 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{container_options::PodDefinition, resources::is_pod_level_set};
-use crate::{
-    accessors::PodSpec,
-    capability::Capability,
-    kinds::{CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, PODS, REPLICASETS, REPLICATIONCONTROLLERS, STATEFULSETS},
-    object::Object,
-    snapshot::Snapshot,
-};
+use super::resources::is_pod_level_set;
+use crate::{accessors::PodSpec, object::Object};
 
 /// The Node condition whose message lists the supported features. A node without any has no such condition.
 pub const CONDITION: &str = "PodFeatures";
@@ -71,8 +65,7 @@ impl PodFeature {
     }
 
     /// Returns whether a pod or a template uses the feature.
-    #[must_use]
-    pub fn is_used_by(self, spec: PodSpec<'_>) -> bool {
+    fn is_used_by(self, spec: PodSpec<'_>) -> bool {
         match self {
             Self::UserNamespaces => spec.as_json()["hostUsers"] == false,
             Self::ImageVolumes => spec.volumes().any(|volume| volume.as_json()["image"].is_object()),
@@ -95,10 +88,6 @@ impl PodFeatures {
     /// Returns the features that a node declares. Names from later releases are ignored.
     #[must_use]
     pub fn supported_by(node: &Object) -> Self {
-        // An earlier release keeps the conditions that it does not know, so this one may be left over.
-        if !node.supports(Capability::PodFeatures) {
-            return Self::default();
-        }
         let condition = node.as_node().status().condition(CONDITION).filter(|condition| condition.is_true());
         let message = condition.and_then(|condition| condition.message()).unwrap_or_default();
         PodFeature::ALL.into_iter().filter(|feature| message.split(',').any(|name| name == feature.name())).collect()
@@ -129,37 +118,6 @@ impl FromIterator<PodFeature> for PodFeatures {
     }
 }
 
-/// An object that uses a feature.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FeatureUse {
-    /// The object's kind, namespace and name, as `deployment shop/web`.
-    pub object: String,
-    /// The first feature that it uses.
-    pub feature: PodFeature,
-}
-
-/// Finds a workload or a pod that uses a feature. It parses all of them, so it is for rare decisions.
-#[must_use]
-pub fn find_use(snapshot: &Snapshot) -> Option<FeatureUse> {
-    let kinds =
-        [&DEPLOYMENTS, &STATEFULSETS, &DAEMONSETS, &CRONJOBS, &JOBS, &REPLICASETS, &REPLICATIONCONTROLLERS, &PODS];
-    for kind in kinds {
-        for stored in snapshot.list(kind) {
-            // Read a copy, so that the snapshot does not keep the parsed form.
-            let object = stored.object.unparsed();
-            let Some(spec) = PodDefinition::find(&object).map(|pod| PodSpec::new(pod.spec)) else { continue };
-            if let Some(feature) = PodFeature::ALL.into_iter().find(|feature| feature.is_used_by(spec)) {
-                let namespace = object.namespace().unwrap_or_default();
-                return Some(FeatureUse {
-                    object: format!("{} {namespace}/{}", kind.singular, object.name()),
-                    feature,
-                });
-            }
-        }
-    }
-    None
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -181,18 +139,16 @@ mod tests {
 
     #[test]
     fn node_supports_only_what_it_declares() {
-        for (version, status, message, expected) in [
-            ("v0.3.0", "True", "Later,PodLevelResources,ImageVolume", "ImageVolume,PodLevelResources"),
-            ("v0.3.0", "True", "ImageVolumeWithDigest", ""),
-            ("v0.3.0", "False", "ImageVolume", ""),
-            ("v0.2.0", "True", "ImageVolume", ""),
+        for (status, message, expected) in [
+            ("True", "Later,PodLevelResources,ImageVolume", "ImageVolume,PodLevelResources"),
+            ("True", "ImageVolumeWithDigest", ""),
+            ("False", "ImageVolume", ""),
         ] {
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": {
-                "nodeInfo": {"kubeletVersion": version},
                 "conditions": [{"type": CONDITION, "status": status, "message": message}],
             }});
             let supported = PodFeatures::supported_by(&Object::from_value(node).unwrap());
-            assert_eq!(supported.encode(), expected, "{version} {status} {message}");
+            assert_eq!(supported.encode(), expected, "{status} {message}");
         }
     }
 }

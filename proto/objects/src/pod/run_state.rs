@@ -1,7 +1,5 @@
 //! The annotations that stop, pause and signal the containers of a pod that stays on its node, and the
-//! status with which the node confirms each. They need [`Capability::ComposeProjects`].
-//!
-//! [`Capability::ComposeProjects`]: crate::capability::Capability::ComposeProjects
+//! status with which the node confirms each.
 
 use crate::{accessors::ContainerStatus, object::Object};
 

@@ -4,8 +4,8 @@
 //! the right to create pods.
 
 use quorate_objects::{
-    capability::Capability, compose, feature_gate, json_list::items, kinds::PERSISTENTVOLUMECLAIMS, node_role,
-    object::Object, pod::container_options::PodDefinition, snapshot::Snapshot,
+    compose, json_list::items, kinds::PERSISTENTVOLUMECLAIMS, object::Object, pod::container_options::PodDefinition,
+    snapshot::Snapshot,
 };
 use quorate_storage::{
     in_place::{HOST_FILES, HOST_PATH, InPlace, InPlaceError},
@@ -33,9 +33,6 @@ pub enum PlaceError {
     /// An operation has locked the claim. Holds its ID.
     #[error("operation {0} is using the claim: change its path when that has ended")]
     Locked(String),
-    /// A node would use an empty directory in place of the path. Holds its name.
-    #[error("node {0} runs a release before 0.4, which would ignore `{HOST_PATH}`: upgrade all nodes first")]
-    OldNode(String),
 }
 
 /// Returns whether a write sets, changes or removes the place of a claim. `before` is `None` for a new claim.
@@ -68,13 +65,7 @@ pub(super) fn check_claim(snapshot: &Snapshot, before: Option<&Object>, after: &
     if after.as_claim().bound_volume().is_some() && !was_in_place && !compose::is_project_claim(after) {
         return Err(PlaceError::HidesData);
     }
-    // The scheduler does not keep the claim's pods away from an older worker.
-    let mut nodes = snapshot.nodes().map(|stored| &stored.object);
-    let old_node = nodes.find(|node| !node_role::is_witness(node) && !node.supports(Capability::ComposeProjects));
-    match old_node.map(Object::name).or_else(|| feature_gate::member_without(snapshot, Capability::ComposeProjects)) {
-        Some(node) => Err(PlaceError::OldNode(node.to_owned())),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 fn is_local(snapshot: &Snapshot, claim: &Object) -> bool {

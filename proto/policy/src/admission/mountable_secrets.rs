@@ -11,11 +11,10 @@ use serde_json::Value;
 use super::AdmissionError;
 
 /// The annotation of the ServiceAccount.
-pub const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
+const ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// Returns whether an object is a ServiceAccount that limits the Secrets of its pods.
-#[must_use]
-pub fn is_enforced(account: &Object) -> bool {
+fn is_enforced(account: &Object) -> bool {
     // These are the spellings of true that Go accepts.
     let is_true = matches!(account.annotation(ANNOTATION), Some("1" | "t" | "T" | "true" | "True" | "TRUE"));
     is_true && account.kind() == SERVICEACCOUNTS.kind

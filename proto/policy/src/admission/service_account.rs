@@ -104,7 +104,7 @@ fn token_volume() -> Value {
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::kinds::{CLUSTERS, Kind, NODES};
+    use quorate_objects::kinds::{CLUSTERS, Kind};
     use quorate_proto::kv::txn::Txn;
 
     use super::*;
@@ -115,11 +115,10 @@ mod tests {
         Object::from_value(fields).unwrap()
     }
 
-    fn cluster(version: &str, automount: Option<bool>) -> Snapshot {
+    fn cluster(automount: Option<bool>) -> Snapshot {
         let mut snapshot = Snapshot::default();
         for (kind, name, fields) in [
             (&CLUSTERS, "cluster", json!({"spec": {"authority": {"certificate": "AAAA"}}})),
-            (&NODES, "n1", json!({"status": {"nodeInfo": {"kubeletVersion": version}}})),
             (&SERVICEACCOUNTS, "default", json!({"automountServiceAccountToken": automount})),
         ] {
             snapshot
@@ -135,16 +134,15 @@ mod tests {
 
     #[test]
     fn pod_overrides_the_automount_of_its_account() {
-        for (version, account, own, expected) in [
-            ("v0.2.0", None, None, true),
-            ("v0.2.0", Some(false), None, false),
-            ("v0.2.0", Some(false), Some(true), true),
-            ("v0.2.0", Some(true), Some(false), false),
-            ("v0.1.0+8cc39183b0dd", None, Some(true), false),
+        for (account, own, expected) in [
+            (None, None, true),
+            (Some(false), None, false),
+            (Some(false), Some(true), true),
+            (Some(true), Some(false), false),
         ] {
             let mut pod = pod(&json!({"automountServiceAccountToken": own, "containers": [{"name": "web"}]}));
-            admit_service_account(&mut pod, &cluster(version, account)).unwrap();
-            assert_eq!(find_token_volume(&pod).is_some(), expected, "{version} {account:?} {own:?}");
+            admit_service_account(&mut pod, &cluster(account)).unwrap();
+            assert_eq!(find_token_volume(&pod).is_some(), expected, "{account:?} {own:?}");
         }
     }
 
@@ -152,7 +150,7 @@ mod tests {
     fn own_mount_at_the_token_path_is_kept() {
         let own = json!({"name": "own", "volumeMounts": [{"name": "vault", "mountPath": TOKEN_MOUNT_PATH}]});
         let mut pod = pod(&json!({"initContainers": [{"name": "setup"}], "containers": [own]}));
-        admit_service_account(&mut pod, &cluster("v0.2.0", None)).unwrap();
+        admit_service_account(&mut pod, &cluster(None)).unwrap();
         assert_eq!(pod.items(&["spec", "containers"]), [own]);
         assert_eq!(pod.items(&["spec", "initContainers"])[0]["volumeMounts"][0]["name"], TOKEN_VOLUME);
     }
@@ -161,7 +159,7 @@ mod tests {
     fn replacing_a_pod_with_its_manifest_keeps_the_token() {
         let mut manifest = pod(&json!({"containers": [{"name": "web"}], "volumes": [{"name": "data"}]}));
         let mut stored = manifest.clone();
-        admit_service_account(&mut stored, &cluster("v0.2.0", None)).unwrap();
+        admit_service_account(&mut stored, &cluster(None)).unwrap();
         preserve_service_account(&stored, &mut manifest);
         assert_eq!(manifest, stored);
     }

@@ -44,7 +44,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NODES],
         location: Location::Field,
         writer: Writer::Cluster,
-        effect: "The node's architecture and version. A member of release 0.1 suspends users, tokens and rotations.",
+        effect: "The node's architecture and version.",
     },
     Entry {
         key: "status.addresses",

@@ -71,13 +71,6 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The join request whose retry receives this node's identity.",
     },
     Entry {
-        key: "quorate.dev/joined-version",
-        kinds: &[&NODES],
-        location: Location::Annotation,
-        writer: Writer::Cluster,
-        effect: "The version of a node that joined with release 0.1, until the node reports one.",
-    },
-    Entry {
         key: "quorate.dev/replaced",
         kinds: &[&NODES],
         location: Location::Annotation,

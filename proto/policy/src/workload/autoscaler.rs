@@ -5,7 +5,6 @@
 use quorate_objects::{
     kinds::{Kind, SCALABLE},
     meta::selector::Selector,
-    object::Object,
 };
 use thiserror::Error;
 
@@ -169,16 +168,4 @@ impl RequestError {
 #[must_use]
 pub fn builtin_target(api_version: &str, kind: &str) -> Option<&'static Kind> {
     Kind::from_type_meta(api_version, kind).filter(|kind| SCALABLE.contains(kind))
-}
-
-/// Returns whether an autoscaler has a target or a metric for which a leader before release 0.3
-/// would stop scaling.
-#[must_use]
-pub fn needs_extended_spec(autoscaler: &Object) -> bool {
-    let target = |field: &str| autoscaler.text(&["spec", "scaleTargetRef", field]).unwrap_or_default();
-    if builtin_target(target("apiVersion"), target("kind")).is_none() {
-        return true;
-    }
-    let metrics = autoscaler.items(&["spec", "metrics"]);
-    metrics.iter().any(|metric| ["pods", "object", "external"].into_iter().any(|source| !metric[source].is_null()))
 }

@@ -138,7 +138,7 @@ pub(crate) fn check_external_port(
 /// Returns whether the built-in Ingress controller has an Ingress to serve.
 #[must_use]
 pub fn has_builtin_ingress(snapshot: &Snapshot) -> bool {
-    // A worker that serves no Ingress has only the record, which a leader of an older release does not write.
+    // A worker that serves no Ingress has only the record. The leader writes that after the first Ingress.
     ingress_controller_record(snapshot).is_some()
         || snapshot.list(&INGRESSES).any(|stored| ingress::is_builtin(&stored.object, snapshot))
 }

@@ -6,9 +6,7 @@ use std::{
 };
 
 use quorate_objects::{
-    capability::Capability,
     kinds::{INGRESSES, Kind, SERVICES},
-    node_role::serves_ingress,
     object::Object,
     snapshot::Snapshot,
 };
@@ -69,30 +67,6 @@ pub fn manifest_violations(ingress: &Object) -> Vec<Violation> {
     }
     found.extend(of_rules(ingress, &survey.options, MAX_INGRESS_SIZE));
     found
-}
-
-/// Returns the access control of an Ingress that a node of an earlier release does not enforce.
-pub(crate) fn outdated_node_violations(ingress: &Object, snapshot: &Snapshot) -> Vec<Violation> {
-    if !ingress::is_builtin(ingress, snapshot) {
-        return Vec::new();
-    }
-    let options = Options::outline(ingress).options;
-    let forward_auth = options.forward_auth.is_some().then_some("auth-url");
-    let client_certificates = options.client_certificates.is_some().then_some("auth-tls-secret");
-    let mut found = Vec::new();
-    for name in forward_auth.into_iter().chain(client_certificates) {
-        let Some(node) = outdated_ingress_node(snapshot) else { break };
-        let message = format!("is not enforced by the node {node}, which serves Ingresses with a release before 0.3");
-        found.push(Violation::new(annotation_field(&format!("{NGINX_PREFIX}{name}")), message, "upgrade all nodes"));
-    }
-    found
-}
-
-/// Returns a node that serves Ingresses with a release before 0.3.
-#[must_use]
-pub fn outdated_ingress_node(snapshot: &Snapshot) -> Option<&str> {
-    let mut nodes = snapshot.nodes().map(|stored| &stored.object);
-    nodes.find(|node| serves_ingress(node) && !node.supports(Capability::IngressAccessControl)).map(Object::name)
 }
 
 fn annotation_field(key: &str) -> String {

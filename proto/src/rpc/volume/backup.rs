@@ -188,7 +188,7 @@ impl Schedule {
     }
 }
 
-/// The part of a [`Schedule`] that release 0.3 has.
+/// The interval and the count of a [`Schedule`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasicSchedule {
     /// See [`Schedule::every_seconds`].

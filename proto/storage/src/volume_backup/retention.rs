@@ -99,12 +99,6 @@ pub fn beyond_keep<'a>(
 ) -> Vec<&'a str> {
     let is_written = |backup: &DatedBackup<'_>| Some(backup.id) == written;
     let mut counted = series.to_vec();
-    // A node of release 0.3 writes this series now, so the backups with a sequence are not the newest.
-    if series.iter().any(|backup| is_written(backup) && backup.sequence.is_none()) {
-        for backup in &mut counted {
-            backup.sequence = None;
-        }
-    }
     let horizon = now.saturating_add(MAX_CLOCK_SKEW);
     counted.retain(|backup| backup.sequence.is_some() || backup.time <= horizon || is_written(backup));
     counted.sort_by_key(|backup| Reverse((is_written(backup), backup.sequence, backup.time, backup.id)));

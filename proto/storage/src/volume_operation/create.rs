@@ -6,8 +6,6 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
     record::cluster_id,
@@ -21,8 +19,8 @@ use quorate_proto::{
 
 pub use self::{
     claims::{
-        ClaimData, MAX_MOVED_VOLUMES, backup_group, check_imports, check_in_place, check_node, check_not_terminating,
-        check_target, claim_data, common_node, live_node, remaining_data, serving_node, with_shared_claims,
+        ClaimData, MAX_MOVED_VOLUMES, backup_group, check_imports, check_node, check_not_terminating, check_target,
+        claim_data, common_node, live_node, remaining_data, serving_node, with_shared_claims,
     },
     error::CreateError,
     hold::{Hold, held_reason},
@@ -100,9 +98,6 @@ impl NewOperation {
             check_target(&source.object, &other.object)?;
             target = Some(&other.object);
         }
-        for node in target.into_iter().chain([&source.object]) {
-            check_in_place(snapshot, &claims, node)?;
-        }
         check_movable_pods(snapshot, &claims, target)?;
         check_replaceable_pods(snapshot, &claims, force)?;
         let action = Action::Move { target: target.map(NodeRef::new), force };
@@ -167,7 +162,7 @@ impl NewOperation {
         is_local: bool,
     ) -> Result<Operation, CreateError> {
         let claims = find_claims(snapshot, namespace, claims)?;
-        check_checkpoints(snapshot, &common_node(snapshot, &claims)?.object)?;
+        check_node(&common_node(snapshot, &claims)?.object)?;
         check_imports(&claims)?;
         let has_target = BackupTarget::read(snapshot)?.is_some();
         let action = if has_target && !is_local { Action::Backup { is_scheduled: false } } else { Action::Checkpoint };
@@ -190,7 +185,7 @@ impl NewOperation {
     ) -> Result<Operation, CreateError> {
         let claims = find_claims(snapshot, namespace, claims)?;
         check_not_terminating(&claims)?;
-        check_checkpoints(snapshot, &common_node(snapshot, &claims)?.object)?;
+        check_node(&common_node(snapshot, &claims)?.object)?;
         check_replaceable_pods(snapshot, &claims, force)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
@@ -270,7 +265,7 @@ impl NewOperation {
     ) -> Result<Operation, CreateError> {
         require_backup_target(snapshot)?;
         let claims = find_claims(snapshot, namespace, claims)?;
-        check_verified_backups(snapshot, Some(&common_node(snapshot, &claims)?.object))?;
+        common_node(snapshot, &claims)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         let operation = self.finish(snapshot, Some(namespace), Action::TestRestore, volumes)?;
         Ok(Operation { snapshot: Some(backup.to_owned()), ..operation })
@@ -282,7 +277,6 @@ impl NewOperation {
     /// Fails if there is no backup target, or if such a check is unfinished.
     pub fn verify(self, snapshot: &Snapshot, namespace: Option<&str>) -> Result<Operation, CreateError> {
         require_backup_target(snapshot)?;
-        check_verified_backups(snapshot, None)?;
         self.finish(snapshot, namespace, Action::Verify, Vec::new())
     }
 
@@ -299,7 +293,6 @@ impl NewOperation {
         force: bool,
     ) -> Result<Operation, CreateError> {
         require_backup_target(snapshot)?;
-        check_verified_backups(snapshot, None)?;
         let operation = self.finish(snapshot, namespace, Action::DeleteBackup { force }, Vec::new())?;
         Ok(Operation { snapshot: Some(backup.to_ascii_lowercase()), ..operation })
     }
@@ -333,9 +326,6 @@ impl NewOperation {
         action: Action,
         volumes: Vec<OperationVolume>,
     ) -> Result<Operation, CreateError> {
-        if let Some(member) = feature_gate::member_without(snapshot, Capability::VolumeOperations) {
-            return Err(CreateError::OldNode { node: member.to_owned() });
-        }
         let limit = if matches!(action, Action::Move { .. }) { MAX_MOVED_VOLUMES } else { MAX_VOLUMES };
         if volumes.len() > limit {
             return Err(CreateError::TooManyVolumes { limit });
@@ -390,25 +380,12 @@ pub fn move_away_from(snapshot: &Snapshot, node: &Object) -> Option<Operation> {
     })
 }
 
-/// Checks that all members, and the node that has a part in an operation, know [`Capability::VerifiedBackups`].
-///
-/// # Errors
-/// Fails with a node that runs an older release.
-pub fn check_verified_backups(snapshot: &Snapshot, node: Option<&Object>) -> Result<(), CreateError> {
-    let old_node = node.filter(|node| !node.supports(Capability::VerifiedBackups)).map(Object::name);
-    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::VerifiedBackups)) {
-        Some(node) => Err(CreateError::NoVerifiedBackups { node: node.to_owned() }),
-        None => Ok(()),
-    }
-}
-
 /// Checks that the node of the claims may have the data which the restore `undone` has replaced.
 ///
 /// # Errors
 /// Fails if that has replaced no data of a claim, or if the claim is lost or on another node now.
 pub fn check_undo(snapshot: &Snapshot, claims: &[&Object], undone: &str) -> Result<(), CreateError> {
     let node = &common_node(snapshot, claims)?.object;
-    check_verified_backups(snapshot, Some(node))?;
     for claim in claims {
         let restore = restores::read(claim)?.into_iter().find(|restore| restore.operation == undone);
         let Some(replaced_on) = restore.and_then(|restore| restore.replaced_on) else {
@@ -422,21 +399,10 @@ pub fn check_undo(snapshot: &Snapshot, claims: &[&Object], undone: &str) -> Resu
     Ok(())
 }
 
-/// Checks that all members, and the node of the volumes, know checkpoints.
-fn check_checkpoints(snapshot: &Snapshot, node: &Object) -> Result<(), CreateError> {
-    check_node(node)?;
-    let old_node = (!node.supports(Capability::ComposeReleases)).then(|| node.name());
-    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::ComposeReleases)) {
-        Some(node) => Err(CreateError::NoCheckpoints { node: node.to_owned() }),
-        None => Ok(()),
-    }
-}
-
 fn require_backup_target(snapshot: &Snapshot) -> Result<(), CreateError> {
     BackupTarget::read(snapshot)?.map(drop).ok_or(CreateError::NoBackupTarget)
 }
 
-/// Refuses an earlier release too, whose leader would ignore [`Operation::restore_node`].
 fn find_restore_node(snapshot: &Snapshot, name: &str) -> Result<NodeRef, CreateError> {
     let node = snapshot.find(&NODES, None, name).map(|stored| &stored.object);
     let node = node.ok_or_else(|| CreateError::NodeNotFound { node: name.to_owned() })?;
@@ -444,7 +410,6 @@ fn find_restore_node(snapshot: &Snapshot, name: &str) -> Result<NodeRef, CreateE
         return Err(CreateError::LeavingNode { node: name.to_owned() });
     }
     check_node(node)?;
-    claims::check_project_support(snapshot, node)?;
     Ok(NodeRef::new(node))
 }
 

@@ -11,7 +11,6 @@ use std::{
 };
 
 use async_trait::async_trait;
-use quorate_objects::{capability::Capability, feature_gate};
 use quorate_plugins::{
     dra::{CallError, Claim, Device, DraClient, Version},
     grpc::{Code, Status},
@@ -171,10 +170,6 @@ impl Task for DriverMonitor {
 
 impl DeviceManager {
     async fn remove_slices(&self, driver: &str, reporter: &dyn Reporter) -> Result<(), ReportError> {
-        // An older member cannot decode the report, and does not allocate devices either.
-        if feature_gate::member_without(&self.snapshot(), Capability::DynamicResourceAllocation).is_some() {
-            return Ok(());
-        }
         let update = StatusUpdate::DraDriverRemoved { driver: driver.to_owned() };
         let reported = timeout(REPORT_TIMEOUT, reporter.report(vec![update])).await;
         reported.map_err(|elapsed| ReportError(elapsed.into()))??;

@@ -4,7 +4,6 @@
 //! claim as waiting for a node. Only that mark starts the node's step.
 
 use quorate_objects::{
-    capability, feature_gate,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::quantity::Quantity,
     object::Object,
@@ -42,14 +41,14 @@ pub(super) fn due(
             return None;
         }
     }
-    let is_due = if claim_phase == ClaimPhase::Finished {
+    if claim_phase == ClaimPhase::Finished {
         let is_required = driver.has(Capability::ExpandVolume) && claim.annotation(NOT_REQUIRED).is_none();
-        is_required && record.allows_several_nodes && record.capacity < capacity
-    } else {
-        // An older member could not decode the reports.
-        feature_gate::member_without(snapshot, capability::Capability::CsiVolumes).is_none()
-    };
-    is_due.then_some(Expansion { capacity, claim_phase, claim_revision: *claim_revision })
+        let is_due = is_required && record.allows_several_nodes && record.capacity < capacity;
+        if !is_due {
+            return None;
+        }
+    }
+    Some(Expansion { capacity, claim_phase, claim_revision: *claim_revision })
 }
 
 /// Returns the size in the status of a consumer's claim, or 0.

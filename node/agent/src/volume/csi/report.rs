@@ -10,8 +10,6 @@ use std::{
 
 use bytes::Bytes;
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{CSIDRIVERS, CSINODES, NODES},
     object::Object,
     snapshot::Snapshot,
@@ -176,7 +174,7 @@ pub(super) async fn report_drivers(context: &Context) {
     }
 }
 
-/// Returns the drivers to report, or `None` if no report is needed or possible.
+/// Returns the drivers to report, or `None` if no report is needed.
 fn next_drivers_report(
     state: &State,
     snapshot: &Snapshot,
@@ -194,7 +192,7 @@ fn next_drivers_report(
     for (name, driver) in state.drivers.iter().filter(|(_, driver)| !driver.is_built_in()) {
         drivers.insert(name.clone(), driver.report.clone());
     }
-    if stored.as_ref() == Some(&drivers) || feature_gate::member_without(snapshot, Capability::CsiVolumes).is_some() {
+    if stored.as_ref() == Some(&drivers) {
         return None;
     }
     Some(drivers.into_values().collect())

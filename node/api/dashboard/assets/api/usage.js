@@ -10,7 +10,7 @@ import { KINDS, pathOf } from "./kinds.js";
 
 /**
  * @typedef {{path: string, capacityBytes: number, availableBytes: number}} Disk `path` is a directory on it.
- * @typedef {{points: Point[], disks: Disk[]}} Usage Only nodes have disks, and those before release 0.3 report none.
+ * @typedef {{points: Point[], disks: Disk[]}} Usage Only nodes have disks.
  */
 
 /** Lists show the usage of nodes while there are at most this many, because each one needs a request. */

@@ -16,7 +16,7 @@ import { command, json } from "./client.js";
  * @property {number} copies
  * @property {{node: string, state: string, isServing: boolean, waiting: string | null}[]} [replicas]
  * @property {number | null} lastBackup
- * @property {number | null} [lastVerified] A node of release 0.3 sends none of these three.
+ * @property {number | null} [lastVerified]
  * @property {boolean} [isPartlyVerified]
  * @property {string | null} [verificationError]
  * @property {{everySeconds: number, keep: number, keepDaily?: number, keepWeekly?: number, keepMonthly?: number} | null} schedule

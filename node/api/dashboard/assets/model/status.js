@@ -46,7 +46,7 @@ export function staysCompleted({ metadata }, container) {
     const options = JSON.parse(metadata?.annotations?.["quorate.dev/container-options"] ?? "{}");
     return options.containers?.[container]?.staysCompleted === true;
   } catch {
-    // Releases before 0.3 store the annotation without validating it, and ignore it.
+    // Releases before 0.3 stored the annotation without validating it.
     return false;
   }
 }

@@ -65,12 +65,6 @@ function problemCard(problems) {
     hidden > 0 && h("footer.pager", null, button(`Show more (${hidden})`, () => (state.limit += MORE), "small")));
 }
 
-/** @param {any} error @returns {string} */
-function describeFailure(error) {
-  if (error.code !== 404) return `Failed to list the problems: ${error.message}`;
-  return "This node runs a release before 0.3, which does not list problems. Upgrade it, or open another node.";
-}
-
 /**
  * Returns the problems of the cluster and of a namespace, and whether there are known to be none.
  * @param {string} namespace An empty string stands for all namespaces.
@@ -85,7 +79,7 @@ export function problemsIn(namespace) {
   const notes = (list?.unchecked ?? []).map((phrase) => `Not checked: ${phrase}`);
   if (list?.omitted) notes.push(`The list omits ${count(list.omitted, "further problem")}.`);
   // The banner already reports a lost connection.
-  if (error && health.state !== "offline") notes.push(describeFailure(error), ...(health.cluster?.alarms ?? []));
+  if (error && health.state !== "offline") notes.push(`Failed to list the problems: ${error.message}`, ...(health.cluster?.alarms ?? []));
 
   return {
     isHealthy: list !== undefined && !problems.length && !list.omitted && health.state === "live",

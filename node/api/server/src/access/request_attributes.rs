@@ -115,12 +115,11 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             ClusterRequest::CreateWorkerToken { .. } => own("create", "jointokens"),
             // Not a verb on Nodes, which many charts may update.
             ClusterRequest::Promote(node) | ClusterRequest::Demote(node) => own("update", "noderoles").on("", node),
-            ClusterRequest::RotateAuthority { .. } | ClusterRequest::RotateDataKey | ClusterRequest::Unlock(_) => {
-                own("update", "clusterkeys")
-            }
-            // Not `update`, so that a role for scheduled rotations cannot turn encryption off.
-            ClusterRequest::DecryptSecrets => own("delete", "clusterkeys"),
-            ClusterRequest::EncryptSecrets => own("update", "clusterkeys"),
+            ClusterRequest::RotateAuthority { .. }
+            | ClusterRequest::RotateDataKey
+            | ClusterRequest::Unlock(_)
+            | ClusterRequest::DecryptSecrets
+            | ClusterRequest::EncryptSecrets => own("update", "clusterkeys"),
             ClusterRequest::Upgrade(request) => upgrade(request),
         },
         Request::ListTokens => own("list", "jointokens"),

@@ -391,15 +391,6 @@ async fn request_id_does_not_select_a_credential() {
 }
 
 #[tokio::test]
-async fn revocation_is_refused_while_a_node_would_ignore_it() {
-    let fixture = Fixture::new();
-    let status = json!({"nodeInfo": {"kubeletVersion": "v0.1.0+8cc39183b0dd"}});
-    fixture.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "status": status}));
-    let error = fixture.revoke("admin").await.unwrap_err();
-    assert_eq!(error.because, "node `n2` runs release 0.1, which enforces neither roles nor revocations");
-}
-
-#[tokio::test]
 async fn tenant_that_has_filled_its_audit_queue_cannot_act_unrecorded() {
     let fixture = Fixture::new();
     let flooder = fixture.caller_with_role("eve", "edit", None).await;

@@ -18,9 +18,9 @@ pub enum NodeReport {
         /// The UID of a pod, or `None` for the machine.
         pod: Option<String>,
     },
-    /// `/metrics/probes`: the results of the containers' probes. Release 0.2 cannot decode it.
+    /// `/metrics/probes`: the results of the containers' probes.
     Probes,
-    /// The bytes that the node's local volumes use, by name. Release 0.2 cannot decode it.
+    /// The bytes that the node's local volumes use, by name.
     VolumeUsage {
         /// Selects the volumes whose claims are in this namespace.
         namespace: Option<String>,

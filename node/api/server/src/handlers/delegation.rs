@@ -4,8 +4,6 @@
 //! restores or rolls back another user's objects lends no rights to them.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     record::{Record, RecordType as _},
     snapshot::Snapshot,
     source::{Author, Grant, MAX_PER_NAMESPACE},
@@ -54,10 +52,6 @@ fn author(caller: &Caller) -> Result<Author, ApiError> {
 }
 
 fn plan(grant: &Grant, snapshot: &Snapshot) -> Result<Txn, ApiError> {
-    if let Some(member) = feature_gate::member_without(snapshot, Capability::Sources) {
-        let because = format!("member {member} runs a release before 0.5, or may return to one");
-        return Err(ApiError::new(Reason::Conflict, FAILED, because).hint("finish the upgrade first"));
-    }
     if grant.secret(snapshot).is_none() {
         let because = "another command has changed the source meanwhile";
         return Err(ApiError::new(Reason::Conflict, FAILED, because).hint("run the command again"));

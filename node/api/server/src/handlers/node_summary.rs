@@ -1,8 +1,6 @@
 //! The summary of the nodes, by which a client without access to them chooses what to deploy.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     node_role::{self, DOCKER_RUNTIME},
     snapshot::Snapshot,
 };
@@ -19,16 +17,12 @@ pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, Api
     Ok(Response::Overview(Document(encoded.into())))
 }
 
-pub(super) fn summarize(snapshot: &Snapshot) -> NodeSummary {
-    let supports_projects = feature_gate::member_without(snapshot, Capability::ComposeProjects).is_none();
-    let supports_releases = feature_gate::member_without(snapshot, Capability::ComposeReleases).is_none();
-    let mut summary = NodeSummary { supports_projects, supports_releases, ..NodeSummary::default() };
+fn summarize(snapshot: &Snapshot) -> NodeSummary {
+    // The CLI of the previous release falls back to older forms of a project unless these are set.
+    let mut summary = NodeSummary { supports_projects: true, supports_releases: true, ..NodeSummary::default() };
     let (mut has_docker_node, mut has_unknown_runtime) = (false, false);
     for node in snapshot.nodes().filter(|node| !node_role::is_witness(&node.object)) {
         summary.node_count += 1;
-        summary.has_legacy_nodes |= !node.object.supports(Capability::ComposeExtensions);
-        summary.supports_projects &= node.object.supports(Capability::ComposeProjects);
-        summary.supports_releases &= node.object.supports(Capability::ComposeReleases);
         let runtime = node.object.as_node().runtime();
         has_docker_node |= runtime == Some(DOCKER_RUNTIME);
         has_unknown_runtime |= runtime.is_none();
@@ -46,23 +40,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_worker_counts_and_old_witness_does_not() {
+    fn workers_count_and_witnesses_do_not() {
         let mut snapshot = Snapshot::default();
-        for (name, role, version, runtime, (node_count, has_legacy_nodes, supports_projects, has_docker_node)) in [
-            ("n1", NodeRole::Member, "v0.4.0", "native://1", (1, false, true, Some(false))),
-            ("n2", NodeRole::Witness, "v0.2.0", "", (1, false, true, Some(false))),
-            ("n3", NodeRole::Worker, "v0.3.0", "", (2, false, false, None)),
-            ("n4", NodeRole::Worker, "v0.2.0", "docker://20.10.24", (3, true, false, Some(true))),
+        for (name, role, runtime, node_count, has_docker_node) in [
+            ("n1", NodeRole::Member, "native://1", 1, Some(false)),
+            ("n2", NodeRole::Witness, "", 1, Some(false)),
+            ("n3", NodeRole::Worker, "", 2, None),
+            ("n4", NodeRole::Worker, "docker://20.10.24", 3, Some(true)),
         ] {
-            let status = json!({"nodeInfo": {"kubeletVersion": version, "containerRuntimeVersion": runtime}});
+            let status = json!({"nodeInfo": {"containerRuntimeVersion": runtime}});
             let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}, "status": status});
             let mut node = Object::from_value(node).unwrap();
             node_role::set_role(&mut node, role);
             snapshot.commit(&Txn::new().put(NODES.key(None, name).unwrap(), node.to_document())).unwrap();
             let expected = NodeSummary {
                 node_count,
-                has_legacy_nodes,
-                supports_projects,
+                has_legacy_nodes: false,
+                supports_projects: true,
+                supports_releases: true,
                 has_docker_node,
                 ..NodeSummary::default()
             };

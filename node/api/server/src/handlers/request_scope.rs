@@ -4,10 +4,8 @@
 //! therefore replaced by a digest of the user and the whole request. Every member computes the same
 //! digest, so a retry is recognized anywhere.
 //!
-//! Invariant: two requests share an ID only if the same user sent the same request twice. The
-//! exception is a cluster that still has a member of an earlier release.
+//! Invariant: two requests share an ID only if the same user sent the same request twice.
 
-use quorate_objects::{capability::Capability, feature_gate};
 use quorate_proto::{
     codec,
     error::{ApiError, Reason},
@@ -24,10 +22,10 @@ use quorate_proto::{
 };
 use ring::digest::{Context, SHA256};
 
-use crate::backend::{Caller, ObjectStore, UserInfo};
+use crate::backend::{Caller, UserInfo};
 
 /// Replaces the IDs in a request with ones that no other user or request can have.
-pub(super) fn scope_ids(request: &mut Request, caller: &Caller, objects: &dyn ObjectStore) -> Result<(), ApiError> {
+pub(super) fn scope_ids(request: &mut Request, caller: &Caller) -> Result<(), ApiError> {
     // All chunks of an upload share its ID, so that ID cannot depend on their contents.
     if let Request::Image(
         ImageRequest::Upload { upload, .. }
@@ -40,11 +38,6 @@ pub(super) fn scope_ids(request: &mut Request, caller: &Caller, objects: &dyn Ob
         *upload = digest(&caller.user(), &upload.0.to_be_bytes());
     }
     if request_id(request).is_none() {
-        return Ok(());
-    }
-    // A retry that moves between an old and a new member must keep its ID, or it would be applied
-    // twice. Scoping would protect nothing yet, because any client can use the old member.
-    if feature_gate::member_without(&objects.latest(), Capability::ScopedRequestIds).is_some() {
         return Ok(());
     }
     // The request has passed the transport's size limit.
@@ -174,15 +167,12 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_objects::node_role::ROLE_LABEL;
-    use quorate_proto::{ids::NodeId, kv::txn::Txn};
-    use serde_json::json;
+    use quorate_proto::kv::txn::Txn;
 
     use super::*;
-    use crate::testing::{MemoryStore, TestCluster, node};
 
-    fn scoped(cluster: &TestCluster, user: &str, mut request: Request) -> Request {
-        scope_ids(&mut request, &Caller::local(user), &*MemoryStore::new(cluster.snapshot.clone())).unwrap();
+    fn scoped(user: &str, mut request: Request) -> Request {
+        scope_ids(&mut request, &Caller::local(user)).unwrap();
         request
     }
 
@@ -192,8 +182,7 @@ mod tests {
 
     #[test]
     fn id_is_shared_only_by_the_same_request_of_the_same_user() {
-        let cluster = TestCluster::new();
-        let id = |user: &str, request: Request| *request_id(&mut scoped(&cluster, user, request)).unwrap();
+        let id = |user: &str, request: Request| *request_id(&mut scoped(user, request)).unwrap();
         let put = Request::Store(KvRequest::Execute(Command::Apply { request: RequestId(1), txn: Txn::new() }));
         let first = id("ada", revoke("a"));
         assert_eq!(id("ada", revoke("a")), first);
@@ -204,8 +193,8 @@ mod tests {
 
     #[test]
     fn upload_id_depends_on_the_user_but_not_on_the_chunk() {
-        let (cluster, upload) = (TestCluster::new(), RequestId(1));
-        let id = |user: &str, request: ImageRequest| match scoped(&cluster, user, Request::Image(request)) {
+        let upload = RequestId(1);
+        let id = |user: &str, request: ImageRequest| match scoped(user, Request::Image(request)) {
             Request::Image(ImageRequest::Upload { upload, .. } | ImageRequest::Load { upload, .. }) => upload,
             other => panic!("{other:?}"),
         };
@@ -214,23 +203,5 @@ mod tests {
         assert_eq!(id("ada", chunk(7)), first);
         assert_eq!(id("ada", ImageRequest::Load { request: RequestId(2), upload, size: 7 }), first);
         assert_ne!(id("bob", chunk(0)), first);
-    }
-
-    #[test]
-    fn id_is_kept_only_while_a_member_runs_an_earlier_release() {
-        for (version, labels, is_kept) in [
-            ("v0.1.0", json!({}), true),
-            ("v0.2.0+8cc39183b0dd", json!({}), true),
-            ("v0.2.0", json!({ROLE_LABEL: "worker"}), false),
-            ("v0.2.0", json!({ROLE_LABEL: "witness"}), false),
-            ("v0.3.0", json!({}), false),
-            ("v0.20.0", json!({}), false),
-        ] {
-            let (mut cluster, mut other) = (TestCluster::new(), node("n2", NodeId(2), "True"));
-            other["metadata"]["labels"] = labels;
-            other["status"]["nodeInfo"] = json!({"kubeletVersion": version});
-            cluster.put(other);
-            assert_eq!(scoped(&cluster, "ada", revoke("a")) == revoke("a"), is_kept, "{version}");
-        }
     }
 }

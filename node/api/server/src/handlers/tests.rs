@@ -146,20 +146,6 @@ async fn concurrent_attempts_of_a_create_get_the_stored_uid() {
 }
 
 #[tokio::test]
-async fn retry_of_a_create_that_an_old_member_handled_gets_first_response() {
-    let mut cluster = TestCluster::new();
-    let mut old = crate::testing::node("n2", NodeId(2), "True");
-    old["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.2.0"});
-    cluster.put(old);
-    let api = api(&MemoryStore::new(cluster.snapshot));
-    let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "c-"}});
-    // An old member treats a client's ID as this one treats its own.
-    let write = WriteRequest::new(RequestId(7), WriteOperation::Create(document(&manifest)), false);
-    let first = api.write(&user(), &write).await.unwrap();
-    assert_eq!(call(&api, user(), create(7, &manifest)).await, [Response::from(first)]);
-}
-
-#[tokio::test]
 async fn retried_delete_gets_first_response() {
     let memory = memory();
     let api = api(&memory);

@@ -11,8 +11,6 @@ mod signer;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     identity::{self, BUILT_IN, MASTERS, ROOT},
     kinds::{CLUSTERROLEBINDINGS, CLUSTERROLES, Kind, NAMESPACES, ROLEBINDINGS, USERS},
     object::Object,
@@ -203,10 +201,6 @@ impl Shared {
 
     /// Plans the creation or replacement of a User object.
     fn put_user(&self, what: &str, name: &str, spec: &Value, snapshot: &Snapshot) -> Result<Txn, ApiError> {
-        if let Some(node) = feature_gate::member_without(snapshot, Capability::Rbac) {
-            let because = format!("node `{node}` runs release 0.1, which enforces neither roles nor revocations");
-            return Err(ApiError::new(Reason::Invalid, what, because).hint("upgrade all nodes first"));
-        }
         let mut user = self.new_object(what, &USERS, name)?;
         user.set(&["spec"], spec.clone());
         put(what, &USERS, &user, snapshot, Txn::new())

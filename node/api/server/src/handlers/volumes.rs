@@ -14,8 +14,6 @@ mod target;
 use std::sync::Arc;
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::NAMESPACES,
     object::Object,
     record::RecordError,
@@ -334,8 +332,6 @@ fn earlier_attempt(
     request: RequestId,
     namespace: Option<&str>,
 ) -> Result<Option<OperationStatus>, ApiError> {
-    // A request ID is scoped to its user only once all members are upgraded.
-    check_release(what, snapshot)?;
     match Operation::find(snapshot, &short_id(request))? {
         Some((_, operation)) if operation.namespace.as_deref() == namespace => Ok(Some(operation.status())),
         Some(_) => Err(ApiError::new(Reason::Conflict, what, "the operation's ID is taken").hint("try again")),
@@ -458,11 +454,6 @@ fn check_backup_id(what: &str, id: &str) -> Result<(), ApiError> {
         return Ok(());
     }
     Err(ApiError::new(Reason::Invalid, what, "the ID of a backup consists of up to 64 hexadecimal digits"))
-}
-
-fn check_release(what: &str, snapshot: &Snapshot) -> Result<(), ApiError> {
-    let Some(node) = feature_gate::member_without(snapshot, Capability::VolumeOperations) else { return Ok(()) };
-    Err(ApiError::new(Reason::Invalid, what, CreateError::OldNode { node: node.to_owned() }.to_string()))
 }
 
 fn respond(result: &impl Serialize) -> Result<Response, ApiError> {

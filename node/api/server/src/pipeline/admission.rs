@@ -11,20 +11,15 @@ mod backup;
 pub(crate) mod claims;
 pub(crate) mod isolation;
 pub(crate) mod networking;
-mod newer_settings;
 pub(crate) mod node_capacity;
-pub(crate) mod older_members;
 pub(crate) mod placeholder_node;
 mod pod_features;
 mod pod_security;
 pub(crate) mod storage;
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{
-        CONFIGMAPS, INGRESSES, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, PRIORITYCLASSES,
-        RELEASE_0_1_KINDS, SECRETS, SERVICES,
+        CONFIGMAPS, INGRESSES, Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS, PRIORITYCLASSES, SECRETS, SERVICES,
     },
     object::Object,
     pod::priority,
@@ -40,7 +35,7 @@ use quorate_proto::{
     kv::txn::Txn,
 };
 use quorate_routing::network_settings;
-use quorate_storage::{persistent_volume, writers};
+use quorate_storage::writers;
 use serde_json::Value;
 
 use crate::{
@@ -66,26 +61,6 @@ pub(crate) fn create(
     let mut admission = Admission::for_namespace(&name, snapshot);
     admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because, snapshot))?;
     Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
-}
-
-/// Rejects a built-in object that release 0.1 does not support while a node still runs it. As the
-/// leader, that node would mishandle the object, and as an agent it would ignore a RuntimeClass.
-pub(crate) fn check_node_versions(
-    kind: &Kind,
-    subject: &ErrorSubject,
-    object: &Object,
-    snapshot: &Snapshot,
-) -> Result<(), ApiError> {
-    let is_released = RELEASE_0_1_KINDS.contains(&kind)
-        && kind != &PERSISTENTVOLUMES
-        && object.text(&["provisioner"]).is_none_or(|name| name == persistent_volume::PROVISIONER);
-    if is_released || !kind.is_builtin() {
-        return Ok(());
-    }
-    feature_gate::member_without(snapshot, Capability::ExtendedKinds).map_or(Ok(()), |node| {
-        let because = format!("node {node} runs release 0.1, which does not support this {}", kind.singular);
-        Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"))
-    })
 }
 
 /// Admits an update.
@@ -157,14 +132,12 @@ fn kind_warnings(
         return before.map_or_else(Vec::new, |before| pod_security::relabel_warnings(before, after, snapshot));
     }
     if security_settings::is_config_map(after) {
-        let ignored = feature_gate::member_without(snapshot, Capability::SecuritySettings)
-            .map(|member| format!("member {member} ignores these settings until it is upgraded to release 0.3"));
         let has_secret =
             security_settings::SecuritySettings::parse(after).0.oidc.is_some_and(|oidc| oidc.client_secret.is_some());
         let public = has_secret.then(|| {
             "anyone who reaches a node can read `oidc-client-secret`; use it only for a native app's client".to_owned()
         });
-        return ignored.into_iter().chain(public).chain(pod_security::default_warnings(after, snapshot)).collect();
+        return public.into_iter().chain(pod_security::default_warnings(after, snapshot)).collect();
     }
     if kind == &CONFIGMAPS && after.name() == security_settings::NAME {
         // Without this, a forgotten `-n` leaves the cluster unprotected in silence.

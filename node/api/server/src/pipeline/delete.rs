@@ -6,8 +6,8 @@
 //!
 //! A bound pod is removed when its node reports that its containers have stopped. Removing it
 //! earlier would let a second copy start. A client that requests a grace period of zero frees the name
-//! at once, and the next pod waits for the volumes instead (see [`stopping_pod`]). While the cluster has
-//! older nodes, such a pod is removed only if its node is not ready or has missed the deadline. The same
+//! at once, and the next pod waits for the volumes instead (see [`stopping_pod`]). If that is not
+//! possible, the pod is removed once its node is not ready or has missed the deadline. The same
 //! applies to a finished pod with any grace period, because none of its containers are running.
 //!
 //! Finalizers retain the object of a deleted node, but not its machine's identity. A forced deletion
@@ -19,8 +19,6 @@
 use std::time::Duration;
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{CLEANUP_FINALIZER, Kind, NAMESPACES, NODES, PODS},
     meta::finalizers,
     node_role,
@@ -120,9 +118,7 @@ fn plan_object(
 
 /// Plans the immediate removal of a pod from a ready node, if the cluster can protect its volumes without it.
 fn remove_running_pod(pod: &Stored, node: &Object, snapshot: &Snapshot, wall: Timestamp) -> Option<WritePlan> {
-    let is_supported = node.supports(Capability::ImmediateDeletion)
-        && feature_gate::member_without(snapshot, Capability::ImmediateDeletion).is_none();
-    if !is_supported || !node.as_node().is_ready() || !pod.object.finalizers().is_empty() {
+    if !node.as_node().is_ready() || !pod.object.finalizers().is_empty() {
         return None;
     }
     let mut plan = remove_now(pod, snapshot);
@@ -134,8 +130,7 @@ fn remove_running_pod(pod: &Stored, node: &Object, snapshot: &Snapshot, wall: Ti
     (plan.txn.max_list_len() <= MAX_OPERATIONS && plan.txn.size() <= MAX_TXN).then_some(plan)
 }
 
-/// Plans the deletion of a node without waiting for its finalizers. Anyone who may edit Nodes can add
-/// one, and releases 0.1 and 0.2 admit a node for as long as its object exists.
+/// Plans the deletion of a node without waiting for its finalizers. Anyone who may edit Nodes can add one.
 fn force_node_deletion(stored: &Stored, propagation: Propagation, snapshot: &Snapshot, wall: Timestamp) -> WritePlan {
     let own = [node_leave::FINALIZER, HOLD_FINALIZER, finalizers::FOREGROUND, finalizers::ORPHAN];
     let mut skipped = stored.object.finalizers();

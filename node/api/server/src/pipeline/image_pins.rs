@@ -15,7 +15,7 @@ use crate::errors::truncate;
 
 const ANNOTATIONS: &[&str] = &["metadata", "annotations"];
 
-/// The CronJob controller of an earlier release copies these to its Jobs.
+/// The CronJob controller of an earlier release copied these to its Jobs.
 const JOB_TEMPLATE_ANNOTATIONS: &[&str] = &["spec", "jobTemplate", "metadata", "annotations"];
 
 /// Returns a warning if a client sent a pin that [`protect`] discards. `stored` is `None` for a new

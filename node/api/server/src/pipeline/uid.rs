@@ -31,7 +31,7 @@ pub(super) fn generate(context: &RequestContext<'_>) -> String {
 /// Returns whether an earlier attempt of the request can have generated `uid`. A client can forge the
 /// checksum, so only the store's deduplication table proves it.
 pub(super) fn may_be_from_request(uid: &str, context: &RequestContext<'_>) -> bool {
-    // Members before release 0.3 use this form for all requests.
+    // A request whose ID the server has chosen has no nonce, and gets this form.
     if uid == context.rng().uid() {
         return true;
     }

@@ -99,14 +99,12 @@ pub(crate) fn plan(
         return Err(subject.invalid(&problems));
     }
     admission::storage::check(subject, Some(&known), &next, snapshot)?;
-    admission::older_members::check(subject, Some(&known), &next, snapshot)?;
     admission::check_single_default_class(kind, subject, &next, snapshot)?;
     warnings.extend(admission::isolation::check(kind, subject, Some(&known), &next, snapshot, context)?);
     metadata::bump_generation(strategy, kind, &known, &mut next);
     let txn = if delete::completes_deletion(kind, &stored.object, &next) {
         service_allocator::release(&stored.object, snapshot, Txn::new()).remove(stored.key.clone(), stored.modified)
     } else {
-        admission::networking::check(kind, subject, &next, snapshot)?;
         let txn = admission::update(kind, subject, (&known, &next), snapshot)?;
         let txn = node_capacity::reserve(kind, subject, (Some(&known), &next), snapshot, txn)?;
         let txn = service_allocator::allocate(subject, kind, Some(&stored.object), &mut next, snapshot, context, txn)?;

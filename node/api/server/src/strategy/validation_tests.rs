@@ -162,13 +162,3 @@ fn second_load_balancer_on_a_port_gets_a_warning() {
     });
     assert_eq!(warnings, ["", "port 80 is used on all nodes by service default/a, so the external IP stays pending"]);
 }
-
-#[test]
-fn new_kind_is_refused_until_all_nodes_are_upgraded() {
-    let mut cluster = TestCluster::new();
-    let status = json!({"nodeInfo": {"kubeletVersion": "v0.1.0+8cc39183b0dd"}});
-    cluster.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "old"}, "status": status}));
-    let error = cluster.create(&manifest("lease", json!({}))).unwrap_err();
-    assert_eq!(error.because, "node old runs release 0.1, which does not support this lease");
-    cluster.create(&pod("p")).unwrap();
-}

@@ -1,11 +1,6 @@
 //! The next step for one volume on one node, and the reasons why there may be none.
 
-use quorate_objects::{
-    capability::Capability,
-    feature_gate,
-    object::Object,
-    snapshot::{Snapshot, Stored},
-};
+use quorate_objects::{object::Object, snapshot::Stored};
 use quorate_storage::{csi::OUT_OF_SERVICE, single_writer::ATTACH_HOLD};
 use thiserror::Error;
 
@@ -48,8 +43,6 @@ pub(super) enum Obstacle<'a> {
         ATTACH_HOLD
     )]
     OnHold { volume: &'a str, cause: &'a str },
-    #[error("node {node} runs a release before 0.3: upgrade it")]
-    OldRelease { node: &'a str },
     #[error("the node has the taint {}: remove it", OUT_OF_SERVICE)]
     OutOfService,
     #[error("{error}")]
@@ -63,7 +56,7 @@ pub(super) enum Obstacle<'a> {
 }
 
 /// Decides the next step for a volume on one of its nodes.
-pub(super) fn next<'a>(snapshot: &'a Snapshot, volume: &Volume<'a>, usage: &Usage<'a>) -> Step<'a> {
+pub(super) fn next<'a>(volume: &Volume<'a>, usage: &Usage<'a>) -> Step<'a> {
     let live_node = usage.node.filter(|node| !grants::is_forfeited(&node.object));
     let has_other_owner = volume.owner.is_some_and(|owner| owner != usage.node_name);
     let may_keep = usage.is_needed && live_node.is_some() && !has_other_owner;
@@ -92,7 +85,7 @@ pub(super) fn next<'a>(snapshot: &'a Snapshot, volume: &Volume<'a>, usage: &Usag
     if node.object.as_node().ready_status() == Some("Unknown") {
         return Step::Keep;
     }
-    if let Some(obstacle) = find_obstacle(snapshot, volume, &node.object) {
+    if let Some(obstacle) = find_obstacle(volume, &node.object) {
         return Step::Wait(obstacle);
     }
     if is_attached {
@@ -105,20 +98,13 @@ pub(super) fn next<'a>(snapshot: &'a Snapshot, volume: &Volume<'a>, usage: &Usag
 }
 
 /// Returns the reason why a volume may be neither attached nor granted to a node.
-fn find_obstacle<'a>(snapshot: &'a Snapshot, volume: &Volume<'a>, node: &'a Object) -> Option<Obstacle<'a>> {
+fn find_obstacle<'a>(volume: &Volume<'a>, node: &Object) -> Option<Obstacle<'a>> {
     if let Some(hold) = volume.hold {
         return Some(Obstacle::on_hold(hold));
     }
     // The forgotten taint of a node that has returned would revoke the volume in its next partition.
     if node.as_node().taints().any(|taint| taint.key() == Some(OUT_OF_SERVICE)) {
         return Some(Obstacle::OutOfService);
-    }
-    if !node.supports(Capability::CsiVolumes) {
-        return Some(Obstacle::OldRelease { node: node.name() });
-    }
-    // The API server of an earlier release lets nodes and clients write grants.
-    if let Some(member) = feature_gate::member_without(snapshot, Capability::CsiVolumes) {
-        return Some(Obstacle::OldRelease { node: member });
     }
     if !volume.is_single_node {
         return None;

@@ -230,13 +230,10 @@ fn node_that_reports_keeps_its_volumes_despite_the_taint() {
 
 #[test]
 fn volume_waits_for_an_obstacle_to_be_removed() {
-    let version = |version: &str| json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
     let taints = |taints: &Value| json!({"spec": {"taints": taints}});
     let hold = |cause: Option<&str>| json!({"metadata": {"annotations": {ATTACH_HOLD: cause}}});
     let forgotten = json!([{"key": csi::OUT_OF_SERVICE, "effect": "NoSchedule"}]);
     for (key, obstacle, remedy, message) in [
-        (node_key("n1"), version("v0.2.0"), version("v0.3.0"), "node n1 runs a release before 0.3"),
-        (node_key("n3"), version("v0.2.0"), version("v0.3.0"), "node n3 runs a release before 0.3"),
         (node_key("n1"), taints(&forgotten), taints(&Value::Null), "the node has the taint"),
         (volume_key("data"), hold(Some("restored")), hold(None), "it is on hold (restored)"),
     ] {

@@ -19,8 +19,6 @@ fn cluster() -> Cluster {
         "spec": {"clusterId": ClusterId(7)}}));
     cluster.apply(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default"}}));
     cluster.apply(quorate_storage::persistent_volume::class());
-    let node = quorate_objects::kinds::NODES.key(None, "n1").unwrap();
-    cluster.patch(&node, &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.3.0"}}}));
     let names = ["cache", "data", "log"];
     for name in names {
         cluster.apply(claim(name));

@@ -17,7 +17,7 @@ fn with_class() -> Cluster {
     cluster
 }
 
-/// Writes an object with its claims, as the API server does. [`Cluster::apply`] acts as an older node.
+/// Writes an object with its claims, as the API server does. [`Cluster::apply`] records none.
 fn write(cluster: &mut Cluster, manifest: Value) -> Key {
     let object = Object::from_value(manifest).unwrap();
     let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
@@ -69,7 +69,7 @@ fn ingress_reports_the_service_that_had_its_port_first() {
 }
 
 #[test]
-fn update_through_an_older_node_is_dated_when_the_leader_sees_it() {
+fn update_without_a_record_is_dated_when_the_leader_sees_it() {
     let mut cluster = with_class();
     let older = write(&mut cluster, ingress("lab", "blog.test", "quorate"));
     write(&mut cluster, ingress("shop", "shop.test", "quorate"));

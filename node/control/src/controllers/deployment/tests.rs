@@ -76,26 +76,6 @@ fn pod_that_stays_completed_completes_the_rollout() {
 }
 
 #[test]
-fn pod_with_container_options_waits_for_an_upgraded_node() {
-    let mut cluster = Cluster::with_nodes(1);
-    let node = quorate_objects::kinds::NODES.key(None, "n1").unwrap();
-    let version = |version: &str| json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
-    cluster.patch(&node, &version("v0.2.0"));
-    let mut web = deployment("web", 1, "web:1");
-    let options = r#"{"containers": {"web": {"user": "www"}}}"#;
-    web["spec"]["template"]["metadata"]["annotations"] = json!({"quorate.dev/container-options": options});
-    cluster.apply(web);
-    cluster.run();
-    let pod = &cluster.active("web")[0].object;
-    assert_eq!(pod.as_pod().node_name(), None);
-    assert!(pod.to_string().contains("1 node(s) run a release before 0.3, which ignores settings of the pod"), "{pod}");
-
-    cluster.patch(&node, &version("v0.3.0"));
-    cluster.run();
-    assert_eq!(cluster.show(), ["web n1 Ready"]);
-}
-
-#[test]
 fn rolling_update_respects_surge_and_availability() {
     let mut cluster = Cluster::with_nodes(3);
     let key = cluster.apply(deployment("web", 3, "web:1"));

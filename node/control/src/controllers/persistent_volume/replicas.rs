@@ -13,8 +13,6 @@ use std::{
 };
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{CLUSTERS, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::ZONE_LABEL,
     node_role,
@@ -49,8 +47,6 @@ const VOTER_LABEL: &str = "quorate.dev/voter";
 /// The reason why a replicated volume or a copy cannot be created.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum ReplicaError {
-    #[error("replicated volumes need release 0.3 on all members: upgrade node {node}")]
-    OldMember { node: String },
     #[error(
         "replicated volumes need {MIN_VOTERS} voters to survive the loss of a node, and the cluster can have \
          {voters}: join another member or a witness"
@@ -168,9 +164,6 @@ impl<'a> ReplicaPlacer<'a> {
         let requested = volume_space::requested_bytes(claim);
         if requested > MAX_SIZE_BYTES {
             return Err(RequestError::TooLarge(requested).into());
-        }
-        if let Some(node) = feature_gate::member_without(self.objects, Capability::ReplicatedVolumes) {
-            return Err(ReplicaError::OldMember { node: node.to_owned() });
         }
         if self.nodes().filter(|node| is_supported(&node.object)).nth(1).is_none() {
             let unsupported = self.nodes().filter_map(|node| Some((node, lack_of_support(&node.object)?)));

@@ -7,7 +7,7 @@ use quorate_policy::{admission::PlaceError, security_settings};
 use quorate_storage::{
     in_place::InPlace,
     persistent_volume,
-    volume_operation::{Action, Origin, create},
+    volume_operation::{Action, Origin},
     writers,
 };
 
@@ -27,10 +27,8 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
         }
         return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
     }
-    create::check_in_place(change.objects, &[claim], node)?;
     if let Some(target) = change.operation.target() {
         let target = &change.node(Some(target))?.object;
-        create::check_in_place(change.objects, &[claim], target)?;
         check_vacant(change, &place, target)?;
     }
     if is_requested_restore(change) && !is_on(change, claim, node) {

@@ -85,7 +85,6 @@ pub(super) fn choose<'a>(
         let checks = placement.check_ties(&node.object, source.is_none()).and(sizes.check(&node.object));
         let checks = checks.and_then(|()| replicas::check_new_copies(change.objects, &placement.claims, &node.object));
         let support = create::check_node(&node.object);
-        let support = support.and_then(|()| create::check_in_place(change.objects, &placement.claims, &node.object));
         match support.map_err(|error| error.to_string()).and(checks).and(fit) {
             Ok(preference) => candidates.push((node, preference)),
             Err(reason) => refusals.push(format!("{name}: {reason}")),

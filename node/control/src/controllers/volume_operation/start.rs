@@ -73,7 +73,6 @@ fn start_on_leader(change: &mut Change<'_>, phase: Phase, all: &[Operation]) -> 
 
 fn start_test_restore(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     let node = create::common_node(change.objects, &objects_of(&change.required_claims()?))?;
-    create::check_verified_backups(change.objects, Some(&node.object))?;
     take_turn(change, node, Some(NODE_TIMEOUT), all)?;
     change.enter(Phase::Opening);
     Ok(())

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
     object::Object,
-    pod::{container_options::PodDefinition, extended_spec, features::PodFeatures, resources::is_best_effort},
+    pod::{features::PodFeatures, resources::is_best_effort},
 };
 use serde_json::Value;
 
@@ -37,7 +37,6 @@ pub(crate) struct NodeConstraints {
     affinity: NodeAffinity,
     tolerations: Vec<Toleration>,
     images: Vec<ImageArchitectures>,
-    needs_extended_spec: bool,
     features: PodFeatures,
     /// The node that the pod is pinned to, if any.
     pub(crate) pinned: Option<String>,
@@ -83,16 +82,11 @@ pub(crate) struct Domains {
     pub(crate) counts: Vec<u32>,
 }
 
-/// Returns the fields that, with its QoS class, its loaded images, its features and [`needs_extended_spec`],
-/// define a pod's node constraints.
+/// Returns the fields that, with its QoS class, its loaded images and its features, define
+/// a pod's node constraints.
 pub(crate) fn key_fields(pod: &Object) -> impl Iterator<Item = Option<&Value>> {
     let spec = pod.as_pod().spec();
     [spec.node_selector_json(), spec.node_affinity()].into_iter().chain(spec.tolerations().as_json().iter().map(Some))
-}
-
-/// Returns whether a pod has container options or fields that an older node would ignore.
-pub(crate) fn needs_extended_spec(pod: &Object) -> bool {
-    PodDefinition::find(pod).is_some_and(extended_spec::is_needed)
 }
 
 /// The sentinel count of an excluded domain.
@@ -120,7 +114,6 @@ impl NodeConstraints {
             affinity,
             tolerations,
             images,
-            needs_extended_spec: needs_extended_spec(pod),
             features: PodFeatures::required_by(pod.as_pod().spec()),
             pinned,
             problem,
@@ -229,8 +222,6 @@ impl NodeConstraints {
                 image: unfit.image.clone(),
                 architectures: unfit.architectures.join(", "),
             })
-        } else if self.needs_extended_spec && registered.lacks_extended_specs {
-            Some(FitError::OldRelease)
         } else if let Some(feature) = self.features.first_missing(&registered.features) {
             Some(FitError::MissingFeature(feature))
         } else if !registered.ready {
@@ -257,7 +248,6 @@ impl NodeConstraints {
                     FitError::NodeAffinity
                         | FitError::NodeSelector
                         | FitError::ImageArchitecture { .. }
-                        | FitError::OldRelease
                         | FitError::MissingFeature(_)
                 )
             ),

@@ -12,7 +12,7 @@ use super::unschedulable_message;
 use crate::{
     controllers::persistent_volume::SELECTED_NODE,
     testing::{
-        Cluster, claim, pod, pod_with_claim,
+        Cluster, claim, pod_with_claim,
         storage::{DRIVER, csi_claim, csi_class},
     },
 };
@@ -150,31 +150,6 @@ fn single_node_volume_keeps_its_pods_together() {
     cluster.remove(&first);
     cluster.run();
     assert_eq!(cluster.show(), ["second n2 Ready"]);
-}
-
-#[test]
-fn new_volume_types_wait_for_an_upgraded_node() {
-    let version = |version: &str| json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
-    for (volume, cause) in [
-        (json!({"name": "v", "csi": {"driver": DRIVER}}), "ignores settings of the pod"),
-        (json!({"name": "v", "nfs": {"server": "nas", "path": "/"}}), "ignores settings of the pod"),
-        (json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}}), "cannot mount the pod's volumes"),
-    ] {
-        let mut cluster = cluster(1);
-        bound_claim(&mut cluster);
-        patch_node(&mut cluster, "n1", &version("v0.2.0"));
-        let mut user = pod("user");
-        user["spec"]["volumes"] = json!([volume]);
-        let user = cluster.apply(user);
-        cluster.run();
-        assert_eq!(
-            unschedulable_message(&cluster, &user),
-            format!("0/1 nodes are available: 1 node(s) run a release before 0.3, which {cause}")
-        );
-        patch_node(&mut cluster, "n1", &version("v0.3.0"));
-        cluster.run();
-        assert_eq!(cluster.show(), ["user n1 Ready"]);
-    }
 }
 
 #[test]

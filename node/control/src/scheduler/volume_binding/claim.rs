@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    capability::Capability,
     compose::is_export_pod,
     kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     object::Object,
@@ -17,10 +16,7 @@ use quorate_storage::{
 };
 use thiserror::Error;
 
-use super::{
-    release,
-    topology::{self, StorageCapacity},
-};
+use super::topology::{self, StorageCapacity};
 use crate::{
     controllers::persistent_volume::{
         ProvisionError, Provisioner, ReplicaError, SELECTED_NODE, claim_users, data_loss_reason, matching_volumes,
@@ -101,7 +97,7 @@ enum Source<'a> {
 enum Supply {
     Nothing,
     Builtin,
-    External { capacity: StorageCapacity, needs_csi: bool },
+    External(StorageCapacity),
 }
 
 /// The way in which a claim gets its volume on one node.
@@ -218,14 +214,12 @@ impl<'a> Claim<'a> {
     }
 
     fn choose_new_volume(&self, class: &'a Object, supply: &Supply, node: &Object) -> Result<Choice<'a>, FitError> {
-        let (capacity, needs_csi) = match supply {
+        let capacity = match supply {
             Supply::Nothing => return Err(FitError::VolumeNodeConflict(self.name())),
             Supply::Builtin => return Ok(Choice::Provision(class)),
-            Supply::External { capacity, needs_csi } => (capacity, *needs_csi),
+            Supply::External(capacity) => capacity,
         };
-        if needs_csi && !node.supports(Capability::CsiVolumes) {
-            Err(FitError::VolumeOldRelease)
-        } else if !topology::is_allowed(class, node) {
+        if !topology::is_allowed(class, node) {
             Err(FitError::VolumeNodeConflict(self.name()))
         } else if !capacity.suffices_on(node) {
             Err(FitError::VolumeCapacity(self.name()))
@@ -238,9 +232,7 @@ impl<'a> Claim<'a> {
 
     /// Checks that a node can mount an existing volume.
     fn check_access(&self, volume: &Object, node: &Object) -> Result<(), FitError> {
-        if release::volume_needs_csi(volume) && !node.supports(Capability::CsiVolumes) {
-            Err(FitError::VolumeOldRelease)
-        } else if !persistent_volume::is_accessible_from(volume, node) {
+        if !persistent_volume::is_accessible_from(volume, node) {
             Err(FitError::VolumeNodeConflict(self.name()))
         } else if !topology::is_in_zone(volume, node) {
             Err(FitError::VolumeZoneConflict(self.name()))
@@ -308,10 +300,9 @@ impl<'a> Source<'a> {
         let candidates = matching_volumes(objects, claim);
         let supply = match provisioner {
             Ok(Provisioner::Builtin) => Supply::Builtin,
-            Ok(Provisioner::External(name)) => Supply::External {
-                capacity: StorageCapacity::for_claim(objects, name, class, claim),
-                needs_csi: claim.as_storage().is_block() || release::is_csi_driver(objects, name),
-            },
+            Ok(Provisioner::External(name)) => {
+                Supply::External(StorageCapacity::for_claim(objects, name, class, claim))
+            }
             Err(error) if candidates.is_empty() => return Err(error.into()),
             Err(_) => Supply::Nothing,
         };

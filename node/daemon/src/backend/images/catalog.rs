@@ -9,8 +9,6 @@ use std::{
 };
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     image::{ANY_ARCHITECTURE, Variants, all_pinned, can_run, namespace_of, new_record},
     kinds::{CONTROLLERREVISIONS, IMAGES, JOBS, NAMESPACES, REPLICASETS},
     node_role,
@@ -36,17 +34,12 @@ fn invalid_archive(because: String) -> ApiError {
     ApiError::new(Reason::Invalid, LOAD_FAILED, because)
 }
 
-/// Returns the architectures of the nodes that run pods. Those with a node of an earlier release come
-/// first, because such a node can read only one image of a name.
+/// Returns the architectures of the nodes that run pods.
 pub(super) fn machines(snapshot: &Snapshot) -> Vec<&str> {
     let nodes = snapshot.nodes().map(|stored| &stored.object);
-    let mut nodes: Vec<&Object> = nodes.filter(|node| !node_role::is_witness(node)).collect();
-    nodes.sort_by_key(|node| {
-        let version = node.as_node().status().kubelet_version().unwrap_or_default();
-        !version.starts_with("v0.1.") && !version.starts_with("v0.2.")
-    });
+    let nodes = nodes.filter(|node| !node_role::is_witness(node));
     let mut machines: Vec<&str> = Vec::new();
-    for architecture in nodes.into_iter().filter_map(|node| node.as_node().architecture()) {
+    for architecture in nodes.filter_map(|node| node.as_node().architecture()) {
         if !machines.contains(&architecture) {
             machines.push(architecture);
         }
@@ -100,13 +93,13 @@ pub(super) fn load(
                     continue;
                 }
                 let mut record = stored.object.clone();
-                write_variants(&mut record, &after, &machines);
+                write_variants(&mut record, &after);
                 txn.update(key, stored.modified, record.to_document())
             }
             None => {
                 let record = new_record(&key, &name, owner, &random.uid(), wall);
                 let mut record = record.map_err(|error| invalid_archive(error.to_string()))?;
-                write_variants(&mut record, &added, &machines);
+                write_variants(&mut record, &added);
                 txn.create(key, record.to_document())
             }
         };
@@ -120,13 +113,6 @@ fn admit<'a, 'n>(
     names: impl Iterator<Item = &'n ImageName>,
     snapshot: &'a Snapshot,
 ) -> Result<&'a Object, ApiError> {
-    // An earlier worker would pull the name from a registry.
-    let mut workers = snapshot.nodes().map(|stored| &stored.object).filter(|node| !node_role::is_witness(node));
-    let earlier = workers.find(|node| !node.supports(Capability::ComposeReleases)).map(Object::name);
-    if let Some(node) = feature_gate::member_without(snapshot, Capability::ComposeReleases).or(earlier) {
-        let because = format!("node {node} runs a release before 0.5, where only an administrator can load images");
-        return Err(ApiError::new(Reason::Forbidden, LOAD_FAILED, because));
-    }
     let owner = snapshot.find(&NAMESPACES, None, namespace).filter(|stored| !stored.object.is_terminating());
     let owner = owner.ok_or_else(|| {
         ApiError::new(Reason::NotFound, LOAD_FAILED, format!("namespace {namespace:.64} does not exist"))
@@ -168,7 +154,7 @@ pub(super) fn retain(
     }
     let owner = admit(namespace, [&alias].into_iter(), snapshot)?;
     let mut record = new_record(&key, &alias, Some(owner), &random.uid(), wall).map_err(|error| invalid(&error))?;
-    write_variants(&mut record, &variants, &machines(snapshot));
+    write_variants(&mut record, &variants);
     Ok((Txn::new().create(key, record.to_document()), retained))
 }
 
@@ -219,9 +205,8 @@ fn merge(mut variants: Variants, added: Variants, machines: &[&str]) -> Variants
     variants
 }
 
-fn write_variants(record: &mut Object, variants: &Variants, machines: &[&str]) {
-    let preferred = machines.iter().find_map(|machine| variants.id_for(machine));
-    let id = preferred.or_else(|| variants.ids.values().next().map(String::as_str));
+fn write_variants(record: &mut Object, variants: &Variants) {
+    let id = variants.ids.values().next().map(String::as_str);
     record.set(&["spec", "id"], id.unwrap_or_default());
     record.set(&["spec", "variants"], json!(variants.ids));
 }

@@ -8,9 +8,6 @@
 //!                                    ←  archive
 //! ```
 //!
-//! Releases 0.1 and 0.2 end their request before the extension, and do not read it as senders. If
-//! either node has such a release, the offer is `Archive`, and the whole archive follows at once.
-//!
 //! Invariant: a receiver names an image, never a layer, and tells the sender only about that image.
 
 use std::time::Duration;
@@ -42,22 +39,20 @@ const MAX_LAYERS: usize = 128;
 /// Read buffer size in bytes.
 const READ_CHUNK_SIZE: usize = 64 << 10;
 
-/// What the receiver understands beyond a whole archive. This is a wire type, so append new variants only.
+/// The second frame of a request. This is a wire type, so append new variants only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Extension {
-    /// It answers [`Offer::Layers`].
+    /// The receiver answers [`Offer::Layers`].
     Layers,
 }
 
-/// A peer's response to an image request. This is a wire type, so append new variants only. The
-/// first two variants encode like the `bool` that older nodes use. Such a node fails to decode any
-/// other variant and tries the next peer.
+/// A peer's response to an image request. This is a wire type, so append new variants only.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Offer {
     /// The peer does not serve the image.
     Nothing,
-    /// The archive follows.
-    Archive,
+    /// No node sends this. It keeps the numbers of the later variants.
+    Reserved,
     /// The peer has the image, but not for the requester's architecture.
     Unfit { image: String, machine: String },
     /// The peer is serving too many other transfers. It may have the image.
@@ -79,7 +74,6 @@ pub(super) struct TransferRequest {
     pub(super) id: String,
     /// The request is authorized at this revision or a later one.
     pub(super) revision: Revision,
-    selects_layers: bool,
 }
 
 /// A sender's answer to a request.
@@ -104,18 +98,13 @@ pub(super) async fn request(
     id: &str,
     revision: Revision,
 ) -> Result<Answer, LinkError> {
-    // One write, because an older sender may answer and close the stream after the first frame.
     let image = codec::frame(&(id, revision), cap::CONTROL).map_err(LinkError::Malformed)?;
     let extension = codec::frame(&Extension::Layers, cap::CONTROL).map_err(LinkError::Malformed)?;
     peer::send_frame(&mut writer, &[image, extension].concat()).await?;
     Ok(match peer::receive::<Offer>(&mut reader, cap::CONTROL).await? {
-        Offer::Nothing => Answer::Nothing,
+        Offer::Nothing | Offer::Reserved => Answer::Nothing,
         Offer::Unfit { image, machine } => Answer::Unfit { image, machine },
         Offer::Busy => Answer::Busy,
-        Offer::Archive => {
-            finish(writer).await;
-            Answer::Image(ImageOffer::whole(archive_stream(reader)))
-        }
         Offer::Layers(mut layers) => {
             layers.truncate(MAX_LAYERS);
             let export = move |selection| stream::once(select(writer, reader, selection)).try_flatten().boxed();
@@ -169,35 +158,21 @@ async fn read(reader: &mut Reader) -> std::io::Result<BytesMut> {
 /// Reads a receiver's request.
 pub(super) async fn read_request(reader: &mut Reader) -> Result<TransferRequest, LinkError> {
     let (id, revision): (String, Revision) = peer::receive(reader, cap::CONTROL).await?;
-    let selects_layers = match peer::receive::<Extension>(reader, cap::CONTROL).await {
-        Ok(Extension::Layers) => true,
-        // An earlier release sends no extension, and a later one may send one that is unknown here.
-        Err(LinkError::Ended | LinkError::Malformed(_)) => false,
-        Err(error) => return Err(error),
-    };
-    Ok(TransferRequest { id, revision, selects_layers })
+    let Extension::Layers = peer::receive(reader, cap::CONTROL).await?;
+    Ok(TransferRequest { id, revision })
 }
 
 /// Sends the answer to a request, and then the archive if there is one.
-pub(super) async fn respond(
-    mut writer: Writer,
-    mut reader: Reader,
-    request: &TransferRequest,
-    answer: Answer,
-) -> Result<(), LinkError> {
+pub(super) async fn respond(mut writer: Writer, mut reader: Reader, answer: Answer) -> Result<(), LinkError> {
     let offer = match &answer {
         Answer::Nothing => Offer::Nothing,
         Answer::Unfit { image, machine } => Offer::Unfit { image: image.clone(), machine: machine.clone() },
         Answer::Busy => Offer::Busy,
-        Answer::Image(image) if request.selects_layers => {
-            Offer::Layers(image.layers.iter().take(MAX_LAYERS).cloned().collect())
-        }
-        Answer::Image(_) => Offer::Archive,
+        Answer::Image(image) => Offer::Layers(image.layers.iter().take(MAX_LAYERS).cloned().collect()),
     };
     peer::send(&mut writer, &offer, cap::CONTROL).await?;
     if let Answer::Image(image) = answer {
-        let selection =
-            if request.selects_layers { read_selection(&mut reader).await? } else { LayerSelection::default() };
+        let selection = read_selection(&mut reader).await?;
         send_archive(&mut writer, image.accept(selection)).await?;
     }
     writer.shutdown().await.map_err(LinkError::Broken)
@@ -246,7 +221,7 @@ mod tests {
             stream::iter([Ok(Bytes::from(archive))]).boxed()
         };
         let offer = ImageOffer::new(vec!["a".to_owned(), "b".to_owned()], export);
-        respond(writer, reader, &request, Answer::Image(offer)).await
+        respond(writer, reader, Answer::Image(offer)).await
     }
 
     async fn offer_from((writer, reader): (Writer, Reader)) -> ImageOffer {
@@ -273,42 +248,15 @@ mod tests {
         assert_eq!(archive, "1 true");
     }
 
-    #[tokio::test]
-    async fn earlier_release_receives_the_whole_archive() {
-        let [(mut writer, mut reader), far] = connected();
-        peer::send(&mut writer, &(ID, REVISION), cap::CONTROL).await.unwrap();
-        writer.shutdown().await.unwrap();
-        serve(far).await.unwrap();
-        assert!(peer::receive::<bool>(&mut reader, cap::CONTROL).await.unwrap());
-        assert_eq!(text(archive_stream(reader)).await, "0 false");
-    }
-
-    #[tokio::test]
-    async fn earlier_release_sends_the_whole_archive() {
-        let [near, (mut writer, mut reader)] = connected();
-        let send = async {
-            let request: (String, Revision) = peer::receive(&mut reader, cap::CONTROL).await.unwrap();
-            assert_eq!(request, (ID.to_owned(), REVISION));
-            peer::send(&mut writer, &true, cap::CONTROL).await.unwrap();
-            writer.write_all(b"whole").await.unwrap();
-            writer.shutdown().await.unwrap();
-        };
-        let (offer, ()) = tokio::join!(offer_from(near), send);
-        assert!(offer.layers.is_empty());
-        assert_eq!(text(offer.accept(SELECTION)).await, "whole");
-    }
-
     #[tokio::test(start_paused = true)]
     async fn receiver_finishes_its_side_instead_of_resetting_it() {
-        for offer in [Offer::Archive, Offer::Layers(Vec::new())] {
-            let [near, (mut writer, mut reader)] = connected();
-            peer::send(&mut writer, &offer, cap::CONTROL).await.unwrap();
-            writer.write_all(b"start").await.unwrap();
-            let mut archive = offer_from(near).await.accept(SELECTION);
-            archive.next().await.unwrap().unwrap();
-            // The other half is still open, so only a shutdown ends this.
-            timeout(SELECTION_TIMEOUT, reader.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
-        }
+        let [near, (mut writer, mut reader)] = connected();
+        peer::send(&mut writer, &Offer::Layers(Vec::new()), cap::CONTROL).await.unwrap();
+        writer.write_all(b"start").await.unwrap();
+        let mut archive = offer_from(near).await.accept(SELECTION);
+        archive.next().await.unwrap().unwrap();
+        // The other half is still open, so only a shutdown ends this.
+        timeout(SELECTION_TIMEOUT, reader.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -323,8 +271,7 @@ mod tests {
         fn body(value: &impl Serialize) -> Vec<u8> {
             codec::encode(value, cap::CONTROL).unwrap()[1..].to_vec()
         }
-        assert_eq!(body(&Offer::Nothing), body(&false));
-        assert_eq!(body(&Offer::Archive), body(&true));
+        assert_eq!(body(&Offer::Nothing), [0]);
         assert_eq!(body(&Offer::Unfit { image: "a".into(), machine: "b".into() }), [2, 1, b'a', 1, b'b']);
         assert_eq!(body(&Offer::Busy), [3]);
         assert_eq!(body(&Offer::Layers(vec!["a".into()])), [4, 1, 1, b'a']);

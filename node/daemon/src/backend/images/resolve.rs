@@ -111,7 +111,6 @@ impl Shared {
                         error = answer;
                     }
                 }
-                // A node of an earlier release cannot decode the request.
                 Ok(Err(answer)) => tracing::debug!(node = %peer.id, error = %answer, "failed to resolve image on peer"),
                 Err(_) => tracing::debug!(node = %peer.id, "image resolution on peer timed out"),
             }

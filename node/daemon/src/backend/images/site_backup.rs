@@ -1,8 +1,7 @@
 //! The images of site backups: their export from any node, and their import after a restore.
 //!
 //! A peer serves an image only if the requester can run it. The leader backs up the images of all
-//! architectures, so it requests `ID@ARCHITECTURE` with an empty architecture, which matches all. A node
-//! of an earlier release knows no such image.
+//! architectures, so it requests `ID@ARCHITECTURE` with an empty architecture, which matches all.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -35,8 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Time allowed for showing a member the new identity.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Number of failed requests for each attempt to renew the certificate. Release 0.1 counts such an
-/// attempt as a failed join, so they must be rare.
+/// Number of failed requests for each attempt to renew the certificate. An outdated certificate is
+/// rarely the cause.
 const FAILURES_PER_RENEWAL: u32 = 6;
 
 impl Daemon {
@@ -166,7 +166,7 @@ impl Daemon {
         let build = env!("CARGO_PKG_VERSION");
         let (mut last_logged, mut discovered) = (None, Vec::new());
         let (mut identity, mut failures) = (identity.clone(), 0_u32);
-        let mut copy = fenced.required_index.map(|required_index| DiskCopy::Older { required_index });
+        let copy = fenced.required_index.map(|required_index| DiskCopy::Older { required_index });
         loop {
             let clock = Arc::clone(&self.clock);
             let members = [members, &self.settings.resolve_peers().await, &discovered].concat();
@@ -174,13 +174,6 @@ impl Daemon {
                 join::replace(&identity, fenced.request, copy, &members, self.addresses.clone(), build, clock);
             match request.await {
                 Ok(grant) => return grant,
-                Err(error) if copy.is_some() && error.reason == Reason::BadRequest => {
-                    tracing::warn!(
-                        "a member of an earlier release cannot hold this node's volumes, which may be outdated"
-                    );
-                    copy = None;
-                    continue;
-                }
                 Err(error) => {
                     if last_logged.as_ref() != Some(&error) {
                         tracing::error!(

@@ -1,22 +1,22 @@
 use quorate_mesh::join::Verifier;
-use quorate_objects::node_role;
+use quorate_objects::{kinds::CLUSTERS, node_role};
 use serde_json::json;
 
 use super::*;
-use crate::keys::{
-    clear_text,
-    testing::{KeyedCluster, at},
+use crate::{
+    cluster_config::CLUSTER,
+    keys::testing::{KeyedCluster, at},
 };
 
 /// Takes the leader's steps until none is left. The store has no Secrets.
-pub(crate) fn converge(cluster: &mut KeyedCluster, second: i64) -> KeyStatus {
+fn converge(cluster: &mut KeyedCluster, second: i64) -> KeyStatus {
     let mut steps = 0;
     while let Some(step) = next_step(&cluster.snapshot, &cluster.sealer, at(second)).unwrap() {
         steps += 1;
         assert!(steps < 20, "the steps do not converge: {step:?}");
         let txn = match step {
             Step::Commit(txn) => txn,
-            Step::Reencrypt(key) => settle(&cluster.snapshot, key.map(|_| cluster.snapshot.revision())).unwrap(),
+            Step::Reencrypt(_) => settle(&cluster.snapshot, cluster.snapshot.revision()).unwrap(),
         };
         commit_once(cluster, &txn);
     }
@@ -68,19 +68,30 @@ fn rotation_waits_until_two_members_hold_the_new_key() {
 }
 
 #[test]
-fn no_reported_version_pauses_encryption() {
-    let mut cluster = KeyedCluster::new();
-    let version = |version| json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
-    cluster.patch_node("w1", &json!({"metadata": {"labels": {node_role::ROLE_LABEL: "worker"}}}));
-    cluster.patch_node("w1", &version("v0.1.0"));
-    assert_eq!(converge(&mut cluster, 0).encryption, EncryptionState::Encrypted);
-    cluster.patch_node("n1", &version("v0.1.0"));
-    let with_old_member = converge(&mut cluster, 0);
-    assert_eq!((with_old_member.encryption, with_old_member.data_key.is_some()), (EncryptionState::Migrating, true));
-    assert_eq!(start(&cluster.snapshot, &cluster.sealer, 0, at(0)).unwrap_err().because, "node n1 runs release 0.1");
-    cluster.patch_node("n1", &version("v0.2.0"));
-    cluster.patch_node("n1", &json!({"metadata": {"annotations": {PUBLIC_KEY: "k"}}}));
-    assert_eq!(converge(&mut cluster, 0).encryption, EncryptionState::Encrypted);
+fn paused_encryption_resumes_by_itself() {
+    for awaits_old_member in [false, true] {
+        let mut cluster = cluster_in(Phase::Paused, &[Seen::Member, Seen::Stale]);
+        cluster.patch(&CLUSTERS, CLUSTER, &json!({"spec": {"encryption": {"awaitsOldMember": awaits_old_member}}}));
+        assert_eq!(status(&cluster.snapshot, at(0)).unwrap().encryption, EncryptionState::Paused);
+        let resumed = converge(&mut cluster, 0);
+        assert_eq!((resumed.encryption, resumed.data_key.is_some()), (EncryptionState::Encrypted, true));
+        // Release 0.5 cannot read the state without this field, and its leader never sets it.
+        let stored = &stored_cluster(&cluster.snapshot).unwrap().object;
+        assert_eq!(stored.at(&["spec", "encryption", "paused"]), Some(&json!(false)));
+    }
+}
+
+#[test]
+fn witness_joins_only_while_secrets_are_encrypted() {
+    let witness = |cluster: &KeyedCluster| admit_witness("failed to join", &cluster.snapshot);
+    let mut cluster = cluster_in(Phase::Encrypted, &[Seen::Member]);
+    let planned_earlier = witness(&cluster).unwrap();
+    let txn = pause(&cluster, true);
+    commit_once(&mut cluster, &txn);
+    assert!(cluster.snapshot.commit(&planned_earlier).is_err());
+    assert_eq!(witness(&cluster).unwrap_err().because, "Secrets are still stored in clear text");
+    converge(&mut cluster, 0);
+    witness(&cluster).unwrap();
 }
 
 /// The stored state before a step.
@@ -111,8 +122,8 @@ enum Seen {
     NotReady,
     /// A member that has recorded neither its version nor its key.
     Unreported,
-    /// A member that runs release 0.1.
-    Old,
+    /// A member whose Node is as release 0.1 left it, because it has not started since.
+    Stale,
     Worker,
     RenewedWorker,
     OfflineWorker,
@@ -124,11 +135,8 @@ enum Seen {
 enum Effect {
     Nothing,
     Enable,
-    /// The Secrets are marked for another pass.
-    Unsettle,
     Resume,
     Encrypt,
-    Decrypt,
     Finish,
 }
 
@@ -142,11 +150,13 @@ fn commit_once(cluster: &mut KeyedCluster, txn: &Txn) {
     assert!(cluster.snapshot.commit(txn).is_err(), "the step was applied twice");
 }
 
-/// Returns a pause whose member of release 0.1 has joined.
-fn pause(cluster: &mut KeyedCluster) -> Txn {
-    let decrypt = clear_text::decrypt(&cluster.snapshot).unwrap();
-    commit_once(cluster, &decrypt);
-    clear_text::admit("failed to join", &cluster.snapshot, node_role::NodeRole::Member, true).unwrap()
+/// Plans the pause that `quorate ca decrypt` of release 0.5 stores.
+fn pause(cluster: &KeyedCluster, settled: bool) -> Txn {
+    let mut state = key_state(cluster);
+    let encryption = state.encryption.as_mut().unwrap();
+    encryption.paused = true;
+    encryption.settled = settled;
+    state.update(stored_cluster(&cluster.snapshot).unwrap())
 }
 
 fn cluster_in(phase: Phase, nodes: &[Seen]) -> KeyedCluster {
@@ -158,15 +168,15 @@ fn cluster_in(phase: Phase, nodes: &[Seen]) -> KeyedCluster {
         }
         Phase::Encrypted => None,
         Phase::Migrating => Some(rotate_data_key(&cluster.snapshot, &cluster.sealer).unwrap()),
-        Phase::Pausing | Phase::Paused => Some(pause(&mut cluster)),
+        Phase::Pausing => Some(pause(&cluster, false)),
+        Phase::Paused => Some(pause(&cluster, true)),
         Phase::Started | Phase::Reencrypted => Some(start(&cluster.snapshot, &cluster.sealer, 60, at(0)).unwrap()),
     };
     if let Some(txn) = enter {
         commit_once(&mut cluster, &txn);
     }
-    if matches!(phase, Phase::Paused | Phase::Reencrypted) {
-        let compacted = matches!(phase, Phase::Reencrypted).then(|| cluster.snapshot.revision());
-        let txn = settle(&cluster.snapshot, compacted).unwrap();
+    if matches!(phase, Phase::Reencrypted) {
+        let txn = settle(&cluster.snapshot, cluster.snapshot.revision()).unwrap();
         commit_once(&mut cluster, &txn);
     }
     for (index, seen) in nodes.iter().enumerate() {
@@ -181,7 +191,7 @@ fn add_node(cluster: &mut KeyedCluster, name: &str, seen: Seen) {
         Seen::RenewedWitness => Some("witness"),
         _ => None,
     };
-    let key = (!matches!(seen, Seen::Unreported | Seen::Old)).then_some("k");
+    let key = (!matches!(seen, Seen::Unreported | Seen::Stale)).then_some("k");
     let metadata = json!({"labels": {node_role::ROLE_LABEL: role}, "annotations": {PUBLIC_KEY: key}});
     cluster.patch_node(name, &json!({"metadata": metadata}));
     match seen {
@@ -190,7 +200,7 @@ fn add_node(cluster: &mut KeyedCluster, name: &str, seen: Seen) {
         Seen::NotReady => {
             cluster.patch_node(name, &json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
         }
-        Seen::Old => cluster.patch_node(name, &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.1.0"}}})),
+        Seen::Stale => cluster.patch_node(name, &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.1.0"}}})),
         Seen::Member | Seen::Unreported | Seen::Worker => {}
     }
 }
@@ -200,8 +210,7 @@ fn take_step(cluster: &mut KeyedCluster, second: i64) -> Effect {
     let before = key_state(cluster);
     let txn = match next_step(&cluster.snapshot, &cluster.sealer, at(second)).unwrap() {
         None => return Effect::Nothing,
-        Some(Step::Reencrypt(None)) => return Effect::Decrypt,
-        Some(Step::Reencrypt(Some(key))) => {
+        Some(Step::Reencrypt(key)) => {
             assert_eq!(key, before.encryption.unwrap().keys[0].id);
             return Effect::Encrypt;
         }
@@ -218,7 +227,8 @@ fn take_step(cluster: &mut KeyedCluster, second: i64) -> Effect {
         return Effect::Finish;
     }
     assert!(!encryption.paused, "the leader never pauses encryption");
-    if previous.paused { Effect::Resume } else { Effect::Unsettle }
+    assert!(previous.paused);
+    Effect::Resume
 }
 
 #[test]
@@ -228,23 +238,22 @@ fn next_step_follows_from_phase_and_nodes() {
     let cases: &[(Phase, &[Seen], i64, Effect)] = &[
         (Phase::Unencrypted, &[Member, Member], 0, Enable),
         (Phase::Unencrypted, &[Member, Offline], 0, Enable),
-        (Phase::Unencrypted, &[Member, Old], 0, Nothing),
-        (Phase::Unencrypted, &[Member, Unreported], 0, Nothing),
+        (Phase::Unencrypted, &[Member, Stale], 0, Enable),
+        (Phase::Unencrypted, &[Member, Unreported], 0, Enable),
         (Phase::Encrypted, &[Member, Offline], 0, Nothing),
         (Phase::Encrypted, &[Member, Unreported], 0, Nothing),
-        (Phase::Encrypted, &[Member, Old], 0, Unsettle),
+        (Phase::Encrypted, &[Member, Stale], 0, Nothing),
         (Phase::Migrating, &[Member, Offline], 0, Encrypt),
         (Phase::Migrating, &[Member, Unreported], 0, Encrypt),
-        (Phase::Migrating, &[Member, Old], 0, Nothing),
-        (Phase::Pausing, &[Member, Old], 0, Decrypt),
-        (Phase::Pausing, &[Member, Unreported], 0, Decrypt),
+        (Phase::Migrating, &[Member, Stale], 0, Encrypt),
+        (Phase::Pausing, &[Member, Stale], 0, Resume),
         (Phase::Pausing, &[Member, Member], 0, Resume),
-        (Phase::Paused, &[Member, Old], 0, Nothing),
-        (Phase::Paused, &[Member, Unreported], 0, Nothing),
+        (Phase::Paused, &[Member, Stale], 0, Resume),
+        (Phase::Paused, &[Member, Unreported], 0, Resume),
         (Phase::Paused, &[Member, Offline], 0, Resume),
         (Phase::Started, &[Member, Member], 0, Encrypt),
         (Phase::Started, &[Renewed, Renewed], 60, Encrypt),
-        (Phase::Started, &[Renewed, Old], 60, Nothing),
+        (Phase::Started, &[Renewed, Stale], 60, Encrypt),
         (Phase::Reencrypted, &[Renewed, Renewed], 59, Nothing),
         (Phase::Reencrypted, &[Renewed, Renewed], 60, Finish),
         (Phase::Reencrypted, &[Renewed], 60, Finish),
@@ -256,7 +265,7 @@ fn next_step_follows_from_phase_and_nodes() {
         (Phase::Reencrypted, &[Renewed, Renewed, Worker], 60, Nothing),
         (Phase::Reencrypted, &[Renewed, Offline], 60, Nothing),
         (Phase::Reencrypted, &[Renewed, Offline, RenewedWorker, RenewedWitness], 60, Nothing),
-        (Phase::Reencrypted, &[Renewed, Renewed, Old], 60, Unsettle),
+        (Phase::Reencrypted, &[Renewed, Renewed, Stale], 60, Nothing),
     ];
     for &(phase, nodes, second, expected) in cases {
         let mut cluster = cluster_in(phase, nodes);
@@ -290,17 +299,16 @@ fn progress_lists_each_unmet_condition() {
 #[test]
 fn rotation_is_refused_if_it_would_lock_out_a_node() {
     use Seen::*;
-    const OLD: Option<&str> = Some("node n2 runs release 0.1");
-    const UPGRADING: Option<&str> = Some("the upgrade is not complete yet");
+    const CLEAR_TEXT: Option<&str> = Some("Secrets are still stored in clear text");
     const NO_KEY: Option<&str> = Some("node n2 has not recorded its key, and would be locked out");
     // The causes are for the CA and for the data key.
     let cases = [
         (Phase::Encrypted, Offline, None, None),
         (Phase::Migrating, Member, None, None),
         (Phase::Encrypted, Unreported, NO_KEY, None),
-        (Phase::Encrypted, Old, OLD, OLD),
-        (Phase::Paused, Old, OLD, OLD),
-        (Phase::Unencrypted, Member, UPGRADING, UPGRADING),
+        (Phase::Encrypted, Stale, NO_KEY, None),
+        (Phase::Paused, Member, CLEAR_TEXT, CLEAR_TEXT),
+        (Phase::Unencrypted, Member, CLEAR_TEXT, CLEAR_TEXT),
     ];
     for (phase, second_node, authority, data_key) in cases {
         let cluster = cluster_in(phase, &[Member, second_node]);
@@ -314,7 +322,7 @@ fn rotation_is_refused_if_it_would_lock_out_a_node() {
 #[test]
 fn stale_settle_keeps_the_data_keys_that_secrets_need() {
     let mut cluster = cluster_in(Phase::Migrating, &[Seen::Member]);
-    let stale = settle(&cluster.snapshot, Some(cluster.snapshot.revision())).unwrap();
+    let stale = settle(&cluster.snapshot, cluster.snapshot.revision()).unwrap();
     let rotate = rotate_data_key(&cluster.snapshot, &cluster.sealer).unwrap();
     commit_once(&mut cluster, &rotate);
     assert!(cluster.snapshot.commit(&stale).is_err());

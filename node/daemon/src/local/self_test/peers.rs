@@ -14,7 +14,6 @@ use std::{
 use futures_util::future::join_all;
 use quorate_network::{Mode, NodeInfo, UNTRANSLATED_MARK, host::Traffic};
 use quorate_objects::{
-    capability::Capability,
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
@@ -117,7 +116,7 @@ pub(super) fn select(snapshot: &Snapshot, own: NodeId, upstream: Option<NodeId>)
     let mut peers = Vec::new();
     for member in snapshot.members() {
         let member = member.object.unparsed();
-        let can_help = member.as_node().is_ready() && member.is_known_to_support(Capability::SelfTest);
+        let can_help = member.as_node().is_ready();
         let is_chosen = |peer: &NodeInfo| peer.id != own && (!is_worker || upstream == Some(peer.id));
         peers.extend(node_info(&member).filter(|peer| can_help && is_chosen(peer)));
     }
@@ -193,12 +192,8 @@ impl Tester {
 
     async fn test_path(&self, pod: &ProbePod, peer: &NodeInfo) -> Path {
         let [target, _] = ipam::self_test_addresses(peer.pod_range);
-        let listens =
-            self.snapshot().node_by_id(peer.id).is_some_and(|node| node.object.supports(Capability::OutcomeChecks));
         let failure = match pod.exchange(target, self.node.pod_mtu).await {
             Ok(Exchange::Complete) => return Path::Works,
-            // Its refusal has come from the pod, but proves nothing about large packets.
-            Ok(Exchange::Refused) if !listens => return Path::Works,
             Ok(Exchange::Stalled) => Path::DropsLargePackets,
             Ok(Exchange::Refused | Exchange::NoConnection) => Path::DropsAll,
             Err(error) => {

@@ -18,18 +18,15 @@ use crate::{
 /// Returns the state for the node `own`. `relayed` has the ports that are left to the proxy.
 pub(super) fn derive(desired: &Desired, own: NodeId, relayed: &BTreeSet<ListenAddr>) -> FloatingState {
     let with_tunnel = || desired.nodes.iter().filter(|node| node.mode != Mode::Relay);
-    let candidates = || with_tunnel().filter(|node| node.announces);
-    let own = candidates().find(|node| node.id == own);
+    let own = with_tunnel().find(|node| node.id == own && node.announces);
 
     let mut addresses = BTreeMap::new();
     for (address, services) in services_by_address(desired) {
         let of_services: Vec<_> = services.iter().map(|service| fitness(service, own?)).collect();
         let serves_any = of_services.iter().any(Option::is_some);
         let worst = of_services.into_iter().map(|fitness| fitness.unwrap_or(Fitness::Partial)).min();
-        let is_ready = |node: &&NodeInfo| services.iter().all(|service| fitness(service, node) == Some(Fitness::Ready));
         let assignment = Assignment {
             fitness: worst.filter(|_| serves_any),
-            legacy_candidates: candidates().filter(is_ready).map(|node| node.id).collect(),
             is_forwarded: relayed.iter().all(|listen| listen.address.ip() != address),
             is_served_by_ingress: false,
         };
@@ -42,7 +39,6 @@ pub(super) fn derive(desired: &Desired, own: NodeId, relayed: &BTreeSet<ListenAd
         let with_controller = if desired.blocked_ingress_ports.is_empty() { Fitness::Ready } else { Fitness::Partial };
         let assignment = Assignment {
             fitness: own.and_then(|node| if node.serves_ingress { Some(with_controller) } else { api_only }),
-            legacy_candidates: candidates().map(|node| node.id).collect(),
             is_forwarded: false,
             is_served_by_ingress: own.is_some_and(|node| node.serves_ingress)
                 && desired.ingress_ports.iter().any(|port| !desired.blocked_ingress_ports.contains(port)),

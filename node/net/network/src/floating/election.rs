@@ -10,7 +10,6 @@ use ring::digest::{SHA256, digest};
 use tokio::time::Instant;
 
 use super::{
-    Assignment,
     advertisement::{Advertisement, Fitness, Offer},
     conflict_detection::Answer,
 };
@@ -33,7 +32,6 @@ struct Peer {
     /// The last advertisement, which is kept while the node is silent.
     advertisement: Advertisement,
     advertised_at: Option<Instant>,
-    heartbeat_at: Option<Instant>,
 }
 
 /// Compared in field order. The highest rank wins.
@@ -78,11 +76,6 @@ impl Peer {
     fn is_advertising(&self, now: Instant) -> bool {
         is_recent(self.advertised_at, now)
     }
-
-    /// Returns whether the node runs release 0.2, which sends only heartbeats.
-    fn is_legacy(&self, now: Instant) -> bool {
-        is_recent(self.heartbeat_at, now) && !self.is_advertising(now)
-    }
 }
 
 impl Peers {
@@ -103,7 +96,6 @@ impl Peers {
                 is_worker: false,
                 advertisement: Advertisement::default(),
                 advertised_at: None,
-                heartbeat_at: None,
             });
             peer.announces = node.announces;
             peer.is_worker = node.is_worker;
@@ -120,18 +112,8 @@ impl Peers {
         was_silent
     }
 
-    pub(super) fn record_heartbeat(&mut self, node: NodeId, at: Option<Instant>) {
-        if let Some(peer) = self.peers.get_mut(&node) {
-            peer.heartbeat_at = at;
-        }
-    }
-
     pub(super) fn is_advertising(&self, node: NodeId, now: Instant) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.is_advertising(now))
-    }
-
-    pub(super) fn has_legacy_peer(&self, now: Instant) -> bool {
-        self.peers.values().any(|peer| peer.is_legacy(now))
     }
 
     /// Returns whether every node that may hold addresses has advertised.
@@ -176,28 +158,11 @@ impl Peers {
     }
 
     /// Returns whether this node wins an address with its `offer`.
-    pub(super) fn is_won(&self, address: IpAddr, offer: Offer, assignment: &Assignment, now: Instant) -> bool {
+    pub(super) fn is_won(&self, address: IpAddr, offer: Offer, now: Instant) -> bool {
         let Some(own) = Rank::of(address, self.own, self.is_worker, offer) else { return false };
-        if self.is_taken_by_legacy_peer(address, assignment, now) {
-            return false;
-        }
         let rivals = self.peers.iter().filter(|(_, peer)| peer.announces && peer.is_advertising(now));
         let mut ranks = rivals.filter_map(|(node, peer)| Rank::of(address, *node, peer.is_worker, peer.offer(address)));
         ranks.all(|rank| rank < own)
-    }
-
-    /// Repeats the election of release 0.2, whose winner takes the address whatever others offer.
-    fn is_taken_by_legacy_peer(&self, address: IpAddr, assignment: &Assignment, now: Instant) -> bool {
-        if !self.has_legacy_peer(now) {
-            return false;
-        }
-        let is_live = |node: &NodeId| {
-            *node == self.own
-                || self.peers.get(node).is_some_and(|peer| peer.is_advertising(now) || peer.is_legacy(now))
-        };
-        let live = assignment.legacy_candidates.iter().copied().filter(is_live);
-        let winner = live.max_by_key(|node| hash(address, *node));
-        winner.and_then(|node| self.peers.get(&node)).is_some_and(|peer| peer.is_legacy(now))
     }
 }
 
@@ -213,7 +178,7 @@ mod tests {
     }
 
     /// Returns the view of node 1, to which node 2 has advertised `offer` for all addresses.
-    fn peers(offer: Option<Offer>, is_worker: bool, now: Instant) -> Peers {
+    fn peers(offer: Offer, is_worker: bool, now: Instant) -> Peers {
         let node = |number: u128, is_worker| NodeInfo {
             id: NodeId(number),
             name: format!("n{number}"),
@@ -227,47 +192,42 @@ mod tests {
         };
         let mut peers = Peers::new(NodeId(1));
         peers.set_nodes(&[node(1, false), node(2, is_worker)], now);
-        peers.record_heartbeat(NodeId(2), Some(now));
-        if let Some(offer) = offer {
-            let offers = addresses().map(|address| (address, offer)).collect();
-            peers.record_advertisement(NodeId(2), Advertisement { macs: vec![[2; 6]], offers }, now);
-        }
+        let offers = addresses().map(|address| (address, offer)).collect();
+        peers.record_advertisement(NodeId(2), Advertisement { macs: vec![[2; 6]], offers }, now);
         peers
     }
 
     #[test]
     fn best_offer_wins_and_equal_ones_share_the_addresses() {
         let now = Instant::now();
-        let assignment = Assignment { legacy_candidates: [1, 2].map(NodeId).into(), ..Assignment::default() };
         let won = |peers: &Peers, own: Offer, at: Instant| {
-            addresses().filter(|address| peers.is_won(*address, own, &assignment, at)).count()
+            addresses().filter(|address| peers.is_won(*address, own, at)).count()
         };
-        let share = won(&peers(Some(READY), false, now), READY, now);
+        let share = won(&peers(READY, false, now), READY, now);
         assert!((96..160).contains(&share), "{share}");
         let draining = Offer { fitness: Some(Fitness::Draining), ..READY };
         for (name, own, other, is_worker, expected) in [
-            ("draining", draining, Some(READY), false, 0),
-            ("other is draining", READY, Some(draining), false, 256),
-            ("other is off the subnet", draining, Some(Offer { is_on_link: false, ..READY }), false, 256),
-            ("other is unfit", READY, Some(Offer { fitness: None, ..READY }), false, 256),
-            ("other is sticky", READY, Some(Offer { is_sticky: true, ..READY }), false, 0),
-            ("sticky but draining", Offer { is_sticky: true, ..draining }, Some(READY), false, 0),
-            ("other is a worker", READY, Some(READY), true, 256),
-            ("other runs release 0.2", READY, None, true, share),
+            ("draining", draining, READY, false, 0),
+            ("other is draining", READY, draining, false, 256),
+            ("other is off the subnet", draining, Offer { is_on_link: false, ..READY }, false, 256),
+            ("other is unfit", READY, Offer { fitness: None, ..READY }, false, 256),
+            ("other is sticky", READY, Offer { is_sticky: true, ..READY }, false, 0),
+            ("sticky but draining", Offer { is_sticky: true, ..draining }, READY, false, 0),
+            ("other is a worker", READY, READY, true, 256),
         ] {
             assert_eq!(won(&peers(other, is_worker, now), own, now), expected, "{name}");
         }
-        assert_eq!(won(&peers(Some(READY), false, now), draining, now + LOST_AFTER), 256);
+        assert_eq!(won(&peers(READY, false, now), draining, now + LOST_AFTER), 256);
     }
 
     #[test]
     fn only_the_mac_address_of_a_holder_is_not_foreign() {
         let (now, address) = (Instant::now(), IpAddr::from([192, 168, 1, 1]));
-        let holding = peers(Some(Offer { is_holding: true, ..READY }), false, now);
+        let holding = peers(Offer { is_holding: true, ..READY }, false, now);
         assert_eq!(holding.classify(address, [2; 6], now), Answer::LiveHolder);
         assert_eq!(holding.classify(address, [2; 6], now + LOST_AFTER), Answer::SilentHolder);
         assert_eq!(holding.classify(address, [4; 6], now), Answer::Foreign);
-        let other = peers(Some(READY), false, now);
+        let other = peers(READY, false, now);
         assert_eq!(other.classify(address, [2; 6], now), Answer::Foreign);
         assert_eq!(other.classify(address, [2; 6], now + LOST_AFTER), Answer::SilentHolder);
     }

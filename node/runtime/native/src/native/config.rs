@@ -5,7 +5,7 @@ use std::{
     fs::{self, Permissions},
     io,
     net::Ipv4Addr,
-    os::unix::fs::{PermissionsExt as _, symlink},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -108,14 +108,13 @@ impl Config {
 
     pub(super) fn log(&self, id: &str) -> PathBuf {
         let directory = self.log_dir(id);
-        // Releases before 0.5 keep the log in the bundle.
+        // Releases before 0.5 kept the log in the bundle.
         if directory.is_dir() { directory.join(LOG_FILE) } else { self.bundle(id).join(LOG_FILE) }
     }
 
-    /// Creates a container's log directory. After a rollback, an earlier release reads the log through a link.
+    /// Creates a container's log directory.
     pub(super) fn create_log_dir(&self, id: &str) -> io::Result<()> {
-        fs::create_dir_all(self.log_dir(id))?;
-        symlink(self.log_dir(id).join(LOG_FILE), self.bundle(id).join(LOG_FILE))
+        fs::create_dir_all(self.log_dir(id))
     }
 
     /// Returns the file in which the monitor records a container's process and exit.

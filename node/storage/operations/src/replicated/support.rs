@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::{capability::Capability, feature_gate, kinds::NODES};
+use quorate_objects::kinds::NODES;
 use quorate_storage::replicated_volume::{SUPPORT, SUPPORTED};
 use tokio::time::{Instant, sleep};
 
@@ -33,7 +33,5 @@ pub(super) async fn run(context: &Replicator) {
 fn is_due(context: &Replicator, support: &str) -> bool {
     let snapshot = context.snapshots.borrow();
     let Some(node) = snapshot.find(&NODES, None, &context.name) else { return false };
-    // An older member would let any editor of Nodes forge the annotation.
     node.object.annotation(SUPPORT) != Some(support)
-        && feature_gate::member_without(&snapshot, Capability::ReplicatedVolumes).is_none()
 }

@@ -1,6 +1,5 @@
 //! The choice of the leader's step, and the steps that open a repository or write the site.
 
-use quorate_objects::capability::Capability;
 use quorate_proto::rpc::volume::{Phase, Progress};
 use quorate_storage::volume_operation::{Action, StepResult, create::live_node};
 
@@ -38,10 +37,8 @@ async fn open(step: &LeaderStep<'_>) -> Result<(), StepError> {
         return step.record(&opened.record, |_| {}).await;
     }
     // The node checks the fingerprint itself, and a second check would make a small backup a third slower.
-    let node = step.operation.node.as_ref();
-    let is_checking =
-        |node| live_node(&step.snapshot(), node).is_some_and(|node| node.object.supports(Capability::VerifiedBackups));
-    if target.is_prepared(step.namespace()) && node.is_some_and(is_checking) {
+    let has_node = step.operation.node.as_ref().is_some_and(|node| live_node(&step.snapshot(), node).is_some());
+    if target.is_prepared(step.namespace()) && has_node {
         return Ok(());
     }
     let opened = target.open_for_writing(step.namespace()).await.map_err(|error| step.target_error(error))?;

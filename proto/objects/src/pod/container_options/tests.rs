@@ -84,14 +84,6 @@ fn options_cannot_reach_the_namespaces_of_the_node() {
 }
 
 #[test]
-fn only_completion_may_be_ignored_by_an_older_node() {
-    assert!(!needs_extended_spec(None));
-    assert!(!needs_extended_spec(Some(r#"{"containers": {"web": {"staysCompleted": true}}}"#)));
-    assert!(needs_extended_spec(Some(r#"{"containers": {"web": {"staysCompleted": true, "user": "a"}}}"#)));
-    assert!(needs_extended_spec(Some("{")));
-}
-
-#[test]
 fn pod_has_completed_once_every_container_stays_stopped() {
     let spec = json!({"containers": [{"name": "web"}]});
     let status = |state: Value| json!({"phase": "Running", "containerStatuses": [{"name": "web", "state": state}]});

@@ -48,13 +48,6 @@ fn clock_jump_counts_as_one_period_and_does_not_stay_the_newest() {
     }
 }
 
-#[test]
-fn backups_of_a_node_of_release_0_3_are_not_outranked_by_earlier_sequences() {
-    let backup = |id, age: i64, sequence| DatedBackup { id, time: NOW - age * HOUR, sequence };
-    let series = [backup("a", 3, Some(1)), backup("b", 2, Some(2)), backup("c", 1, None), backup("d", 0, None)];
-    assert_eq!(beyond_keep(&series, Schedule::new(3600, 2), Some("d"), NOW), ["b", "a"]);
-}
-
 fn any_schedule() -> impl Strategy<Value = Schedule> {
     let counts = (1..4_u32, 0..4_u32, 0..3_u32, 0..3_u32);
     (60..200_000_u64, counts).prop_map(|(every_seconds, (keep, keep_daily, keep_weekly, keep_monthly))| Schedule {

@@ -1,8 +1,7 @@
 //! The location of a claim's data, and the claims and nodes that an operation can include.
 
 use quorate_objects::{
-    capability::Capability,
-    compose, feature_gate,
+    compose,
     kinds::{NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     node_role,
     object::Object,
@@ -12,7 +11,6 @@ use quorate_proto::rpc::volume::MAX_VOLUMES;
 
 use super::{error::CreateError, hold::Hold, pods::pods_using};
 use crate::{
-    in_place::HOST_PATH,
     persistent_volume,
     replicated_volume::{Health, ReplicatedVolume, Slot, record::Phase},
     volume_operation::NodeRef,
@@ -275,33 +273,9 @@ pub fn check_imports(claims: &[&Object]) -> Result<(), CreateError> {
 /// Checks that a node can run the steps of an operation.
 ///
 /// # Errors
-/// Fails if it is a witness or runs an older release.
+/// Fails if it is a witness.
 pub fn check_node(node: &Object) -> Result<(), CreateError> {
-    if node_role::is_witness(node) {
-        Err(CreateError::Witness { node: node.name().to_owned() })
-    } else if !node.supports(Capability::VolumeOperations) {
-        Err(CreateError::OldNode { node: node.name().to_owned() })
-    } else {
-        Ok(())
-    }
-}
-
-/// Checks that the members and a node know volumes in place, if a claim is one. An earlier release would take its
-/// empty directory for the data.
-///
-/// # Errors
-/// Fails with a node that does not.
-pub fn check_in_place(snapshot: &Snapshot, claims: &[&Object], node: &Object) -> Result<(), CreateError> {
-    let has_host_path = claims.iter().any(|claim| claim.annotation(HOST_PATH).is_some());
-    if has_host_path { check_project_support(snapshot, node) } else { Ok(()) }
-}
-
-pub(super) fn check_project_support(snapshot: &Snapshot, node: &Object) -> Result<(), CreateError> {
-    let old_node = (!node.supports(Capability::ComposeProjects)).then(|| node.name());
-    match old_node.or_else(|| feature_gate::member_without(snapshot, Capability::ComposeProjects)) {
-        Some(node) => Err(CreateError::NoProjectSupport { node: node.to_owned() }),
-        None => Ok(()),
-    }
+    if node_role::is_witness(node) { Err(CreateError::Witness { node: node.name().to_owned() }) } else { Ok(()) }
 }
 
 /// Checks that volumes can move from one node to another.

@@ -100,33 +100,6 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
-    /// A member, or a node with a part in the operation, is too old.
-    #[error("node {node} runs a release before 0.3, which cannot move, back up or clone volumes: upgrade it")]
-    OldNode {
-        /// The node.
-        node: String,
-    },
-    /// A member, or a node with a part in the operation, predates the request.
-    #[error("node {node} runs a release before 0.4, which does not know this request: upgrade it")]
-    NoVerifiedBackups {
-        /// The node.
-        node: String,
-    },
-    /// A member, or the node of the volumes, predates checkpoints.
-    #[error("node {node} runs a release before 0.5, which cannot copy the data of a release: upgrade it")]
-    NoCheckpoints {
-        /// The node.
-        node: String,
-    },
-    /// A member, or a node with a part in the operation, predates volumes in place.
-    #[error(
-        "node {node} runs a release before 0.4, which has no volumes in place and cannot restore on a named node: \
-         upgrade it"
-    )]
-    NoProjectSupport {
-        /// The node.
-        node: String,
-    },
     /// A restore on a named node would give up data that is available.
     #[error("node {node} has the data of claim {claim} and is Ready: move the volume, which loses nothing")]
     DataElsewhere {

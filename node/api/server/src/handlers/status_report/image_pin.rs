@@ -1,8 +1,6 @@
 //! Image pins from status reports, which are the only writes that set one.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     image::{PinSlot, annotated_pin, holds_pins, pin_record_key, template_owner},
     kinds::CONTROLLERREVISIONS,
     node_role::{self, NodeRole},
@@ -47,11 +45,9 @@ pub(super) fn record(
     let record = record_key.as_ref().and_then(present);
     let current = slot.read(&template, record.as_ref());
 
-    // An older member would overlook a pin record, and pin the template a second time.
-    let has_older_member = feature_gate::member_without(snapshot, Capability::PinRecords).is_some();
     // A pin that an earlier release put on a user's object is replaced there.
     let replaces_own_pin = gone.is_some() && annotated_pin(&template, container, &image.name).is_some();
-    let (key, mut holder) = if holds_pins(&template) || has_older_member || replaces_own_pin {
+    let (key, mut holder) = if holds_pins(&template) || replaces_own_pin {
         (template_key, template)
     } else {
         let key = record_key?;
@@ -129,16 +125,6 @@ mod tests {
         }
         let deployment = json!([{"kind": "Deployment", "name": "web", "uid": "u0", "controller": true}]);
         assert_eq!(holder(&mut world, REPLICA_SET, &deployment, 1).unwrap().kind(), "ReplicaSet");
-    }
-
-    #[test]
-    fn job_is_annotated_while_a_member_runs_an_earlier_release() {
-        for (version, kind) in [("v0.1.0", "Job"), ("v0.2.0+8cc39183b0dd", "Job"), ("v0.3.0", "ControllerRevision")] {
-            let (mut world, mut other) = (TestCluster::new(), node("n2", NodeId(2), "True"));
-            other["status"]["nodeInfo"] = json!({"kubeletVersion": version});
-            world.put(other);
-            assert_eq!(holder(&mut world, JOB, &json!([]), 1).unwrap().kind(), kind, "{version}");
-        }
     }
 
     #[test]

@@ -13,13 +13,10 @@ use quorate_proto::{
 use quorate_storage::{
     backup_target::{self, BackupTarget, credentials, location::Location, repository::BackupRepository},
     volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, namespace_identity},
-    volume_operation::{
-        Operation,
-        create::{self, CreateError},
-    },
+    volume_operation::Operation,
 };
 
-use super::{check_release, internal, may_see_site, short_id};
+use super::{internal, may_see_site, short_id};
 use crate::{backend::Caller, budgets::Tenant, handlers::Shared};
 
 /// Maximum number of restic processes that requests run on one member. Each takes about 100 MiB.
@@ -125,16 +122,10 @@ impl Shared {
     ) -> Result<TargetStatus, ApiError> {
         change(None).map(check_schedule).transpose()?;
         let plan = |snapshot: &Snapshot| {
-            check_release(NOT_SCHEDULED, snapshot)?;
             let old = require(NOT_SCHEDULED, snapshot)?;
             let mut target = BackupTarget { schedule: change(old.schedule), is_suspended: false, ..old.clone() };
             if target == old {
                 return Ok((Txn::new(), status(snapshot, &target)?));
-            }
-            // A member of release 0.3 would drop the other settings from the record.
-            if target.schedule.is_some_and(|new| new != Schedule::new(new.every_seconds, new.keep)) {
-                let refused = |error: CreateError| ApiError::new(error.reason(), NOT_SCHEDULED, error.to_string());
-                create::check_verified_backups(snapshot, None).map_err(refused)?;
             }
             let interval = |target: &BackupTarget| target.schedule.map(|schedule| schedule.every_seconds);
             if old.is_suspended || interval(&target) != interval(&old) {
@@ -233,7 +224,6 @@ fn next_target(
     fresh: BackupTarget,
     credentials: &TargetCredentials,
 ) -> Result<BackupTarget, ApiError> {
-    check_release(NOT_SET, snapshot)?;
     let Some(old) = BackupTarget::read(snapshot)? else { return Ok(fresh) };
     let old_credentials = backup_target::read_credentials(snapshot);
     let has_same_password = old_credentials.as_ref().is_none_or(|old| old.password == credentials.password);

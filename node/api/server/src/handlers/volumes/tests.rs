@@ -71,13 +71,6 @@ fn set_schedule(fixture: &Fixture, every_seconds: u64, keep: u32) -> VolumeReque
     VolumeRequest::SetSchedule { request: fixture.random.request_id(), schedule }
 }
 
-fn set_release(fixture: &Fixture, version: &str) {
-    fixture.put(json!({
-        "apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
-        "status": {"nodeInfo": {"kubeletVersion": version}},
-    }));
-}
-
 fn revision(fixture: &Fixture) -> Revision {
     fixture.store.current().revision()
 }
@@ -98,7 +91,7 @@ async fn with_target() -> Fixture {
         "apiVersion": CLUSTERS.api_version(), "kind": CLUSTERS.kind, "metadata": {"name": "cluster"},
         "spec": {"clusterId": CLUSTER},
     }));
-    set_release(&fixture, "v0.4.0");
+    fixture.put(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
     send(&fixture, &user(), set_target(&fixture, "/backups")).await.unwrap();
     fixture
 }
@@ -333,14 +326,11 @@ async fn only_a_new_interval_makes_backups_due() {
 }
 
 #[tokio::test]
-async fn calendar_counts_need_upgraded_members_and_survive_an_old_client() {
+async fn calendar_counts_survive_a_basic_schedule() {
     let fixture = with_target().await;
     let schedule = Schedule { keep_daily: 14, keep_monthly: 6, verify_bytes: 0, ..Schedule::new(3600, 7) };
-    for (version, is_accepted) in [("v0.3.0", false), ("v0.4.0", true)] {
-        set_release(&fixture, version);
-        let request = VolumeRequest::SetFullSchedule { request: fixture.random.request_id(), schedule };
-        assert_eq!(send(&fixture, &user(), request).await.is_ok(), is_accepted, "{version}");
-    }
+    let request = VolumeRequest::SetFullSchedule { request: fixture.random.request_id(), schedule };
+    send(&fixture, &user(), request).await.unwrap();
     send(&fixture, &user(), set_schedule(&fixture, 7200, 3)).await.unwrap();
     assert_eq!(stored_target(&fixture).schedule, Some(Schedule { every_seconds: 7200, keep: 3, ..schedule }));
 }

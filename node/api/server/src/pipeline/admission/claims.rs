@@ -53,7 +53,7 @@ pub(crate) fn record(
     let internal = |error: RecordError| subject.error(Reason::Internal, error.to_string());
     let key = kind.key(object.namespace(), object.name()).map_err(|error| internal(error.into()))?;
     if kind == &INGRESSES {
-        // An older node may have stored an invalid list, which must not block other updates.
+        // An earlier release may have stored an invalid list, which must not block other updates.
         let stored_guests = snapshot.get(&key).and_then(|stored| stored.object.annotation(SHARED_WITH));
         if stored_guests != object.annotation(SHARED_WITH)
             && let Some(problem) = invalid_guest(object)

@@ -215,23 +215,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn access_control_is_refused_while_an_older_node_lacks_it() {
-        for (name, value) in [("auth-url", "https://login.example/"), ("auth-tls-secret", "ca")] {
-            let mut world = TestCluster::new();
-            world.apply(&builtin_class()).unwrap();
-            let node = |version: &str| {
-                let status = json!({"nodeInfo": {"kubeletVersion": version}});
-                json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "old"}, "status": status})
-            };
-            world.put(node("v0.2.0"));
-            let error = world.apply(&annotated_ingress(name, value, "/")).unwrap_err();
-            assert!(error.because.contains("is not enforced by the node old"), "{error:?}");
-            world.put(node("v0.3.0"));
-            world.apply(&annotated_ingress(name, value, "/")).unwrap();
-        }
-    }
-
     fn apply_as_ada(world: &mut TestCluster, address: &str, port: u16) -> Result<(), ApiError> {
         let mut manifest = service("web");
         manifest["spec"]["externalIPs"] = json!([address]);

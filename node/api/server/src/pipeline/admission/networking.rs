@@ -2,30 +2,22 @@
 
 use quorate_objects::{
     address_request::annotation_warnings,
-    capability::Capability,
-    feature_gate,
-    kinds::{INGRESSES, Kind, SECRETS, SERVICES},
+    kinds::{INGRESSES, Kind, SECRETS},
     object::Object,
     settings,
     snapshot::Snapshot,
 };
-use quorate_proto::error::Reason;
 use quorate_routing::{
     address_conflict,
     endpoints::{is_builtin_load_balancer, sctp_limitation},
     ingress::{self, BasicAuth, Options, annotation_secrets, htpasswd::unusable_entries},
-    isolation::outdated_ingress_node,
     network_settings::NetworkSettings,
 };
 
-use crate::errors::{ErrorSubject, StatusError, truncate};
+use crate::errors::truncate;
 
 /// Maximum number of warnings about the entries of one password Secret.
 const MAX_PASSWORD_WARNINGS: usize = 4;
-
-/// The starts of the network settings that release 0.3 added to the Ingress controller.
-const INGRESS_SETTINGS_OF_0_3: [&str; 4] =
-    ["ingress-trusted-proxies", "ingress-proxy-protocol", "ingress-default-certificate", "ingress-hsts-"];
 
 /// Assigns the default class to a new Ingress that names none.
 pub(crate) fn set_default_class(kind: &Kind, object: &mut Object, snapshot: &Snapshot) {
@@ -35,23 +27,6 @@ pub(crate) fn set_default_class(kind: &Kind, object: &mut Object, snapshot: &Sna
     {
         object.set(&["spec", "ingressClassName"], class.name());
     }
-}
-
-/// Rejects restrictions on access that would not be enforced.
-pub(crate) fn check(
-    kind: &Kind,
-    subject: &ErrorSubject,
-    object: &Object,
-    snapshot: &Snapshot,
-) -> Result<(), StatusError> {
-    if kind == &SERVICES
-        && !object.as_service().load_balancer_source_ranges().is_empty()
-        && let Some(node) = feature_gate::member_without(snapshot, Capability::LoadBalancerSourceRanges)
-    {
-        let because = format!("node {node} runs release 0.1, which does not enforce `loadBalancerSourceRanges`");
-        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first").into());
-    }
-    Ok(())
 }
 
 /// Returns the warnings about an Ingress: a missing class, annotations that have no effect, or users
@@ -103,8 +78,7 @@ fn password_warnings(auth: &BasicAuth, secret: &Object) -> Vec<String> {
     warnings
 }
 
-/// Returns the warnings about the cluster's network settings: floating addresses that are in use, and
-/// entries that a node ignores.
+/// Returns the warnings about the cluster's network settings: floating addresses that are in use.
 pub(super) fn settings_warnings(config_map: &Object, snapshot: &Snapshot) -> Vec<String> {
     if config_map.namespace() != Some(settings::NAMESPACE) {
         return vec![format!(
@@ -112,14 +86,7 @@ pub(super) fn settings_warnings(config_map: &Object, snapshot: &Snapshot) -> Vec
             settings::NAMESPACE
         )];
     }
-    let mut warnings = address_conflict::settings_warnings(&NetworkSettings::parse(config_map).0, snapshot);
-    let mut keys = config_map.strings(&["data"]).into_keys();
-    if let Some(key) = keys.find(|key| INGRESS_SETTINGS_OF_0_3.into_iter().any(|start| key.starts_with(start)))
-        && let Some(node) = outdated_ingress_node(snapshot)
-    {
-        warnings.push(format!("node {node} ignores `{key}` until it is upgraded to release 0.3"));
-    }
-    warnings
+    address_conflict::settings_warnings(&NetworkSettings::parse(config_map).0, snapshot)
 }
 
 /// Returns the warnings about a Service that is new, or whose spec or annotations have changed.

@@ -3,12 +3,9 @@
 //! Invariant: such a Node has no ID, address or pod range, and no machine can join under its name.
 
 use quorate_objects::{
-    capability::Capability,
-    feature_gate,
     kinds::{Kind, NODES},
     node_role::PLACEHOLDER_LABEL,
     object::Object,
-    snapshot::Snapshot,
 };
 use quorate_proto::error::{ApiError, Reason};
 
@@ -24,19 +21,10 @@ pub(crate) fn check_apply(kind: &Kind, subject: &ErrorSubject) -> Result<(), Api
 }
 
 /// Marks a new Node, whose protected fields have been discarded. Returns a warning for the client.
-pub(crate) fn mark(
-    kind: &Kind,
-    subject: &ErrorSubject,
-    node: &mut Object,
-    snapshot: &Snapshot,
-) -> Result<Option<String>, ApiError> {
+pub(crate) fn mark(kind: &Kind, node: &mut Object) -> Option<String> {
     if kind != &NODES {
-        return Ok(None);
-    }
-    if let Some(member) = feature_gate::member_without(snapshot, Capability::PlaceholderNodes) {
-        let because = format!("node {member} runs a release before 0.4, which would mistake it for a member");
-        return Err(subject.error(Reason::Forbidden, because).hint("upgrade all nodes first"));
+        return None;
     }
     node.set(&["metadata", "labels", PLACEHOLDER_LABEL], "true");
-    Ok(Some(format!("node {} has no machine, and none can join under its name until it is deleted", node.name())))
+    Some(format!("node {} has no machine, and none can join under its name until it is deleted", node.name()))
 }

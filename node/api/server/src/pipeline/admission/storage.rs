@@ -212,7 +212,7 @@ fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<(Built
     for claim in claim_specs(object) {
         let Some(builtin) = provisioner(claim.spec, snapshot) else { continue };
         let mut fields = driver_fields(&claim);
-        // A clone is supported, but stays among the fields that members before release 0.3 would ignore.
+        // A clone needs no driver.
         fields.retain(|field| persistent_volume::cloned_claim(field.value).is_none());
         if builtin == Builtin::Replicated {
             fields.extend(unreplicable_fields(&claim));
@@ -220,11 +220,6 @@ fn unsupported_fields<'a>(object: &'a Object, snapshot: &Snapshot) -> Vec<(Built
         unsupported.extend(fields.into_iter().map(|field| (builtin, field)));
     }
     unsupported
-}
-
-/// Returns the paths of the fields of an object's claims that only a CSI driver can honour.
-pub(super) fn driver_field_paths(object: &Object) -> Vec<String> {
-    claim_specs(object).iter().flat_map(driver_fields).map(|field| field.path).collect()
 }
 
 /// Returns the reason why a claim cannot get the larger size that an update requests.

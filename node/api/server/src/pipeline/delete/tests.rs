@@ -79,23 +79,15 @@ fn created_node_has_no_identity() {
 }
 
 #[test]
-fn forced_delete_waits_for_an_older_node_until_it_is_overdue() {
+fn forced_delete_on_a_lost_node_warns() {
     let mut world = TestCluster::new();
-    let mut older = node("n1", NodeId(1), "True");
-    older["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.3.0"});
-    world.put(older);
     let delete = |name: &str, grace: u32, world: &mut TestCluster| {
         let warnings = world.delete("pod", name, Some(grace)).unwrap().warnings;
         (world.get("pod", name).is_some(), warnings)
     };
-    create_bound_pod(&mut world, "slow");
-    assert_eq!(delete("slow", 0, &mut world), (true, Vec::new()), "the node is ready and stops the pod");
-    world.wall = world.wall.checked_add(std::time::Duration::from_secs(5)).unwrap();
-    assert_eq!(delete("slow", 1, &mut world), (true, Vec::new()), "the node is late, but the delete is not forced");
     let warning_for = |pod: &str| {
         vec![format!("n1 has not confirmed that pod {pod} stopped: it may keep running until n1 reconnects")]
     };
-    assert_eq!(delete("slow", 0, &mut world), (false, warning_for("slow")));
 
     create_bound_pod(&mut world, "lost");
     world.put(node("n1", NodeId(1), "Unknown"));

@@ -18,22 +18,16 @@ fn managed_job(manager: &str) -> Value {
 }
 
 #[test]
-fn new_fields_wait_until_all_members_are_upgraded() {
+fn surge_external_managers_and_sctp_are_accepted() {
     let mut set = daemonset("tunnel");
     set["spec"]["updateStrategy"] = json!({"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
     let mut cron = cronjob("nightly");
     cron["spec"]["jobTemplate"]["spec"]["managedBy"] = json!("example.com/queue");
-    let mut old = node("old", NodeId(2), "True");
-    old["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.2.0"});
-    let mut mixed = TestCluster::new();
-    mixed.put(old);
-    for manifest in [set, cron, managed_job("example.com/queue"), sctp_service()] {
+    for manifest in
+        [set, cron, managed_job("example.com/queue"), managed_job("kubernetes.io/job-controller"), sctp_service()]
+    {
         TestCluster::new().apply(&manifest).unwrap();
-        let error = mixed.apply(&manifest).unwrap_err().to_string();
-        assert!(error.contains("node old runs a release before 0.3"), "{error}");
     }
-    mixed.apply(&daemonset("plain")).unwrap();
-    mixed.apply(&managed_job("kubernetes.io/job-controller")).unwrap();
 }
 
 #[test]

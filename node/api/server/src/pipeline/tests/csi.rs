@@ -130,16 +130,10 @@ fn quota_of_an_attributes_class_counts_only_its_claims() {
 }
 
 #[test]
-fn device_needs_a_claim_and_a_cluster_that_knows_the_field() {
+fn device_needs_a_claim() {
     let mut manifest = ephemeral_pod("fast", &json!({"volumeMode": "Block"}));
     manifest["spec"]["containers"][0]["volumeDevices"] = json!([{"name": "data", "devicePath": "/dev/data"}]);
     cluster().apply(&manifest).unwrap();
-
-    let mut world = cluster();
-    let mut old = node("old", quorate_proto::ids::NodeId(2), "True");
-    old["status"]["nodeInfo"] = json!({"kubeletVersion": "v0.2.0"});
-    world.put(old);
-    assert!(world.apply(&manifest).unwrap_err().because.starts_with("node old runs a release before 0.3"));
 
     manifest["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
     assert!(cluster().apply(&manifest).unwrap_err().because.contains("which is not a `persistentVolumeClaim`"));

@@ -138,19 +138,3 @@ fn author_learns_that_nodes_lack_a_feature() {
     let bound = warnings(&mut world, &pod_with(&json!({"hostUsers": false, "nodeName": "n1"})));
     assert!(bound.contains("node n1 does not support `hostUsers: false`"), "{bound}");
 }
-
-#[test]
-fn features_are_refused_while_a_member_would_ignore_them() {
-    let mut world = TestCluster::new();
-    let mut old = world.get("node", "n1").unwrap();
-    old.set(&["status", "nodeInfo", "kubeletVersion"], "v0.2.0");
-    world.put(old.into_value());
-    for spec in [
-        json!({"hostUsers": false}),
-        json!({"volumes": [{"name": "data", "image": {"reference": "data:1"}}]}),
-        json!({"resources": {"limits": {"cpu": "1"}}}),
-    ] {
-        let error = world.apply(&workload("Deployment", &spec)).unwrap_err().to_string();
-        assert!(error.contains("node n1 runs a release before 0.3, which would ignore"), "{error}");
-    }
-}

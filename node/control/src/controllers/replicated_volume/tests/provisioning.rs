@@ -23,18 +23,13 @@ use crate::{
 const ZONE: &str = "topology.kubernetes.io/zone";
 
 #[test]
-fn class_is_created_once_all_members_know_it_and_never_overwritten() {
+fn class_is_created_and_never_overwritten() {
     let mut cluster = Cluster::with_nodes(1);
     let spec = json!({"authority": {"certificate": "A".repeat(80)}});
     cluster.apply(
         json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"}, "spec": spec}),
     );
     let class = STORAGECLASSES.key(None, CLASS).unwrap();
-    cluster.patch(&node_key("n1"), &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.2.0"}}}));
-    cluster.settle();
-    assert!(cluster.objects.get(&class).is_none());
-
-    cluster.patch(&node_key("n1"), &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.3.0"}}}));
     cluster.settle();
     assert!(persistent_volume::is_replicated_class(&cluster.get(&class).object));
     assert_eq!(cluster.get(&class).object.annotation(DEFAULT_CLASS), None);

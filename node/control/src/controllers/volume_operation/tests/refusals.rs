@@ -13,19 +13,13 @@ fn mounts(claims: &[&str]) -> Value {
 #[test]
 fn impossible_moves_are_refused() {
     type Setup = fn(&mut Cluster);
-    let cases: [(Setup, &str, &str, &str); 10] = [
+    let cases: [(Setup, &str, &str, &str); 9] = [
         (|_| {}, "other", "n2", "claim other not found"),
         (|_| {}, DATA, "n9", "node n9 not found"),
         (|_| {}, DATA, "n1", "already on node n1"),
         (|cluster| drop(cluster.apply(claim("new"))), "new", "n2", "has no volume yet"),
         (|cluster| cluster.remove(&node_key("n1")), DATA, "n2", "is lost"),
         (|cluster| drop(cluster.apply(pod_with_claim("bare", DATA))), DATA, "n2", "has no controller"),
-        (
-            |cluster| cluster.patch(&node_key("n2"), &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.2.0"}}})),
-            DATA,
-            "n2",
-            "release before 0.3",
-        ),
         (
             |cluster| {
                 let mut set = daemonset("agent", "agent:1");

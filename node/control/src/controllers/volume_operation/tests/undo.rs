@@ -75,18 +75,3 @@ fn undo_names_the_node_that_has_the_replaced_data() {
     assert!(cluster.operation_error(&queued).contains("is on node n1"));
     assert!(matches!(plan_undo(&cluster, &restore), Err(CreateError::ReplacedElsewhere { .. })));
 }
-
-#[test]
-fn member_of_release_0_3_holds_back_the_new_requests_only() {
-    let (mut cluster, restore) = restored_database();
-    cluster.patch(&node_key("n3"), &json!({"status": {"nodeInfo": {"kubeletVersion": "v0.3.0"}}}));
-    for refused in [
-        plan_undo(&cluster, &restore),
-        cluster.plan_test_restore(DATA),
-        cluster.plan_deletion(None),
-        cluster.new_operation().verify(&cluster.objects, None),
-    ] {
-        assert!(matches!(refused, Err(CreateError::NoVerifiedBackups { .. })), "{refused:?}");
-    }
-    assert!(cluster.plan_backup(DATA, false).is_ok() && cluster.plan_restore(DATA).is_ok());
-}

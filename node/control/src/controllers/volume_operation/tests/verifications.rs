@@ -82,7 +82,7 @@ fn scheduled_backup_ends_with_a_sample_until_one_has_passed() {
     assert_eq!(cluster.operation(&manual).sample, None);
     cluster.complete_steps_until(&manual, Phase::Succeeded);
 
-    // A node of release 0.3 ignores the sample.
+    // A backup without a verdict verifies nothing.
     let ignored = cluster.start_operation(cluster.plan_backup(DATA, true));
     cluster.complete_steps_until(&ignored, Phase::Succeeded);
     assert_eq!(verification(&cluster).passed, None);

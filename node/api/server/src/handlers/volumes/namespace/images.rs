@@ -21,7 +21,7 @@ const POD_SPECS: [&[&str]; 3] =
     [&["spec"], &["spec", "template", "spec"], &["spec", "jobTemplate", "spec", "template", "spec"]];
 
 /// The loaded images that a restored namespace needs.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct RestoredImages(BTreeMap<ImageName, Variants>);
 
 impl RestoredImages {

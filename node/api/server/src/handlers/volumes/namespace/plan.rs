@@ -35,7 +35,6 @@ use quorate_storage::{
 use serde_json::Value;
 
 use super::{access::Grant, images::RestoredImages};
-use crate::handlers::node_summary;
 
 /// The kinds whose objects describe only the moment of the backup.
 const TRANSIENT_KINDS: [&Kind; 3] = [&CSISTORAGECAPACITIES, &EVENTS, &LEASES];
@@ -104,10 +103,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
     let mut creations = Vec::new();
     let mut claims = BTreeMap::new();
     let mut void_bindings = Vec::new();
-    // A node before release 0.5 cannot see the images of a namespace, and would pull their names.
-    let has_own_images = node_summary::summarize(present).supports_releases;
-    let mut images =
-        if has_own_images { RestoredImages::new(backup, present, namespace) } else { RestoredImages::default() };
+    let mut images = RestoredImages::new(backup, present, namespace);
     for kind in backup.kinds().served().filter(|kind| kind.namespaced || *kind == &NAMESPACES) {
         let of_namespace = backup.list_in(kind, namespace).filter(|it| kind.namespaced || it.key.name() == namespace);
         for stored in of_namespace.filter(|stored| is_wanted(kind, &stored.object)) {
@@ -121,7 +117,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
             if is_held {
                 claims.insert(object.name().to_owned(), object.as_claim().volume_name().unwrap_or_default().to_owned());
             }
-            if has_own_images && kind.is_builtin() && present.get(&stored.key).is_none() {
+            if kind.is_builtin() && present.get(&stored.key).is_none() {
                 images.pin(object, &mut manifest, backup, present);
             }
             let mut access_warning = None;
