@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_proto::{
-    error::{ApiError, Reason},
+    error::ApiError,
     rpc::{ClusterStatus, Request, Response, cluster::ClusterRequest, cluster_status::ClusterHealth},
 };
 
@@ -12,29 +12,12 @@ use crate::{
     output::decode_json,
 };
 
-const UPGRADE_HINT: &str =
-    "release 0.1 does not support this command: check the versions in `quorate nodes`, and upgrade all nodes";
-
-/// Sends an administrative request.
-///
-/// # Errors
-/// Returns the server's error. A node that cannot decode the request is reported under `what`.
-pub async fn request(client: &Client, request: ClusterRequest, what: &str) -> Result<Response, ApiError> {
-    client.request(Request::Cluster(request)).await.map_err(|error| match error.reason {
-        Reason::BadRequest => {
-            let because = format!("the node does not understand the request: {}", error.because);
-            ApiError::new(Reason::BadRequest, what, because).hint(UPGRADE_HINT)
-        }
-        _ => error,
-    })
-}
-
 /// Starts an operation that continues in the cluster.
 ///
 /// # Errors
-/// See [`request`].
-pub async fn start(client: &Client, operation: ClusterRequest, what: &str) -> Result<(), ApiError> {
-    match request(client, operation.clone(), what).await? {
+/// Returns the server's error.
+pub async fn start(client: &Client, operation: ClusterRequest) -> Result<(), ApiError> {
+    match client.request(Request::Cluster(operation.clone())).await? {
         Response::Done => Ok(()),
         response => Err(unexpected(&operation, &response)),
     }

@@ -30,8 +30,8 @@ const RENEW_BEFORE_SECONDS: i64 = 182 * 24 * 3600;
 /// Renews the certificate of the selected context if it is due.
 ///
 /// # Errors
-/// Fails if the config file cannot be written. A signing failure is ignored, because older nodes do
-/// not support renewal and half a year remains for retries.
+/// Fails if the config file cannot be written. A signing failure is ignored, because half a year
+/// remains for retries.
 pub async fn renew(
     client: &Client,
     contexts: &Path,
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn node_without_renewal_support_is_ignored() {
+    async fn refusal_to_sign_is_ignored() {
         let (before, after) = renew_on_day(&FakeSigner::new(false), 200).await;
         assert_eq!(before, after);
     }

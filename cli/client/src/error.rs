@@ -17,8 +17,13 @@ use std::io;
 use quorate_proto::error::{ApiError, Reason};
 use thiserror::Error;
 
-/// Hint for a response that this release does not understand.
-pub const VERSION_SKEW_HINT: &str = "compare `quorate --version` with the node versions in `quorate nodes`";
+/// Hint for a request that the node cannot decode, and for a response that this client cannot.
+pub const VERSION_SKEW_HINT: &str = concat!(
+    "this client is version ",
+    env!("CARGO_PKG_VERSION"),
+    ": install the version that `quorate nodes` shows, or upgrade older nodes to ",
+    env!("CARGO_PKG_VERSION")
+);
 
 /// The indentation that aligns a line with the text after `because:`.
 const CONTINUATION: &str = "           ";

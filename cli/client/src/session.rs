@@ -13,10 +13,10 @@ use quorate_proto::{
     kv::{key::Key, query::ReadConsistency, txn::Document},
     rpc::{
         ChangeKind, OutputFormat, Propagation, Reference, Request, Response, Selection, Table,
-        write::{Patch, PatchType, WriteOperation, WriteRequest},
+        write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
-use quorate_schema::patch::{difference, strategic};
+use quorate_schema::patch::difference;
 use serde_json::Value;
 
 use crate::{
@@ -176,8 +176,9 @@ impl Session<'_> {
         }
     }
 
-    /// Sends a write request.
-    pub async fn write(&self, request: Request) -> Result<WriteResult, ApiError> {
+    /// Sends a write under a new request ID.
+    pub async fn write(&self, operation: WriteOperation, dry_run: bool) -> Result<WriteResult, ApiError> {
+        let request = Request::Write(WriteRequest::new(self.client.request_id(), operation, dry_run));
         match self.client.request(request.clone()).await? {
             Response::Changed { change, object, warnings } => {
                 Ok(WriteResult { change, object: output::decode_object(&object)?, warnings })
@@ -189,14 +190,23 @@ impl Session<'_> {
     /// Creates an object, and returns it as it was stored.
     pub async fn create(&self, manifest: &Value) -> Result<Object, ApiError> {
         let object = Document(Bytes::from(manifest.to_string()));
-        let request = Request::Create { request: self.client.request_id(), object, dry_run: false };
-        Ok(self.write(request).await?.object)
+        Ok(self.write(WriteOperation::Create(object), false).await?.object)
     }
 
     /// Replaces an object, unless it has changed since it was read.
     pub async fn replace(&self, object: &Object) -> Result<(), ApiError> {
-        let request = self.client.request_id();
-        self.write(Request::Replace { request, object: object.to_document(), dry_run: false }).await.map(drop)
+        self.write(WriteOperation::Replace(object.to_document()), false).await.map(drop)
+    }
+
+    /// Deletes an object by its full reference.
+    pub async fn delete(
+        &self,
+        object: Reference,
+        grace_seconds: Option<u32>,
+        propagation: Propagation,
+    ) -> Result<WriteResult, ApiError> {
+        let options = DeleteOptions { grace_seconds, propagation, ..DeleteOptions::default() };
+        self.write(WriteOperation::Delete(object, options), false).await
     }
 
     /// Deletes an object in the effective namespace, unless it is already gone.
@@ -207,9 +217,7 @@ impl Session<'_> {
         grace_seconds: Option<u32>,
         propagation: Propagation,
     ) -> Result<(), ApiError> {
-        let request = self.client.request_id();
-        let object = self.reference(kind, name);
-        match self.write(Request::Delete { request, object, grace_seconds, propagation }).await {
+        match self.delete(self.reference(kind, name), grace_seconds, propagation).await {
             Err(error) if error.reason != Reason::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -222,9 +230,9 @@ impl Session<'_> {
 
     /// Applies a JSON merge patch to one object.
     pub async fn patch(&self, kind: &Kind, name: &str, patch: &Value, dry_run: bool) -> Result<WriteResult, ApiError> {
-        let request = self.client.request_id();
-        let patch = Document(Bytes::from(patch.to_string()));
-        self.write(Request::Patch { request, object: self.reference(kind, name), patch, dry_run }).await
+        let body = Document(Bytes::from(patch.to_string()));
+        let operation = WriteOperation::Patch(self.reference(kind, name), Patch::new(PatchType::Merge, body));
+        self.write(operation, dry_run).await
     }
 
     /// Applies a JSON patch (RFC 6902) to one object.
@@ -237,7 +245,7 @@ impl Session<'_> {
     ) -> Result<WriteResult, ApiError> {
         let body = Document(Bytes::from(operations.to_string()));
         let operation = WriteOperation::Patch(self.reference(kind, name), Patch::new(PatchType::Json, body));
-        self.write(Request::Write(WriteRequest::new(self.client.request_id(), operation, dry_run))).await
+        self.write(operation, dry_run).await
     }
 
     /// Applies a strategic merge patch to one object.
@@ -250,20 +258,7 @@ impl Session<'_> {
     ) -> Result<WriteResult, ApiError> {
         let body = Document(Bytes::from(patch.to_string()));
         let operation = WriteOperation::Patch(self.reference(kind, name), Patch::new(PatchType::Strategic, body));
-        match self.write(Request::Write(WriteRequest::new(self.client.request_id(), operation, dry_run))).await {
-            // A node of release 0.1 cannot decode the request, so merge the patch here. If the
-            // request was bad for another reason, this fails too.
-            Err(error) if error.reason == Reason::BadRequest => {
-                let merge = |object: &Object| {
-                    Object::from_value(strategic(kind, patch, &object.clone().into_value())).map_err(|error| {
-                        let what = format!("failed to patch {}", output::qualified_name(kind, name));
-                        ApiError::new(Reason::Invalid, what, error.to_string())
-                    })
-                };
-                self.edit(kind, name, dry_run, merge).await
-            }
-            result => result,
-        }
+        self.write(operation, dry_run).await
     }
 
     /// Updates an object with a read-modify-write, for changes that depend on its current state.

@@ -23,7 +23,10 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
     kv::txn::{Document, Revision},
-    rpc::{ChangeKind, ClusterStatus, Request, Response, Table, TableColumn, TableRow, streaming::Input},
+    rpc::{
+        ChangeKind, ClusterStatus, Request, Response, Table, TableColumn, TableRow, streaming::Input,
+        write::WriteOperation,
+    },
     testing::{CountingRandom, FakeClock},
 };
 use serde_json::Value;
@@ -79,6 +82,15 @@ impl MockTransport {
     /// Returns the requests that were received so far.
     pub fn requests(&self) -> Vec<Request> {
         self.received.lock().clone()
+    }
+
+    /// Returns the operations of the writes that were received so far, without those of dry runs.
+    pub fn writes(&self) -> Vec<WriteOperation> {
+        let operations = self.requests().into_iter().filter_map(|request| match request {
+            Request::Write(write) if !write.dry_run => Some(write.operation),
+            _ => None,
+        });
+        operations.collect()
     }
 }
 

@@ -39,8 +39,12 @@ use tokio::{
 use crate::{
     client::{Client, InputSender, ResponseStream, Transport, is_retryable, response_lost},
     config::Context,
+    error::VERSION_SKEW_HINT,
     volumes,
 };
+
+/// The summary with which a node rejects a request that it cannot decode. No [`Reason`] is specific to that.
+const UNDECODABLE_REQUEST: &str = "failed to decode the request";
 
 /// Delay before the next endpoint is dialled in parallel.
 const DIAL_STAGGER: Duration = Duration::from_millis(150);
@@ -430,12 +434,23 @@ fn read_responses(
     let responses = stream::unfold(Some((reader, describe)), |state| async {
         let (mut reader, describe) = state?;
         match frame::read::<Response>(&mut reader, cap::API).await {
-            Ok(Some(response)) => Some((Ok(response), Some((reader, describe)))),
+            Ok(Some(response)) => Some((Ok(explain_version_skew(response)), Some((reader, describe)))),
             Ok(None) => None,
             Err(error) => Some((Err(describe(error)), None)),
         }
     });
     responses.boxed()
+}
+
+/// Adds the likely cause and its remedy if the node could not decode the request.
+fn explain_version_skew(response: Response) -> Response {
+    match response {
+        Response::Error(error) if error.reason == Reason::BadRequest && error.what == UNDECODABLE_REQUEST => {
+            let because = format!("the node and this client probably have different releases: {}", error.because);
+            Response::Error(ApiError { because, ..error }.hint(VERSION_SKEW_HINT))
+        }
+        response => response,
+    }
 }
 
 /// Builds the error for a connection that was lost before the last response.

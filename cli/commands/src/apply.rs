@@ -16,7 +16,7 @@ use quorate_manifest::manifest::{MAX_BYTES, ManifestObject};
 use quorate_objects::{kinds::Registry, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::{ChangeKind, Request},
+    rpc::{ChangeKind, write::WriteOperation},
 };
 
 use crate::{
@@ -128,13 +128,12 @@ pub fn write<'a>(
             let what = format!("failed to {} {}", mode.verb(), object_name(&manifest.object));
             return Err(ApiError::new(Reason::TooLarge, what, because).hint("split it into several objects"));
         }
-        let request = session.client.request_id();
-        let request = match mode {
-            WriteMode::Apply => Request::Apply { request, object, dry_run },
-            WriteMode::Create => Request::Create { request, object, dry_run },
-            WriteMode::Replace => Request::Replace { request, object, dry_run },
+        let operation = match mode {
+            WriteMode::Apply => WriteOperation::Apply(object),
+            WriteMode::Create => WriteOperation::Create(object),
+            WriteMode::Replace => WriteOperation::Replace(object),
         };
-        session.write(request).await.map_err(|error| match error.reason {
+        session.write(operation, dry_run).await.map_err(|error| match error.reason {
             // The server's error names only the fields, so add the file name.
             Reason::Invalid | Reason::BadRequest => {
                 ApiError { because: format!("{}: {}", manifest.origin, error.because), ..error }

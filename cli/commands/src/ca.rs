@@ -106,9 +106,8 @@ async fn print_status(session: &mut Session<'_>, format: StatusOutput) -> Result
 fn key_status<'a>(health: &'a ClusterHealth, what: &str) -> Result<&'a KeyStatus, ApiError> {
     health.keys.as_ref().ok_or_else(|| match &health.problem {
         Some(problem) => ApiError::new(Reason::Unavailable, what, problem.clone()).hint("see `quorate status`"),
-        None => ApiError::new(Reason::Conflict, what, format!("node {} reports no key status", health.answered)).hint(
-            "send the command to a member; release 0.1 does not support it, so check the versions in `quorate nodes`",
-        ),
+        None => ApiError::new(Reason::Conflict, what, format!("node {} reports no key status", health.answered))
+            .hint("send the command to a member"),
     })
 }
 
@@ -128,7 +127,7 @@ pub(crate) fn describe_rotation(rotation: &RotationProgress) -> String {
 }
 
 async fn rotate_data_key(session: &mut Session<'_>, arguments: &Rotate, before: &KeyStatus) -> Result<(), CliError> {
-    administration::start(&session.client, ClusterRequest::RotateDataKey, ROTATE_FAILED).await?;
+    administration::start(&session.client, ClusterRequest::RotateDataKey).await?;
     if !arguments.waiting.wait {
         writeln!(session.console.out, "Started to rotate the data key. `quorate ca status` shows the progress.")?;
         return Ok(());
@@ -190,7 +189,7 @@ async fn rotate_authority(
 async fn start_rotation(client: &Client, grace_seconds: u32) -> Result<(), ApiError> {
     let request = ClusterRequest::RotateAuthority { grace_seconds };
     for _ in 1..MAX_START_ATTEMPTS {
-        let Err(error) = administration::start(client, request.clone(), ROTATE_FAILED).await else { return Ok(()) };
+        let Err(error) = administration::start(client, request.clone()).await else { return Ok(()) };
         if error.reason != Reason::Unavailable {
             return Err(error);
         }
@@ -200,7 +199,7 @@ async fn start_rotation(client: &Client, grace_seconds: u32) -> Result<(), ApiEr
             return Err(error);
         }
     }
-    administration::start(client, request, ROTATE_FAILED).await
+    administration::start(client, request).await
 }
 
 /// Reports progress until the keys are new, no rotation is running and all Secrets are encrypted.

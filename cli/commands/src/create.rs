@@ -28,7 +28,7 @@ use quorate_objects::{
 use quorate_policy::workload::job;
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::Request,
+    rpc::write::WriteOperation,
 };
 use serde_json::{Value, json};
 
@@ -53,8 +53,8 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Create, stdin: &mu
     if let (true, Some(output)) = (trial.dry_run, &output) {
         return get::print(session, vec![object], true, output);
     }
-    let (request, dry_run) = (session.client.request_id(), trial.dry_run);
-    let done = session.write(Request::Create { request, object: object.to_document(), dry_run }).await?;
+    let dry_run = trial.dry_run;
+    let done = session.write(WriteOperation::Create(object.to_document()), dry_run).await?;
     session.warn(&done.warnings)?;
     if let Some(output) = output {
         return get::print(session, vec![done.object], true, &output);
@@ -200,9 +200,7 @@ mod tests {
         let found = cron.map(|cron| Ok(vec![objects(std::slice::from_ref(cron))]));
         let transport = MockTransport::new(found.into_iter().chain([changed(ChangeKind::Created, &created)]));
         let printed = run_with_transport(&transport, line, "").await;
-        let Some(Request::Create { object, dry_run: false, .. }) = transport.requests().pop() else {
-            panic!("{printed}")
-        };
+        let Some(WriteOperation::Create(object)) = transport.writes().pop() else { panic!("{printed}") };
         (serde_json::from_slice(&object.0).unwrap(), printed)
     }
 

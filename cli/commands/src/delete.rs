@@ -17,7 +17,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::{Propagation, Reference, Request},
+    rpc::{Propagation, Reference},
 };
 use tokio::time::{Instant, sleep};
 
@@ -165,13 +165,12 @@ async fn delete(
     grace_seconds: Option<u32>,
     cascade: Cascade,
 ) -> Result<WriteResult, ApiError> {
-    let request = session.client.request_id();
     let propagation = match cascade {
         Cascade::Background => Propagation::Background,
         Cascade::Foreground => Propagation::Foreground,
         Cascade::Orphan => Propagation::Orphan,
     };
-    session.write(Request::Delete { request, object: object.clone(), grace_seconds, propagation }).await
+    session.delete(object.clone(), grace_seconds, propagation).await
 }
 
 /// Waits until an object is removed, and returns the cluster's warnings. If a node does not confirm

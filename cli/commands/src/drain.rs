@@ -29,7 +29,10 @@ use quorate_objects::{
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
-    rpc::{Propagation, Request},
+    rpc::{
+        Propagation,
+        write::{DeleteOptions, WriteOperation},
+    },
 };
 use tokio::time::{Instant, sleep};
 
@@ -205,19 +208,21 @@ async fn drain_dry_run(session: &mut Session<'_>, node: &str, arguments: &Drain)
 
 async fn evict(session: &Session<'_>, pod: &Object, arguments: &Drain) -> Result<(), ApiError> {
     let object = reference_to(&PODS, pod);
-    let request = session.client.request_id();
     let (grace_seconds, dry_run) = (arguments.grace_period, arguments.dry_run);
-    let request = match (arguments.disable_eviction, dry_run) {
-        (false, _) => Request::Evict { request, object, grace_seconds, dry_run },
+    let written = match (arguments.disable_eviction, dry_run) {
+        (false, _) => {
+            let options = DeleteOptions { grace_seconds, ..DeleteOptions::default() };
+            session.write(WriteOperation::Evict(object, options), dry_run).await
+        }
         // Nothing can block a plain deletion.
         (true, true) => return Ok(()),
         (true, false) => {
             // A grace period of 0 would remove the pod object without waiting for it to stop.
             let grace_seconds = grace_seconds.map(|seconds| seconds.max(1));
-            Request::Delete { request, object, grace_seconds, propagation: Propagation::Background }
+            session.delete(object, grace_seconds, Propagation::Background).await
         }
     };
-    session.write(request).await.map(drop)
+    written.map(drop)
 }
 
 /// Returns whether a pod's grace period expired more than `--skip-wait-for-delete-timeout` ago.

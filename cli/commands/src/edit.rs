@@ -197,7 +197,10 @@ mod tests {
     use clap::Parser as _;
     use quorate_args::{Arguments, Verb};
     use quorate_client::testing::{MockTransport, changed, objects, run as run_in};
-    use quorate_proto::rpc::{ChangeKind, Request, Response};
+    use quorate_proto::rpc::{
+        ChangeKind, Response,
+        write::{Patch, PatchType, WriteOperation},
+    };
 
     use super::*;
     use crate::tests::ScriptedResponses;
@@ -220,8 +223,10 @@ mod tests {
         };
         let editor = Editor(editor.to_owned());
         let printed = run_in(&transport, async |session| run(session, arguments, &editor).await).await;
-        let patches = transport.requests().into_iter().filter_map(|request| match request {
-            Request::Patch { patch, .. } => serde_json::from_slice(&patch.0).ok(),
+        let patches = transport.writes().into_iter().filter_map(|operation| match operation {
+            WriteOperation::Patch(_, Patch { patch_type: PatchType::Merge, body, .. }) => {
+                serde_json::from_slice(&body.0).ok()
+            }
             _ => None,
         });
         (printed, patches.collect())

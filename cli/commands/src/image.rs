@@ -350,10 +350,9 @@ pub fn in_namespace(namespace: &str, action: ImageAction) -> Request {
     Request::Image(ImageRequest::InNamespace { namespace: namespace.to_owned(), action })
 }
 
-/// Returns the error of a request for the cluster, unless the same request for the namespace has got further. A node
-/// before release 0.5 cannot decode that one.
+/// Returns the error of a request for the cluster, unless the same request for the namespace has got further.
 fn first_refusal(for_cluster: ApiError, for_namespace: ApiError) -> ApiError {
-    let is_refused = matches!(for_namespace.reason, Reason::Forbidden | Reason::BadRequest | Reason::NotFound);
+    let is_refused = matches!(for_namespace.reason, Reason::Forbidden | Reason::NotFound);
     if is_refused { for_cluster } else { for_namespace }
 }
 
@@ -378,7 +377,7 @@ async fn list(session: &mut Session<'_>) -> Result<(), CliError> {
             images.retain(|image| own.iter().all(|other| other.name != image.name));
             [images, own].concat()
         }
-        (Ok(images), Err(error)) if matches!(error.reason, Reason::Forbidden | Reason::BadRequest) => images,
+        (Ok(images), Err(error)) if error.reason == Reason::Forbidden => images,
         (Err(error), Ok(own)) if error.reason == Reason::Forbidden => own,
         (Err(error), _) | (_, Err(error)) => return Err(error.into()),
     };

@@ -15,7 +15,7 @@ use quorate_objects::{kinds::NODES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::Request,
+    rpc::write::WriteOperation,
 };
 
 use crate::{
@@ -36,8 +36,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Leave) -> Result<(
         let evacuation = Evacuation { node: &arguments.name, force: true, deadline };
         Box::pin(evacuate::move_volumes(session, evacuation)).await?;
     }
-    let request = Request::Leave { request: session.client.request_id(), node: arguments.name.clone() };
-    let written = session.write(request).await?;
+    let written = session.write(WriteOperation::Leave(arguments.name.clone()), false).await?;
     session.warn(&written.warnings)?;
     let node = written.object;
     let name = qualified_name(&NODES, &arguments.name);
@@ -105,15 +104,11 @@ mod tests {
     use crate::status::tests::overview;
 
     #[test]
-    fn wait_is_found_by_node_name_unless_the_leader_is_older() {
+    fn wait_is_found_by_node_name() {
         let waits = vec!["first".to_owned(), "second".to_owned()];
         let node_waits = Some([("n10".to_owned(), "second".to_owned())].into());
-        let current = ClusterHealth { waits, node_waits, ..overview() };
-        assert_eq!(wait_of(current.clone(), "n10").as_deref(), Some("second"));
-        assert_eq!(wait_of(current.clone(), "n1"), None);
-
-        let older = ClusterHealth { node_waits: None, ..current };
-        assert_eq!(wait_of(older.clone(), "n10").as_deref(), Some("first; second"));
-        assert_eq!(wait_of(ClusterHealth { waits: Vec::new(), ..older }, "n10"), None);
+        let health = ClusterHealth { waits, node_waits, ..overview() };
+        assert_eq!(wait_of(health.clone(), "n10").as_deref(), Some("second"));
+        assert_eq!(wait_of(health, "n1"), None);
     }
 }

@@ -12,7 +12,7 @@ use quorate_client::{
     output::{Console, progress::Progress, qualified_name},
     session::Session,
 };
-use quorate_objects::{capability::Capability, kinds::NODES, node_role, object::Object};
+use quorate_objects::{kinds::NODES, node_role, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::NodeId,
@@ -34,7 +34,7 @@ pub(crate) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Resu
     };
     let object = qualified_name(&NODES, &name);
     let old_id = if role == NodeRole::Worker && waiting.wait { id_to_retire(session, &name).await } else { None };
-    administration::start(&session.client, request, &format!("failed to {verb} {object}")).await?;
+    administration::start(&session.client, request).await?;
     if !waiting.wait {
         writeln!(session.console.out, "{object} is being {verb}d")?;
     } else {
@@ -56,12 +56,11 @@ pub(crate) async fn run(session: &mut Session<'_>, command: NodeCommand) -> Resu
     Ok(())
 }
 
-/// Returns the ID that a member gives up when it is demoted. A node of an earlier release keeps its ID.
+/// Returns the ID that a member gives up when it is demoted.
 async fn id_to_retire(session: &Session<'_>, name: &str) -> Option<NodeId> {
     // The request for the demotion reports a missing node or an unreachable cluster.
     let node = session.get(&NODES, name, ReadConsistency::Stale).await.ok()?;
-    let keeps_id = !node.supports(Capability::IdReplacement);
-    if keeps_id || node_role::role(&node) != NodeRole::Member {
+    if node_role::role(&node) != NodeRole::Member {
         return None;
     }
     node.as_node().id()
@@ -110,12 +109,7 @@ fn print_rotation_advice(name: &str, console: &mut Console<'_>) -> io::Result<()
 
 /// Returns what a change of a node's membership waits for, if the leader reports anything.
 pub(crate) fn wait_of(health: ClusterHealth, node: &str) -> Option<String> {
-    match health.node_waits {
-        Some(mut waits) => waits.remove(node),
-        None if health.waits.is_empty() => None,
-        // A release before 0.3 does not report which node a wait concerns, so all are shown.
-        None => Some(health.waits.join("; ")),
-    }
+    health.node_waits?.remove(node)
 }
 
 #[cfg(test)]
@@ -157,29 +151,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn demotion_waits_for_the_new_id_unless_the_release_keeps_it() {
+    async fn demotion_waits_for_the_new_id() {
         let mut without = overview();
         without.members.pop();
-        for (version, waits) in [("v0.3.0", true), ("v0.2.0", false)] {
-            let mut member = node("n3", &json!({}));
-            member["spec"] = json!({"providerID": format!("quorate://1/{}", NodeId(3))});
-            member["status"]["nodeInfo"] = json!({"kubeletVersion": version});
-            let found = || Ok(vec![objects(std::slice::from_ref(&member))]);
-            let mut responses = vec![found(), Ok(vec![Response::Done]), health_response(&without), found()];
-            if waits {
-                responses.extend([health_response(&without), found()]);
-            }
-            let printed = run_command("quorate node demote n3 --timeout 400ms", "", responses).await;
-            assert_eq!(printed.contains("n3 still has its identity as a member"), waits, "{printed}");
-            assert_eq!(printed.contains("node/n3 demoted"), !waits, "{printed}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn node_of_release_0_1_yields_an_upgrade_hint() {
-        let undecodable = ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed");
-        let printed = run_command("quorate node promote n3", "", vec![Ok(vec![Response::Error(undecodable)])]).await;
-        assert!(printed.contains("failed to promote node/n3") && printed.contains("upgrade all nodes"), "{printed}");
+        let mut member = node("n3", &json!({}));
+        member["spec"] = json!({"providerID": format!("quorate://1/{}", NodeId(3))});
+        let found = || Ok(vec![objects(std::slice::from_ref(&member))]);
+        let mut responses = vec![found(), Ok(vec![Response::Done])];
+        responses.extend([health_response(&without), found(), health_response(&without), found()]);
+        let printed = run_command("quorate node demote n3 --timeout 400ms", "", responses).await;
+        assert!(printed.contains("n3 still has its identity as a member"), "{printed}");
+        assert!(!printed.contains("node/n3 demoted"), "{printed}");
     }
 
     #[tokio::test(start_paused = true)]

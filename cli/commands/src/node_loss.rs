@@ -41,26 +41,20 @@ pub async fn run(session: &mut Session<'_>, what: &[String], format: StatusOutpu
     Ok(print(&loss, session.console.out)?)
 }
 
-/// Requests the verdict on all nodes. Returns `None` if the user may not see it, or the node is too old to have one.
+/// Requests the verdict on all nodes. Returns `None` if the user may not see it.
 pub(crate) async fn fetch_summary(client: &Client) -> Result<Option<LossSummary>, ApiError> {
     match fetch(client, None).await {
         Ok(document) => output::decode_json(&document).map(Some),
-        Err(error) if matches!(error.reason, Reason::Forbidden | Reason::BadRequest) => Ok(None),
+        Err(error) if error.reason == Reason::Forbidden => Ok(None),
         Err(error) => Err(error),
     }
 }
 
 async fn fetch(client: &Client, node: Option<String>) -> Result<Document, ApiError> {
     let request = Request::NodeLoss { node };
-    match client.request(request.clone()).await {
-        Ok(Response::Overview(document)) => Ok(document),
-        Ok(response) => Err(unexpected(&request, &response)),
-        // An older node cannot decode the request.
-        Err(error) if error.reason == Reason::BadRequest => {
-            Err(ApiError::new(Reason::BadRequest, FAILED, "the responding node runs a release before 0.4")
-                .hint("upgrade it, or select another member with --endpoint"))
-        }
-        Err(error) => Err(error),
+    match client.request(request.clone()).await? {
+        Response::Overview(document) => Ok(document),
+        response => Err(unexpected(&request, &response)),
     }
 }
 

@@ -69,12 +69,9 @@ mod tests {
     use std::sync::Arc;
 
     use quorate_client::testing::{MockTransport, changed, objects};
-    use quorate_proto::{
-        error::Reason,
-        rpc::{
-            Request, Response,
-            write::{self, WriteOperation, WriteRequest},
-        },
+    use quorate_proto::rpc::{
+        Request,
+        write::{self, WriteOperation, WriteRequest},
     };
     use serde_json::{Value, json};
 
@@ -95,8 +92,9 @@ mod tests {
         let transport: Arc<MockTransport> =
             MockTransport::new([Ok(vec![objects(&[web()])]), changed(ChangeKind::Configured, &web())]);
         run_with_transport(&transport, line, "").await;
-        let [_, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
-        serde_json::from_slice(&patch.0).unwrap()
+        let [WriteOperation::Patch(_, patch)] = &transport.writes()[..] else { panic!("unexpected requests") };
+        assert_eq!(patch.patch_type, write::PatchType::Merge);
+        serde_json::from_slice(&patch.body.0).unwrap()
     }
 
     #[tokio::test(start_paused = true)]
@@ -107,13 +105,13 @@ mod tests {
         run_with_transport(&transport, &format!("quorate patch deploy/web --type=merge -p {image}"), "").await;
         let [
             Request::Write(WriteRequest { operation: WriteOperation::Patch(_, strategic), .. }),
-            Request::Patch { patch: merge, .. },
+            Request::Write(WriteRequest { operation: WriteOperation::Patch(_, merge), .. }),
         ] = &transport.requests()[..]
         else {
             panic!("unexpected requests")
         };
-        assert_eq!(strategic.patch_type, write::PatchType::Strategic);
-        assert_eq!([&strategic.body.0, &merge.0], [image; 2]);
+        assert_eq!([strategic.patch_type, merge.patch_type], [write::PatchType::Strategic, write::PatchType::Merge]);
+        assert_eq!([&strategic.body.0, &merge.body.0], [image; 2]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -133,28 +131,6 @@ mod tests {
         assert!(object.contains("because: a JSON patch is a list of operations"), "{object}");
         let list = run_command(&format!("quorate patch deploy/web -p {operations}"), "", Vec::new()).await;
         assert!(list.contains("or --type json"), "{list}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn strategic_patch_is_merged_locally_for_an_older_node() {
-        let sent_patch = async |line: &str| {
-            let undecodable = ApiError::new(Reason::BadRequest, "failed to decode the request", "unknown variant");
-            let transport = MockTransport::new([
-                Ok(vec![Response::Error(undecodable)]),
-                Ok(vec![objects(&[web()])]),
-                changed(ChangeKind::Configured, &web()),
-            ]);
-            run_with_transport(&transport, line, "").await;
-            let [_, _, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
-            serde_json::from_slice::<Value>(&patch.0).unwrap()
-        };
-        let fields = sent_patch(r#"quorate patch deploy web -p {"spec":{"replicas":3,"paused":null}}"#).await;
-        assert_eq!(fields, json!({"metadata": {"resourceVersion": "7"}, "spec": {"replicas": 3, "paused": null}}));
-        let image = r#"{"spec":{"template":{"spec":{"containers":[{"name":"web","image":"web:2"}]}}}}"#;
-        let containers = |patch: &Value| patch["spec"]["template"]["spec"]["containers"].clone();
-        let merged = sent_patch(&format!("quorate patch deploy/web -p {image}")).await;
-        let web = json!({"name": "web", "image": "web:2", "env": [{"name": "A"}]});
-        assert_eq!(containers(&merged), json!([{"name": "log", "image": "log:1"}, web]));
     }
 
     #[tokio::test(start_paused = true)]

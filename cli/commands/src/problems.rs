@@ -56,17 +56,11 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Resul
 /// Requests the problems of the cluster, and of one namespace or of all.
 pub async fn fetch(client: &Client, namespace: Option<String>) -> Result<ProblemList, ApiError> {
     let request = Request::Problems { namespace };
-    match client.request(request.clone()).await {
-        Ok(Response::Problems(document)) => serde_json::from_slice(&document.0).map_err(|error| {
+    match client.request(request.clone()).await? {
+        Response::Problems(document) => serde_json::from_slice(&document.0).map_err(|error| {
             ApiError::new(Reason::Internal, FAILED, format!("the response is invalid: {error}")).hint(VERSION_SKEW_HINT)
         }),
-        Ok(response) => Err(unexpected(&request, &response)),
-        // An older node cannot decode the request.
-        Err(error) if error.reason == Reason::BadRequest => {
-            Err(ApiError::new(Reason::BadRequest, FAILED, "the responding node runs a release before 0.3")
-                .hint("upgrade it, or use `quorate status` and `quorate explain why`"))
-        }
-        Err(error) => Err(error),
+        response => Err(unexpected(&request, &response)),
     }
 }
 

@@ -17,7 +17,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::Request,
+    rpc::write::WriteOperation,
 };
 use quorate_storage::writers;
 
@@ -37,9 +37,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Scale) -> Result<(
         }
     }
     let scale = async |session: &Session<'_>, kind: &Kind, name: &str| {
-        let request = session.client.request_id();
-        let object = session.reference(kind, name);
-        session.write(Request::Scale { request, object, replicas: arguments.replicas }).await
+        session.write(WriteOperation::Scale(session.reference(kind, name), arguments.replicas), false).await
     };
     write_each(session, &arguments.what, "scale", ["scaled", "scaled"], &DryRunArgs { dry_run: false }, scale).await
 }

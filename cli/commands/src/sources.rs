@@ -32,14 +32,7 @@ pub async fn register(session: &Session<'_>, name: &str, settings: &Settings, or
         if change == ChangeKind::Created {
             session.delete_if_exists(&SECRETS, secret.name(), None, Propagation::Background).await?;
         }
-        return Err(match error.reason {
-            // The node cannot decode the request.
-            Reason::BadRequest => {
-                ApiError::new(Reason::Conflict, "failed to set up the source", "the node runs a release before 0.5")
-                    .hint("upgrade the cluster with `quorate upgrade`")
-            }
-            _ => error,
-        });
+        return Err(error);
     }
     write(session, &CONFIGMAPS, name, json!({ORIGIN_KEY: origin})).await?;
     Ok(change != ChangeKind::Unchanged)

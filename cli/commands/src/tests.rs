@@ -8,7 +8,10 @@ use quorate_args::{Arguments, Verb, with_grouped_help};
 use quorate_client::testing::{MockTransport, changed, document, not_found, objects, run as run_in, table};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::{ChangeKind, EventKind, Request, Response, TokenInfo},
+    rpc::{
+        ChangeKind, EventKind, Response, TokenInfo,
+        write::{Patch, PatchType, WriteOperation},
+    },
 };
 use serde_json::{Value, json};
 
@@ -89,10 +92,10 @@ async fn apply_sorts_objects_in_dependency_order() {
     run_in(&transport, async |session| apply::run(session, WriteMode::Apply, arguments, &mut text.as_bytes()).await)
         .await;
     let kinds: Vec<_> = transport
-        .requests()
+        .writes()
         .into_iter()
-        .map(|request| match request {
-            Request::Apply { object, .. } => quorate_client::output::decode_object(&object).unwrap().kind().to_owned(),
+        .map(|operation| match operation {
+            WriteOperation::Apply(object) => quorate_client::output::decode_object(&object).unwrap().kind().to_owned(),
             other => panic!("{other:?}"),
         })
         .collect();
@@ -107,7 +110,7 @@ async fn apply_converts_old_api_versions() {
     });
     let transport = MockTransport::new([changed(ChangeKind::Created, &web())]);
     run_with_transport(&transport, "quorate apply -f -", &scaler.to_string()).await;
-    let [Request::Apply { object, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
+    let [WriteOperation::Apply(object)] = &transport.writes()[..] else { panic!("unexpected requests") };
     let sent = quorate_client::output::decode_object(object).unwrap();
     assert_eq!(sent.api_version(), "autoscaling/v2");
     assert_eq!(sent.at(&["spec", "metrics"]).unwrap()[0]["resource"]["target"]["averageUtilization"], 50);
@@ -121,9 +124,7 @@ async fn create_supports_generate_name_and_replace_reports_replaced() {
         run_with_transport(&transport, "quorate create -f -", &CONFIG_MAP.replace("name: shop", "generateName: shop-"))
             .await;
     assert_eq!(printed, "$ quorate create -f -\nconfigmap/shop-x7k2p created\n");
-    let [Request::Create { object, dry_run: false, .. }] = &transport.requests()[..] else {
-        panic!("unexpected requests")
-    };
+    let [WriteOperation::Create(object)] = &transport.writes()[..] else { panic!("unexpected requests") };
     assert_eq!(
         quorate_client::output::decode_object(object).unwrap().text(&["metadata", "generateName"]),
         Some("shop-")
@@ -132,7 +133,7 @@ async fn create_supports_generate_name_and_replace_reports_replaced() {
     let transport = MockTransport::new([changed(ChangeKind::Configured, &shop("shop"))]);
     let printed = run_with_transport(&transport, "quorate replace -f -", CONFIG_MAP).await;
     assert_eq!(printed, "$ quorate replace -f -\nconfigmap/shop replaced\n");
-    assert!(matches!(&transport.requests()[..], [Request::Replace { dry_run: false, .. }]));
+    assert!(matches!(&transport.writes()[..], [WriteOperation::Replace(_)]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -227,8 +228,8 @@ async fn deleting_all_objects_requires_all_flag() {
     let transport = MockTransport::new([both, gone(), gone()]);
     let printed = run_with_transport(&transport, "quorate delete pods --all -A --wait=false", "").await;
     assert!(printed.ends_with("\npod/web deleted\npod/web deleted\n"), "{printed}");
-    let namespaces = transport.requests().into_iter().filter_map(|request| match request {
-        Request::Delete { object, .. } => object.namespace,
+    let namespaces = transport.writes().into_iter().filter_map(|operation| match operation {
+        WriteOperation::Delete(object, _) => object.namespace,
         _ => None,
     });
     assert_eq!(namespaces.collect::<Vec<_>>(), ["default", "shop"]);
@@ -257,8 +258,8 @@ async fn zero_grace_period_requires_force() {
     ] {
         let transport = MockTransport::new([changed(ChangeKind::Deleted, &web())]);
         run_with_transport(&transport, &format!("quorate delete pod web {flags}"), "").await;
-        let [Request::Delete { grace_seconds, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
-        assert_eq!(*grace_seconds, grace, "{flags}");
+        let [WriteOperation::Delete(_, options)] = &transport.writes()[..] else { panic!("unexpected requests") };
+        assert_eq!(options.grace_seconds, grace, "{flags}");
     }
     let output = run_command("quorate delete pod web --force --grace-period=5", "", vec![]).await;
     assert!(output.contains("\n  because: --force requires a grace period of 0\n"), "{output}");
@@ -306,7 +307,9 @@ async fn cordon_patches_only_unschedulable() {
     ] {
         let transport = MockTransport::new(vec![changed(ChangeKind::Configured, &node)]);
         run_with_transport(&transport, line, "").await;
-        let [Request::Patch { object, patch: sent, dry_run: false, .. }] = &transport.requests()[..] else {
+        let [WriteOperation::Patch(object, Patch { patch_type: PatchType::Merge, body: sent, .. })] =
+            &transport.writes()[..]
+        else {
             panic!("unexpected requests")
         };
         assert_eq!((object.name.as_str(), &object.namespace, sent.0.as_ref()), ("n1", &None, patch.as_bytes()));

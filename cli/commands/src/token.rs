@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_args::Token;
 use quorate_client::{
-    administration::{self, create_token},
+    administration::create_token,
     client::{Client, unexpected},
     error::CliError,
     output,
@@ -43,7 +43,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(
 async fn create_for_workers(client: &Client, lifetime: Duration, uses: u32) -> Result<String, ApiError> {
     let request = client.request_id();
     let request = ClusterRequest::CreateWorkerToken { request, lifetime_seconds: lifetime.as_secs(), uses };
-    match administration::request(client, request.clone(), "failed to create a worker token").await? {
+    match client.request(Request::Cluster(request.clone())).await? {
         Response::Token(token) => Ok(token),
         response => Err(unexpected(&request, &response)),
     }

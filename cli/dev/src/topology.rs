@@ -151,7 +151,6 @@ impl Topology {
             let because = format!("--runtime lists {} runtimes for {} hosts", requested.len(), self.nodes);
             return Err(ApiError::new(Reason::Invalid, what, because).hint("list fewer, or raise --nodes"));
         }
-        // Earlier releases can still read the topology of a cluster that has only Docker.
         self.runtimes = if requested.contains(&HostRuntime::Native) { requested.to_vec() } else { Vec::new() };
         let Some(existing) = existing else { return Ok(()) };
         let Some(number) = (1..=existing.nodes).find(|number| existing.runtime(*number) != self.runtime(*number))

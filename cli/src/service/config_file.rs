@@ -162,8 +162,8 @@ impl ConfigFile {
 
     /// Returns the flags in `explicit` that a setup saves, given the runtime that it was asked for.
     ///
-    /// The data directory records the runtime. Release 0.2.0 rejects that key, so it is only updated
-    /// where the operator has set it, and would otherwise switch the node back.
+    /// The data directory records the runtime, so that key is only updated where the operator has set
+    /// it, and would otherwise switch the node back.
     pub(crate) fn flags_to_save(&self, explicit: &FlagValues, runtime: Option<RuntimeKind>) -> FlagValues {
         let mut saved = explicit.clone();
         saved.remove(RUNTIME);

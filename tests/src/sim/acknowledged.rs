@@ -12,8 +12,8 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::key::Key,
-    rpc::{ChangeKind, Reference, Request, Response},
+    kv::{key::Key, txn::Document},
+    rpc::{ChangeKind, Reference, Request, Response, write::WriteOperation},
 };
 
 /// The last acknowledged state of each object, or `None` if it was deleted.
@@ -80,17 +80,32 @@ impl AcknowledgedWrites {
 /// Returns the key of the object that a request modifies, if any.
 pub(super) fn modified_key(request: &Request) -> Option<Key> {
     match request {
+        Request::Write(write) => match &write.operation {
+            WriteOperation::Apply(object) | WriteOperation::Create(object) | WriteOperation::Replace(object) => {
+                submitted_key(object)
+            }
+            WriteOperation::Patch(object, _)
+            | WriteOperation::Delete(object, _)
+            | WriteOperation::Evict(object, _)
+            | WriteOperation::Scale(object, _) => referenced_key(object),
+            WriteOperation::Leave(_) => None,
+        },
         Request::Apply { object, .. } | Request::Create { object, .. } | Request::Replace { object, .. } => {
-            let object = Object::from_document(object).ok()?;
-            Kind::from_type_meta(object.api_version(), object.kind())?.key(object.namespace(), object.name()).ok()
+            submitted_key(object)
         }
         Request::Patch { object, .. }
         | Request::Delete { object, .. }
         | Request::Evict { object, .. }
-        | Request::Scale { object, .. } => {
-            let Reference { kind, namespace, name } = object;
-            Kind::from_name(kind)?.key(namespace.as_deref(), name).ok()
-        }
+        | Request::Scale { object, .. } => referenced_key(object),
         _ => None,
     }
+}
+
+fn submitted_key(object: &Document) -> Option<Key> {
+    let object = Object::from_document(object).ok()?;
+    Kind::from_type_meta(object.api_version(), object.kind())?.key(object.namespace(), object.name()).ok()
+}
+
+fn referenced_key(Reference { kind, namespace, name }: &Reference) -> Option<Key> {
+    Kind::from_name(kind)?.key(namespace.as_deref(), name).ok()
 }

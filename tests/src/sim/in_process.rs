@@ -69,7 +69,10 @@ mod tests {
     use quorate_host::clock::{SystemClock, SystemRandom};
     use quorate_proto::{
         error::{ApiError, Reason},
-        rpc::{ChangeKind, Request, Response, Table},
+        rpc::{
+            ChangeKind, Request, Response, Table,
+            write::{WriteOperation, WriteRequest},
+        },
     };
     use serde_json::json;
 
@@ -78,7 +81,7 @@ mod tests {
     async fn run_command(line: &str, input: &str) -> String {
         let handler: RequestHandler = Box::new(|request: Request| {
             let responses = match request {
-                Request::Apply { object, .. } => {
+                Request::Write(WriteRequest { operation: WriteOperation::Apply(object), .. }) => {
                     vec![Response::Changed {
                         change: ChangeKind::Created,
                         object,

@@ -81,7 +81,7 @@ pub struct ComposeLogs {
     /// Print only this many recent lines per container; -n with a number or `all` is the same
     #[arg(long, value_name = "LINES", default_value = "all", allow_negative_numbers = true, value_parser = tail)]
     pub tail: Tail,
-    // The value of the -n that was read as the tail. Release 0.2 read it as a namespace.
+    // The value of the -n that was read as the tail. It may also name a namespace.
     #[arg(skip)]
     pub ambiguous_namespace: Option<String>,
     /// Print only lines newer than this duration or time: 5m, 2027-01-15T08:00:00Z

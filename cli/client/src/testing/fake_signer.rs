@@ -24,7 +24,7 @@ use crate::{
     config::Context,
 };
 
-/// A fake node that only signs certificates. It can also act as an older node that cannot.
+/// A fake node that only signs certificates. It can also refuse to.
 pub struct FakeSigner {
     authority: ClusterAuthority,
     can_sign: bool,
@@ -73,7 +73,9 @@ impl Transport for FakeSigner {
                 Response::Certified { leaf, authority: self.authority.certificate().clone() }
             }
             Request::Endpoints => Response::Endpoints(vec!["n2:7443".to_owned()]),
-            _ => Response::Error(ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed")),
+            _ => {
+                Response::Error(ApiError::new(Reason::Forbidden, "failed to serve the request", "the node refuses it"))
+            }
         };
         Ok(stream::iter([Ok(response)]).boxed())
     }

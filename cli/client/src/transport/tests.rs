@@ -1,7 +1,10 @@
 use quorate_proto::{
     ids::RequestId,
     kv::txn::{Document, Revision},
-    rpc::streaming::{Connect, StreamKind},
+    rpc::{
+        streaming::{Connect, StreamKind},
+        write::{WriteOperation, WriteRequest},
+    },
 };
 
 use super::*;
@@ -343,11 +346,11 @@ fn connect() -> Connect {
     Connect { namespace: "default".to_owned(), pod: "web".to_owned(), container: None, purpose, requested_by: None }
 }
 
-/// Accepts one connection on a Unix socket, responds with `Done`, and returns the request.
-async fn serve_once(listener: tokio::net::UnixListener) -> Request {
+/// Accepts one connection on a Unix socket, sends `response`, and returns the request.
+async fn serve_once(listener: tokio::net::UnixListener, response: &Response) -> Request {
     let (mut stream, _) = listener.accept().await.unwrap();
     let request = quorate_mesh::quic::frame::expect(&mut stream, quorate_proto::codec::cap::API).await.unwrap();
-    quorate_mesh::quic::frame::write(&mut stream, &Response::Done, quorate_proto::codec::cap::API).await.unwrap();
+    quorate_mesh::quic::frame::write(&mut stream, response, quorate_proto::codec::cap::API).await.unwrap();
     request
 }
 
@@ -358,8 +361,27 @@ async fn unix_socket_works_without_a_context() {
     let endpoint = format!("unix://{}", path.display());
     let listener = tokio::net::UnixListener::bind(&path).unwrap();
     let client = client(None, &[endpoint], Duration::from_secs(20)).unwrap();
-    let (response, received) = tokio::join!(client.request(write_request()), serve_once(listener));
+    let (response, received) = tokio::join!(client.request(write_request()), serve_once(listener, &Response::Done));
     assert_eq!((response, received), (Ok(Response::Done), write_request()));
+}
+
+#[tokio::test]
+async fn only_an_undecodable_request_names_the_version_to_install() {
+    let error_after = async |rejection: ApiError| {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("api.sock");
+        let listener = tokio::net::UnixListener::bind(&path).unwrap();
+        let client = client(None, &[format!("unix://{}", path.display())], Duration::from_secs(20)).unwrap();
+        let rejection = Response::Error(rejection);
+        let (response, _) = tokio::join!(client.request(write_request()), serve_once(listener, &rejection));
+        response.unwrap_err()
+    };
+    let error = error_after(ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed")).await;
+    assert_eq!(error.because, "the node and this client probably have different releases: malformed");
+    assert!(error.hint.unwrap().contains(env!("CARGO_PKG_VERSION")));
+
+    let other = ApiError::new(Reason::BadRequest, "failed to read pods", "invalid selector");
+    assert_eq!(error_after(other.clone()).await, other);
 }
 
 #[tokio::test]
@@ -369,7 +391,8 @@ async fn oversized_request_fails_without_retry() {
     let _listener = tokio::net::UnixListener::bind(&path).unwrap();
     let client = client(None, &[format!("unix://{}", path.display())], Duration::from_secs(20)).unwrap();
     let object = Document(vec![0_u8; 2 << 20].into());
-    let error = client.request(Request::Apply { request: RequestId(7), object, dry_run: false }).await.unwrap_err();
+    let write = WriteRequest::new(RequestId(7), WriteOperation::Apply(object), false);
+    let error = client.request(Request::Write(write)).await.unwrap_err();
     assert_eq!((error.reason, error.exit_code()), (Reason::TooLarge, 1));
     assert!(error.because.contains("exceeding the limit of 1638400"), "{error}");
 }

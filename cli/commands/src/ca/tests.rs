@@ -63,10 +63,10 @@ async fn data_key_rotation_waits_for_a_different_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn missing_key_status_hints_at_release_0_1() {
+async fn missing_key_status_hints_at_a_member() {
     for line in ["quorate ca rotate", "quorate ca status"] {
         let printed = run_command(line, "", vec![health_response(&overview())]).await;
-        assert!(printed.contains("release 0.1 does not support it"), "{printed}");
+        assert!(printed.contains("send the command to a member"), "{printed}");
     }
 }
 

@@ -82,7 +82,7 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
         node: node.map(str::to_owned),
         replicated_class: class.filter(|_| is_replicated).map(str::to_owned),
         size: claim.as_claim().requested_storage().map(str::to_owned),
-        // Only a node of an earlier release stores invalid annotations, and it treats the claim as an ordinary one.
+        // A claim from before release 0.4 can have invalid annotations, and is an ordinary one then.
         in_place: InPlace::of(claim).unwrap_or_default(),
     }
 }

@@ -1,7 +1,7 @@
 //! The record of a project: a ConfigMap with what Docker would remember on its machine, such as the
 //! image that each tag referred to and the place of each bind mount.
 //!
-//! The record lacks the project's label, so pruning and `down` keep it, also those of release 0.2.
+//! The record lacks the project's label, so pruning and `down` keep it.
 
 use quorate_client::session::Session;
 use quorate_compose::{RECORD_LABEL, dns_label};

@@ -34,8 +34,6 @@ pub(super) async fn check(
     }
     let summaries = match claims::summaries(session, true).await {
         Ok(summaries) => summaries,
-        // A node before release 0.3 does not know the request, and has no replicated volumes.
-        Err(error) if error.reason == Reason::BadRequest => return Ok(()),
         // A drain itself does not need this permission.
         Err(error) if error.reason == Reason::Forbidden => {
             return Ok(session.warn(&[format!("cannot check the copies of the pods' volumes: {}", error.because)])?);

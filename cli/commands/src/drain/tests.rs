@@ -4,7 +4,10 @@
 use quorate_client::testing::{MockTransport, changed, objects};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::{ChangeKind, Request, Response},
+    rpc::{
+        ChangeKind, Response,
+        write::{DeleteOptions, Patch, PatchType, WriteOperation},
+    },
 };
 use serde_json::{Value, json};
 
@@ -103,7 +106,7 @@ async fn disable_eviction_deletes_and_overdue_pods_are_skipped() {
     let transport = MockTransport::new(cordoned(vec![left(), deleted("b"), list(&[])]));
     let printed = run_with_transport(&transport, "quorate drain n1 --disable-eviction --grace-period=0", "").await;
     assert!(printed.contains("node/n1 drained"), "{printed}");
-    let [.., Request::Delete { grace_seconds: Some(1), .. }, _] = &transport.requests()[..] else {
+    let [.., WriteOperation::Delete(_, DeleteOptions { grace_seconds: Some(1), .. })] = &transport.writes()[..] else {
         panic!("unexpected requests")
     };
 
@@ -151,6 +154,8 @@ async fn labels_annotations_and_taints_are_set_and_removed() {
     assert!(all.ends_with("\nnode/n1 labeled\n"), "{all}");
     let transport = MockTransport::new(vec![node()]);
     run_with_transport(&transport, "quorate label node n1 zone=a old- --overwrite", "").await;
-    let [Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
-    assert_eq!(String::from_utf8_lossy(&patch.0), r#"{"metadata":{"labels":{"old":null,"zone":"a"}}}"#);
+    let [WriteOperation::Patch(_, Patch { patch_type: PatchType::Merge, body, .. })] = &transport.writes()[..] else {
+        panic!("unexpected requests")
+    };
+    assert_eq!(String::from_utf8_lossy(&body.0), r#"{"metadata":{"labels":{"old":null,"zone":"a"}}}"#);
 }

@@ -10,7 +10,7 @@ use quorate_objects::{
     kinds::{CUSTOMRESOURCEDEFINITIONS, Definition, Registry},
     object::Object,
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::error::ApiError;
 use tokio::time::{Instant, sleep};
 
 /// Maximum time to wait for the leader to establish a new CRD.
@@ -30,12 +30,11 @@ pub async fn load(session: &Session<'_>) -> Result<Registry, ApiError> {
     let deadline = Instant::now() + ESTABLISH_TIMEOUT;
     let is_new = |crd: &Object| crd.condition("Established").is_none() && !crd.is_terminating();
     let definitions = loop {
-        match session.list(&CUSTOMRESOURCEDEFINITIONS, &Filter::default()).await {
-            // A node of release 0.1 has no CRDs.
-            Err(error) if error.reason == Reason::BadRequest => return Ok(Registry::default()),
-            Ok(found) if found.iter().any(is_new) && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            result => break result?,
+        let found = session.list(&CUSTOMRESOURCEDEFINITIONS, &Filter::default()).await?;
+        if !found.iter().any(is_new) || Instant::now() >= deadline {
+            break found;
         }
+        sleep(POLL_INTERVAL).await;
     };
     let mut registry = Registry::default();
     definitions.iter().for_each(|crd| registry.set(crd.name(), Definition::established(crd.as_map())));

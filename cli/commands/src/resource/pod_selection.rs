@@ -62,8 +62,7 @@ pub(crate) async fn get_pod(session: &Session<'_>, name: &str) -> Result<Object,
 /// Returns the named container, or reports and returns the pod's default. Returns `None` only if
 /// the pod has no containers.
 ///
-/// The client picks the default because the node could not report its choice, and older nodes
-/// refuse to choose among several containers.
+/// The client picks the default because the node could not report its choice.
 pub(crate) fn select_container(
     session: &mut Session<'_>,
     pod: &Object,

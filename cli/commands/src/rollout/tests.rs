@@ -4,7 +4,10 @@ use quorate_client::testing::{MockTransport, changed, document, not_found, objec
 use quorate_proto::{
     error::ApiError,
     kv::txn::Revision,
-    rpc::{ChangeKind, EventKind, Request, Response},
+    rpc::{
+        ChangeKind, EventKind, Response,
+        write::{Patch, PatchType, WriteOperation},
+    },
 };
 use serde_json::{Value, json};
 
@@ -207,10 +210,12 @@ async fn restart_patches_only_the_pod_template() {
     let web = web(2, [3, 3, 3, 3]);
     let transport = MockTransport::new(vec![get_response(&web), changed(ChangeKind::Configured, &web)]);
     run_with_transport(&transport, "quorate rollout restart deploy/web", "").await;
-    let [_, Request::Patch { patch, .. }] = &transport.requests()[..] else { panic!("unexpected requests") };
+    let [WriteOperation::Patch(_, Patch { patch_type: PatchType::Merge, body, .. })] = &transport.writes()[..] else {
+        panic!("unexpected requests")
+    };
     let restarted = r#"{"kubectl.kubernetes.io/restartedAt":"2027-01-01T12:00:00Z"}"#;
     assert_eq!(
-        String::from_utf8_lossy(&patch.0),
+        String::from_utf8_lossy(&body.0),
         format!(r#"{{"spec":{{"template":{{"metadata":{{"annotations":{restarted}}}}}}}}}"#)
     );
 }

@@ -81,9 +81,9 @@ pub(crate) fn no_problems() -> Result<Vec<Response>, ApiError> {
     problems_response(&ProblemList::default())
 }
 
-/// The response of a node before release 0.4 to the request for the prediction of a node's loss.
+/// The response to a user who may not see the prediction of a node's loss.
 pub(crate) fn no_prediction() -> Result<Vec<Response>, ApiError> {
-    Ok(vec![Response::Error(ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed"))])
+    Ok(vec![Response::Error(ApiError::new(Reason::Forbidden, "failed to predict the loss of a node", "forbidden"))])
 }
 
 fn degraded() -> ClusterHealth {
@@ -238,10 +238,10 @@ async fn status_and_problems_show_the_same_list() {
 
 #[tokio::test(start_paused = true)]
 async fn status_works_with_a_node_that_cannot_list_problems() {
-    let undecodable = ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed");
-    let responses = vec![health_response(&overview()), Ok(vec![Response::Error(undecodable)]), no_prediction()];
+    let failure = ApiError::new(Reason::Internal, "failed to list problems", "the cause");
+    let responses = vec![health_response(&overview()), Ok(vec![Response::Error(failure)]), no_prediction()];
     let status = run_command("quorate status", "", responses).await;
-    assert!(status.contains("not listed: the responding node runs a release before 0.3"), "{status}");
+    assert!(status.contains("not listed: the cause"), "{status}");
     assert!(status.contains("NAME") && !status.contains("error:"), "{status}");
 }
 

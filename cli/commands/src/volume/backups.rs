@@ -9,10 +9,10 @@ use quorate_client::{
     confirmation::ask,
     error::CliError,
     output::{self, progress::Progress, short_backup_id},
-    session::{Filter, Session},
+    session::Session,
     volumes,
 };
-use quorate_objects::{capability::Capability, compose::release, kinds::NODES, object::Object};
+use quorate_objects::{compose::release, object::Object};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
@@ -181,13 +181,4 @@ pub fn confirm(session: &mut Session<'_>, question: &str, what: &str, stdin: &mu
     }
     let error = ApiError::new(Reason::BadRequest, what, "it was not confirmed; nothing was changed");
     Err(error.hint("answer y, or use --yes").into())
-}
-
-/// Returns whether all nodes have [`Capability::VerifiedBackups`], or `None` if the user may not list them.
-pub(super) async fn are_nodes_upgraded(session: &Session<'_>) -> Result<Option<bool>, ApiError> {
-    match session.list(&NODES, &Filter::default()).await {
-        Ok(nodes) => Ok(Some(nodes.iter().all(|node| node.supports(Capability::VerifiedBackups)))),
-        Err(error) if error.reason == Reason::Forbidden => Ok(None),
-        Err(error) => Err(error),
-    }
 }

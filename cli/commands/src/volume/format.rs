@@ -11,10 +11,6 @@ use quorate_proto::{
 /// The cell of a value that does not exist.
 pub(super) const NONE: &str = "<none>";
 
-/// The warning in place of the data that no backup covers, if the node does not list it.
-pub(super) const UNKNOWN_COVERAGE: &str = "the node runs a release before 0.4, which does not name the data that \
-    backups leave out, such as host paths and claims of other classes";
-
 /// The time by which a backup may lie in the future and still be called new.
 const TOLERATED_SKEW_SECONDS: i64 = 300;
 
@@ -68,7 +64,7 @@ pub(super) fn schedule(schedule: Option<Schedule>) -> String {
     parts.join(", ")
 }
 
-/// Like [`schedule`], with the verification unless it is the default, which also stands for that of release 0.3.
+/// Like [`schedule`], with the verification unless it is the default.
 pub(super) fn cluster_schedule(cluster: Option<Schedule>) -> String {
     let text = schedule(cluster);
     match cluster.map(|cluster| cluster.verify_bytes) {

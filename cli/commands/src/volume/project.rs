@@ -155,20 +155,14 @@ fn node_name(argument: &str) -> &str {
 
 /// Lists the nodes for a user who may see them, or may choose the node of a volume.
 async fn list_nodes(session: &Session<'_>) -> Result<Vec<Object>, ApiError> {
-    let refusal = match session.list(&NODES, &Filter::default()).await {
-        Err(error) if error.reason == Reason::Forbidden => error,
+    match session.list(&NODES, &Filter::default()).await {
+        Err(error) if error.reason == Reason::Forbidden => {}
         listed => return listed,
-    };
-    let what = "failed to list the nodes";
-    match volumes::request::<Vec<Value>>(&session.client, VolumeRequest::Nodes, what).await {
-        // A node before release 0.5 cannot decode the request.
-        Err(error) if error.reason == Reason::BadRequest => Err(refusal),
-        Err(error) => Err(error),
-        Ok(nodes) => {
-            let decoded: Result<Vec<Object>, _> = nodes.into_iter().map(Object::from_value).collect();
-            decoded.map_err(|error| ApiError::new(Reason::Internal, what, error.to_string()))
-        }
     }
+    let what = "failed to list the nodes";
+    let nodes: Vec<Value> = volumes::request(&session.client, VolumeRequest::Nodes, what).await?;
+    let decoded: Result<Vec<Object>, _> = nodes.into_iter().map(Object::from_value).collect();
+    decoded.map_err(|error| ApiError::new(Reason::Internal, what, error.to_string()))
 }
 
 #[cfg(test)]

@@ -81,17 +81,13 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
         source = format!("{source} of pvc/{from}");
     }
     let existing: Vec<&Object> = stored.iter().filter(|claim| names.iter().any(|name| name == claim.name())).collect();
-    let mut undoable: Vec<String> =
+    let undoable: Vec<String> =
         existing.iter().filter(|claim| has_data(claim)).map(|claim| claim.name().to_owned()).collect();
-    let mut fate = String::new();
-    if !undoable.is_empty() {
-        if keeps_replaced_data(session).await? {
-            fate = format!(" The replaced data is kept for {UNDO_DAYS} days while there is room.");
-        } else {
-            fate = " Not all nodes run release 0.4, so expect the replaced data to be deleted.".to_owned();
-            undoable.clear();
-        }
-    }
+    let fate = if undoable.is_empty() {
+        String::new()
+    } else {
+        format!(" The replaced data is kept for {UNDO_DAYS} days while there is room.")
+    };
     // The machine of a lost volume may still return with newer data, so that needs a confirmation too.
     if !*yes && existing.iter().any(|claim| claim.as_claim().bound_volume().is_some()) {
         let namespace = session.namespace();
@@ -127,15 +123,6 @@ async fn refusal(
         SelectError::NoBackup(_) | SelectError::AmbiguousId(_) | SelectError::MissingClaim { .. } => {}
     }
     Ok(Box::pin(claims::with_suggestion(session, refused, sources)).await)
-}
-
-/// Returns whether the cluster keeps the data that a restore replaces.
-pub(super) async fn keeps_replaced_data(session: &Session<'_>) -> Result<bool, ApiError> {
-    match backups::are_nodes_upgraded(session).await? {
-        Some(are_upgraded) => Ok(are_upgraded),
-        // A tenant can tell only the release of the node that answers.
-        None => Ok(claims::list(session, false).await?.unprotected.is_some()),
-    }
 }
 
 async fn undo(

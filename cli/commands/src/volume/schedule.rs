@@ -17,7 +17,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::volume::{BasicSchedule, Schedule, TargetStatus, VolumeRequest},
+    rpc::volume::{Schedule, TargetStatus, VolumeRequest},
 };
 use quorate_storage::volume_backup::{
     DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_KEEP, MIN_INTERVAL_SECONDS, NEVER,
@@ -52,7 +52,6 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> 
     if arguments.flags.verify_share.is_some() {
         return Err(CliError::usage(SET_FAILED, "only the cluster's schedule has --verify-share", "add --cluster"));
     }
-    // This also finds a cluster that would store the annotations and ignore them.
     let inherited = Box::pin(read_inherited(session, arguments.claim.is_some())).await?;
     let namespace = session.namespace().to_owned();
     let (kind, mut object): (&Kind, Object) = match &arguments.claim {
@@ -102,10 +101,10 @@ pub(super) fn check_limits(flags: &ScheduleFlags) -> Result<(), CliError> {
 async fn cluster(session: &mut Session<'_>, arguments: &ScheduleArgs) -> Result<(), CliError> {
     let mut schedule = target::current(session).await?.and_then(|target| target.schedule);
     if arguments.off {
-        schedule = set_basic(session, None).await?.schedule;
+        schedule = remove(session).await?.schedule;
     } else if arguments.flags != ScheduleFlags::default() {
         let wanted = with_flags(schedule.unwrap_or(DEFAULT), &arguments.flags);
-        schedule = set(session, schedule, wanted).await?.schedule;
+        schedule = set(session, wanted).await?.schedule;
     }
     let text = format::cluster_schedule(schedule);
     let rows = [vec!["SCOPE", "SCHEDULE"], vec!["cluster", text.as_str()]];
@@ -124,31 +123,15 @@ pub(super) fn with_flags(base: Schedule, flags: &ScheduleFlags) -> Schedule {
     }
 }
 
-/// Returns the settings of a schedule that release 0.3 has.
-pub(super) const fn basic_part(schedule: Schedule) -> BasicSchedule {
-    BasicSchedule { every_seconds: schedule.every_seconds, keep: schedule.keep }
-}
-
-/// Changes the cluster's schedule, with the request that release 0.3 knows if that is enough.
-pub(super) async fn set(
-    session: &Session<'_>,
-    current: Option<Schedule>,
-    wanted: Schedule,
-) -> Result<TargetStatus, ApiError> {
-    let basic = basic_part(wanted);
-    if basic.merge(current) == wanted {
-        return set_basic(session, Some(basic)).await;
-    }
-    let request = VolumeRequest::SetFullSchedule { request: session.client.request_id(), schedule: wanted };
+/// Replaces the cluster's schedule.
+pub(super) async fn set(session: &Session<'_>, schedule: Schedule) -> Result<TargetStatus, ApiError> {
+    let request = VolumeRequest::SetFullSchedule { request: session.client.request_id(), schedule };
     volumes::request(&session.client, request, SET_FAILED).await
 }
 
-/// Changes the interval and `keep` of the cluster's schedule. `None` ends it.
-pub(super) async fn set_basic(
-    session: &Session<'_>,
-    schedule: Option<BasicSchedule>,
-) -> Result<TargetStatus, ApiError> {
-    let request = VolumeRequest::SetSchedule { request: session.client.request_id(), schedule };
+/// Ends the cluster's schedule.
+async fn remove(session: &Session<'_>) -> Result<TargetStatus, ApiError> {
+    let request = VolumeRequest::SetSchedule { request: session.client.request_id(), schedule: None };
     volumes::request(&session.client, request, SET_FAILED).await
 }
 

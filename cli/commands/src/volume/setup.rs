@@ -6,15 +6,12 @@ use std::{io::Read, path::Path};
 
 use quorate_args::{BackupSetup, volume::ScheduleFlags};
 use quorate_client::{error::CliError, session::Session};
-use quorate_objects::{capability::Capability, kinds::NODES, node_fault::NodeFault, object::Object};
-use quorate_proto::{
-    error::Reason,
-    rpc::volume::{Schedule, TargetCredentials, TargetStatus, VolumeList},
-};
+use quorate_objects::{kinds::NODES, node_fault::NodeFault, object::Object};
+use quorate_proto::rpc::volume::{Schedule, TargetCredentials, TargetStatus, VolumeList};
 use quorate_storage::backup_target::location::Location;
 
 use super::{
-    claims, credentials, format,
+    claims, credentials,
     recovery_file::{Recovery, RecoveryFiles},
     schedule, sftp_login, target,
 };
@@ -43,33 +40,15 @@ pub async fn run_with_recovery(session: &mut Session<'_>, text: &str) -> Result<
 }
 
 async fn set_schedule(session: &mut Session<'_>, status: TargetStatus, flags: &ScheduleFlags) -> Result<(), CliError> {
-    let current = status.schedule;
-    let wanted = schedule::with_flags(current.unwrap_or(NEW_SCHEDULE), flags);
-    let basic = schedule::basic_part(wanted);
-    let needs_upgrade = basic.merge(current) != wanted;
-    let stored = schedule::set(session, current, wanted).await;
-    let status = match stored {
-        // The limits are checked, so either the node cannot decode the request, or another member could not.
-        Err(error) if needs_upgrade && matches!(error.reason, Reason::BadRequest | Reason::Invalid) => {
-            let status = schedule::set_basic(session, Some(basic)).await?;
-            session.warn(&[format!(
-                "only the interval and --keep are set, because {}; after the upgrade, set the rest, as in \
-                 `quorate backup schedule --cluster --keep-weekly 4 --keep-monthly 6`",
-                error.because
-            )])?;
-            status
-        }
-        stored => stored?,
-    };
+    let wanted = schedule::with_flags(status.schedule.unwrap_or(NEW_SCHEDULE), flags);
+    let status = schedule::set(session, wanted).await?;
     target::print(session, &status)?;
 
     let list = claims::list(session, true).await?;
     let nodes = list_if_allowed(session, &NODES).await?;
-    let are_nodes_upgraded = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::VerifiedBackups));
     let start =
         if status.last_site_backup.is_none() { "The first backups start now" } else { "Backups follow this schedule" };
     let verification = match status.schedule.map(|schedule| schedule.verify_bytes) {
-        _ if !are_nodes_upgraded => "are verified once all nodes run release 0.4",
         Some(1..) => "are verified",
         Some(0) | None => "are not verified",
     };
@@ -181,8 +160,7 @@ fn without_room(nodes: &[Object]) -> Vec<String> {
 
 /// Returns a warning for all data that scheduled backups do not include.
 fn left_out(list: &VolumeList) -> Vec<String> {
-    let Some(unprotected) = &list.unprotected else { return vec![format::UNKNOWN_COVERAGE.to_owned()] };
-    let never_included = unprotected.iter().filter(|data| claims::summary_of(list, data).is_none());
+    let never_included = list.unprotected.iter().flatten().filter(|data| claims::summary_of(list, data).is_none());
     let mut warnings: Vec<String> = never_included.map(|data| format!("backups cannot include {data}")).collect();
     for summary in list.items.iter().filter(|summary| summary.schedule.is_none()) {
         warnings.push(format!("the schedule of pvc/{} in namespace {} is off", summary.claim, summary.namespace));

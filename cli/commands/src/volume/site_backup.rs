@@ -1,8 +1,7 @@
 //! `quorate site backup`: back up all volumes, and the objects and loaded images.
 //!
 //! The volumes are requested first, so that a restore as of the site's backup finds those of the same run. The
-//! objects do not wait for them, because tenants decide how long their backup commands take. Release 0.3 orders
-//! backups by their time instead, so there the objects come last.
+//! objects do not wait for them, because tenants decide how long their backup commands take.
 //!
 //! Invariant: the command says that the site is backed up only if the cluster knows of no data without a backup.
 
@@ -18,7 +17,7 @@ use quorate_proto::{
 };
 
 use super::{
-    backups, claims,
+    claims,
     follow::{Goal, OperationFollower, Wait},
     format,
     start::{self, ClaimGroup},
@@ -56,27 +55,20 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &SiteBackupArgs) -
         return Err(error.hint("set one with `quorate backup setup`").into());
     };
     let wait = OperationWaitArgs { no_wait: false, timeout: arguments.timeout };
-    let are_nodes_upgraded = backups::are_nodes_upgraded(session).await? == Some(true);
     // One part's failure must not leave the rest of the site without a backup.
     let mut volumes = match start::bound_claims(session, true).await {
         Ok(remaining) => VolumeBackups { remaining, ..VolumeBackups::default() },
         Err(error) => VolumeBackups { refusals: vec![error], ..VolumeBackups::default() },
     };
-    let (volume_errors, object_errors) = if are_nodes_upgraded {
-        volumes.record(session).await;
-        let object_errors = api_errors(Box::pin(back_up_objects(session, wait, &mut volumes.recorded)).await)?;
-        (api_errors(Box::pin(volumes.finish(session, wait)).await)?, object_errors)
-    } else {
-        let volume_errors = api_errors(Box::pin(volumes.finish(session, wait)).await)?;
-        (volume_errors, api_errors(Box::pin(back_up_objects(session, wait, &mut [])).await)?)
-    };
+    volumes.record(session).await;
+    let object_errors = api_errors(Box::pin(back_up_objects(session, wait, &mut volumes.recorded)).await)?;
+    let volume_errors = api_errors(Box::pin(volumes.finish(session, wait)).await)?;
 
     let state = |errors: &[ApiError]| if errors.is_empty() { "complete" } else { "incomplete" };
     let (volume_state, object_state) = (state(&volume_errors), state(&object_errors));
     let mut errors = [volume_errors, object_errors].concat();
-    let warnings: Vec<String> = match claims::list(session, true).await.map(|list| list.unprotected) {
-        Ok(Some(unprotected)) => unprotected.iter().map(format::unprotected).collect(),
-        Ok(None) => vec![format::UNKNOWN_COVERAGE.to_owned()],
+    let warnings: Vec<String> = match claims::list(session, true).await {
+        Ok(list) => list.unprotected.iter().flatten().map(format::unprotected).collect(),
         Err(error) => {
             errors.push(error);
             Vec::new()

@@ -6,7 +6,7 @@ use quorate_client::testing::{MockTransport, changed, objects};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
-    rpc::{ChangeKind, Request, Response},
+    rpc::{ChangeKind, Response, write::WriteOperation},
 };
 use serde_json::{Value, json};
 
@@ -86,14 +86,6 @@ async fn backup_of_all_takes_claims_that_share_a_pod_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn older_cluster_is_told_apart_from_a_bad_request() {
-    for (probe, is_older) in [(refusal(Reason::BadRequest), true), (answer(&Value::Null), false)] {
-        let printed = run_command("quorate volume list", "", vec![refusal(Reason::BadRequest), probe]).await;
-        assert_eq!(printed.contains("a release before 0.3"), is_older, "{printed}");
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn node_leaves_only_after_its_volumes_have_moved() {
     for (end, has_left) in [("Succeeded", true), ("Aborting", false)] {
         let transport = MockTransport::new(no_bind_mounts().into_iter().chain([
@@ -110,7 +102,7 @@ async fn node_leaves_only_after_its_volumes_have_moved() {
             node(),
         ]));
         let printed = run_with_transport(&transport, "quorate leave n1 --move-volumes --wait=false", "").await;
-        assert_eq!(transport.requests().iter().any(|it| matches!(it, Request::Leave { .. })), has_left, "{printed}");
+        assert_eq!(transport.writes().iter().any(|it| matches!(it, WriteOperation::Leave(_))), has_left, "{printed}");
         assert_eq!(printed.contains("the disk is full"), !has_left, "{printed}");
     }
 }

@@ -20,7 +20,7 @@ use quorate_tar::{
 const MAX_NAMES: usize = 4;
 
 /// Why a node does not send attributes.
-const UNSUPPORTED_NODE: &str = "its node runs a release before 0.4, or remaps user IDs";
+const UNSUPPORTED_NODE: &str = "its node remaps user IDs";
 
 /// Where the entries go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

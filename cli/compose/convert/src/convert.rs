@@ -153,7 +153,7 @@ impl<'a> Plan<'a> {
         }
         let is_server = ports.iter().any(|ports| !ports.is_empty()) || !routes.is_empty();
         let replication = workload::replication(context, group, groups, is_server)?;
-        let is_headless = discovery::is_headless(context, group, &ports.concat())?;
+        let is_headless = discovery::is_headless(context, group)?;
         Ok(Self { group, ports, routes, replication, is_headless })
     }
 

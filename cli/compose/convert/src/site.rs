@@ -13,11 +13,6 @@ use crate::cluster::{Cluster, ExistingClaim, MountRecord};
 pub struct Site {
     /// The node on which the client runs. `None` if it runs on another machine.
     pub local_node: Option<String>,
-    /// Whether a node runs release 0.1 or 0.2, which would ignore the annotations of later releases.
-    pub has_legacy_nodes: bool,
-    /// Whether a node runs a release before 0.4, which has no volumes in place and replaces restarted containers.
-    pub lacks_project_support: bool,
-
     /// Whether the namespace admits no pod with a host path.
     pub forbids_host_paths: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
@@ -36,7 +31,7 @@ impl Site {
 
     /// Returns whether the project may get new volumes in place, and real paths in place of read-only copies.
     pub(crate) const fn allows_paths_in_place(&self) -> bool {
-        !self.lacks_project_support && !self.forbids_host_paths
+        !self.forbids_host_paths
     }
 
     /// Returns the record of the previous deployment, if the cluster has one.

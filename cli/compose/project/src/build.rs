@@ -62,8 +62,8 @@ pub(crate) async fn loaded_images(
 ) -> Result<Option<Vec<LoadedImage>>, ApiError> {
     let find = image::in_namespace(session.namespace(), ImageAction::Find(names));
     let mut found = image::request_images(&session.client, &find).await;
-    // A node before release 0.5 cannot decode that, and lists the images only to an administrator.
-    if found.as_ref().is_err_and(|error| matches!(error.reason, Reason::BadRequest | Reason::Forbidden)) {
+    // A user who may not list pods may still have the right to list the cluster's images.
+    if found.as_ref().is_err_and(|error| error.reason == Reason::Forbidden) {
         found = image::loaded(&session.client).await;
     }
     match found {
@@ -202,7 +202,7 @@ async fn load_missing_layers(session: &mut Session<'_>, name: &str) -> Result<()
     let request = image::in_namespace(session.namespace(), ImageAction::CountLayers(layers));
     let present = match image::wait_for_result(&session.client, &request, |_| ()).await {
         Ok(ImageResponse::Received(present @ 1..)) => usize::try_from(present).unwrap_or(0).min(total),
-        // A node before release 0.5 cannot decode the request. Any other fault recurs in the upload.
+        // A fault recurs in the upload of the whole image, which reports it.
         _ => return Ok(()),
     };
     // An archive names its layers only at its end, so it is read twice.

@@ -47,12 +47,12 @@ pub(crate) async fn ensure_none(
                 }
                 // No node has the image, so no container has its data.
                 Ok(None) => {}
-                Err(Failure::Unsupported(error)) => {
+                Err(Failure::Forbidden(error)) => {
                     let because = format!(
                         "whether only its container has the data of a VOLUME of {image} is unknown: {}",
                         error.because
                     );
-                    errors.push(refuse(&because, "run `quorate compose up` first, on nodes of release 0.3 or later"));
+                    errors.push(refuse(&because, "run `quorate compose up` first, as a user who may create pods"));
                 }
                 Err(failure) => return Err(failure.into()),
             }

@@ -28,8 +28,7 @@ pub(crate) async fn restore(
 ) -> Result<(), CliError> {
     let namespace = session.namespace().to_owned();
     let id = ProjectId { name: project.to_owned(), namespace, engine_name: project.to_owned() };
-    let observed = Box::pin(site::observe(session, &id)).await?;
-    let local_node = observed.local_node.filter(|_| !observed.lacks_project_support);
+    let local_node = Box::pin(site::observe(session, &id)).await?.local_node;
     let mut restoration = Box::pin(Restoration::plan(session, project, arguments, local_node.as_deref())).await?;
     let wanted = restoration.release().map(str::to_owned);
     if let Some(number) = wanted.as_deref().and_then(release::number_of) {

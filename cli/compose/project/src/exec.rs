@@ -59,24 +59,10 @@ pub(crate) async fn run(
 
     let keyboard = InputSource::stdin()?;
     let Streams { stdin, tty } = Streams::new(flags, &keyboard);
-    // Older nodes understand only the plain request.
-    let is_plain = exec_options == ExecOptions::default();
-    let command = command.to_vec();
-    let purpose = match is_plain {
-        true => StreamKind::Exec { command, stdin, tty },
-        false => StreamKind::ExecWith { command, stdin, tty, options: Box::new(exec_options) },
-    };
+    let purpose = StreamKind::ExecWith { command: command.to_vec(), stdin, tty, options: Box::new(exec_options) };
     let connect = pod_selection::connect_request(session, &pod, Some(dns_label(service)), purpose);
-    match stream_io(session, connect, keyboard, (stdin, tty)).await {
-        Ok(code) => exit_with(code.unwrap_or_default().into()),
-        Err(CliError::Api(mut errors)) if !is_plain => {
-            for error in errors.iter_mut().filter(|error| error.reason == Reason::BadRequest) {
-                error.hint = Some("-u, -e, -w and -d need nodes of release 0.3 or later".to_owned());
-            }
-            Err(CliError::Api(errors))
-        }
-        Err(error) => Err(error),
-    }
+    let code = stream_io(session, connect, keyboard, (stdin, tty)).await?;
+    exit_with(code.unwrap_or_default().into())
 }
 
 /// The way in which a command is connected to this process.

@@ -111,8 +111,8 @@ pub(crate) async fn ensure_buildable(
 pub(crate) enum Failure {
     /// No source has the image.
     Unobtainable(ApiError),
-    /// The node is of an earlier release, or the user may not create pods.
-    Unsupported(ApiError),
+    /// The user may not create pods.
+    Forbidden(ApiError),
     Other(CliError),
 }
 
@@ -125,7 +125,7 @@ impl From<io::Error> for Failure {
 impl From<Failure> for CliError {
     fn from(failure: Failure) -> Self {
         match failure {
-            Failure::Unobtainable(error) | Failure::Unsupported(error) => error.into(),
+            Failure::Unobtainable(error) | Failure::Forbidden(error) => error.into(),
             Failure::Other(error) => error,
         }
     }
@@ -143,7 +143,7 @@ pub(crate) struct Resolver {
     deployed: Vec<Object>,
     engine_id: Option<String>,
     /// Whether the cluster has refused to resolve names.
-    is_unsupported: bool,
+    was_refused: bool,
     is_quiet: bool,
 }
 
@@ -156,7 +156,7 @@ impl Resolver {
         let names = project.services.iter().flat_map(|service| service.images.clone()).collect();
         let (entries, loaded) = (saved.clone(), Vec::new());
         let mut resolver =
-            Self { entries, saved, names, loaded, deployed, engine_id: None, is_unsupported: false, is_quiet };
+            Self { entries, saved, names, loaded, deployed, engine_id: None, was_refused: false, is_quiet };
         resolver.read_loaded(session).await?;
         Ok(resolver)
     }
@@ -217,7 +217,7 @@ impl Resolver {
         (!ids.is_empty()).then(|| LoadedName { name: self.reference(name), ids, retained_as: None })
     }
 
-    /// Provides an image for `up`. If the cluster cannot resolve names, its nodes do so for each template.
+    /// Provides an image for `up`. If the user may not resolve names, the nodes do so for each template.
     pub(crate) async fn build_or_obtain(
         &mut self,
         session: &mut Session<'_>,
@@ -230,8 +230,8 @@ impl Resolver {
         if !image.is_built_first(mode, is_loaded) {
             match Box::pin(self.obtain(session, image.name, image.policy.unwrap_or(PullPolicy::Missing))).await {
                 Err(Failure::Unobtainable(error)) if can_build => note(session, &error, "building it instead")?,
-                Err(Failure::Unsupported(_)) if can_build => {}
-                result => return self.tolerate_unsupported(session, result),
+                Err(Failure::Forbidden(_)) if can_build => {}
+                result => return self.tolerate_refusal(session, result),
             }
         }
         for build in &image.builds {
@@ -245,13 +245,13 @@ impl Resolver {
             // The last known volumes are safer than none.
             self.entries.insert(image.name.to_owned(), Entry { origin: Origin::Loaded, digest: None, ..entry });
         }
-        self.tolerate_unsupported(session, result)
+        self.tolerate_refusal(session, result)
     }
 
-    fn tolerate_unsupported(&mut self, session: &mut Session<'_>, result: Result<(), Failure>) -> Result<(), CliError> {
-        let Err(Failure::Unsupported(error)) = &result else { return Ok(result?) };
-        if !self.is_unsupported {
-            self.is_unsupported = true;
+    fn tolerate_refusal(&mut self, session: &mut Session<'_>, result: Result<(), Failure>) -> Result<(), CliError> {
+        let Err(Failure::Forbidden(error)) = &result else { return Ok(result?) };
+        if !self.was_refused {
+            self.was_refused = true;
             writeln!(
                 session.console.err,
                 "warning: {}: {}; `up` does not update images, and ignores the VOLUME and HEALTHCHECK of new ones, so \
@@ -414,7 +414,7 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
             Err(error.hint(format!("node {node} needs it; no service was changed")).into())
         }
         // The node then obtains it when the pod starts, by means that only a pod has.
-        Ok(_) | Err(Failure::Unobtainable(_) | Failure::Unsupported(_)) => Ok(()),
+        Ok(_) | Err(Failure::Unobtainable(_) | Failure::Forbidden(_)) => Ok(()),
         Err(Failure::Other(error)) => {
             Ok(session.warn(&[format!("node {node} may lack {reference}: {}", error.cause())])?)
         }

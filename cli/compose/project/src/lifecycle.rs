@@ -1,8 +1,8 @@
 //! `quorate compose stop`, `start`, `restart` and `kill`.
 //!
 //! A stopped service keeps its pods, and with them its containers' files. Its workload has the same
-//! annotation as they, so the state survives reboots and failovers. Nodes before release 0.4 cannot
-//! stop a pod, so there a stopped service is a workload that runs no pods.
+//! annotation as they, so the state survives reboots and failovers. A service that is about to be
+//! deleted is stopped as a workload that runs no pods, and so is one that release 0.3 has stopped.
 //!
 //! Invariant: a running pod is never deleted while its controller would replace it, because the
 //! replacement would open the same data before the old process has exited.
@@ -28,7 +28,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
-    rpc::{Propagation, Request},
+    rpc::{Propagation, write::WriteOperation},
 };
 use quorate_schema::patch::LAST_APPLIED;
 use serde_json::{Value, json};
@@ -277,19 +277,14 @@ pub(crate) async fn stop_services(
     Box::pin(stop_in_order(session, project, services, timeout, StopMode::DeletePods)).await
 }
 
-/// Stops services, and keeps their containers if the nodes can.
+/// Stops services, and keeps their containers.
 async fn stop_until_started(
     session: &mut Session<'_>,
     project: &str,
     services: Vec<&DeployedService>,
     timeout: Option<u32>,
 ) -> Result<(), CliError> {
-    let mode = if in_place::is_supported(session).await? { StopMode::KeepPods } else { StopMode::DeletePods };
-    if mode == StopMode::DeletePods && !with_active_pods(&services).is_empty() {
-        let loss = "the containers are replaced, and their files outside volumes are lost";
-        writeln!(session.console.err, "warning: {loss}, because a node runs a release before 0.4")?;
-    }
-    Box::pin(stop_in_order(session, project, services, timeout, mode)).await
+    Box::pin(stop_in_order(session, project, services, timeout, StopMode::KeepPods)).await
 }
 
 /// Stops each service after those that depend on it.
@@ -486,7 +481,7 @@ async fn resume(
     }
     if !is_finished_job(&workload) {
         for pod in &completed {
-            Box::pin(run_again(session, pod, deadline)).await?;
+            Box::pin(run_again(session, pod)).await?;
         }
         return Ok(());
     }
@@ -497,8 +492,7 @@ async fn resume(
     };
     inventory::delete(session, &workload, Propagation::Foreground).await?;
     inventory::wait_until_gone(session, &workload, deadline).await?;
-    let (request, object) = (session.client.request_id(), Document(manifest.to_owned().into()));
-    let written = session.write(Request::Apply { request, object, dry_run: false }).await?;
+    let written = session.write(WriteOperation::Apply(Document(manifest.to_owned().into())), false).await?;
     // `create` writes its manifests as stopped.
     clear_stop(session, &written.object).await?;
     start_pods(session, &written.object).await

@@ -39,16 +39,14 @@ pub(crate) struct History {
     pub(crate) project: String,
     /// Oldest first, with the archived ones.
     pub(crate) releases: Vec<Release>,
-    /// Whether the cluster can copy data and keep loaded images.
-    pub(crate) is_supported: bool,
     user: String,
 }
 
 impl History {
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
-        let summary = site::node_summary(session).await?.unwrap_or_default();
+        let summary = site::node_summary(session).await?;
         let releases = list(session, &format!("{RECORD_LABEL}={project},{RELEASE}")).await?;
-        Ok(Self { project: project.to_owned(), releases, is_supported: summary.supports_releases, user: summary.user })
+        Ok(Self { project: project.to_owned(), releases, user: summary.user })
     }
 
     pub(crate) fn current(&self) -> Option<&Release> {

@@ -1,7 +1,7 @@
 //! `quorate compose run`: run a command in a new pod of a service.
 //!
 //! The pod's node waits with the container's start until this command has attached, so the output
-//! is complete and unchanged. A node of release 0.2 does not wait, and the log then has to serve.
+//! is complete and unchanged. If the container starts without it, the log has to serve.
 //!
 //! Invariant: the pod is deleted if it does not start or the user interrupts it, but not if only the
 //! connection is lost, because a migration may be running in it.
@@ -304,7 +304,7 @@ async fn wait_for_start(
             match attach_and_start(session, one_off).await {
                 Ok(connection) => return Ok(Some(connection)),
                 Err(error) if error.reason == Reason::Forbidden => return Err(error.into()),
-                // The container is not created yet, or its node is older. The status will tell.
+                // The container is not created yet. The status will tell.
                 Err(_) => {}
             }
         }

@@ -93,8 +93,8 @@ fn refusal(own: &Writer, other: &Writer, relation: Relation) -> ApiError {
 async fn project_writers(session: &Session<'_>) -> Result<Vec<ProjectWriter>, ApiError> {
     let request = VolumeRequest::Writers { namespace: session.namespace().to_owned() };
     match volumes::request(&session.client, request, "failed to check the directories of other projects").await {
-        // A node before release 0.5 cannot decode the request. The cluster still reports a problem afterwards.
-        Err(error) if matches!(error.reason, Reason::BadRequest | Reason::Forbidden) => {}
+        // A user who may not create pods there may still be allowed to list the workloads.
+        Err(error) if error.reason == Reason::Forbidden => {}
         writers => return writers,
     }
     let filter = Filter { labels: PROJECT_LABEL.to_owned(), ..Filter::everywhere() };

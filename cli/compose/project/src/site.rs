@@ -11,6 +11,7 @@ use quorate_client::{
     administration,
     client::unexpected,
     local_node::{self, PROBE_TIMEOUT},
+    output::decode_json,
     session::Session,
 };
 use quorate_commands::compose_state::observed_storage::{list_if_allowed, storage};
@@ -26,6 +27,7 @@ use quorate_proto::{
     rpc::{
         Request, Response,
         nodes::{NodeMarker, NodeSummary},
+        write::WriteOperation,
     },
 };
 use quorate_storage::{in_place::HOST_PATH, persistent_volume};
@@ -36,13 +38,7 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     let status = administration::fetch_status(&session.client).await?;
     let mut nodes = list_if_allowed(session, &NODES).await?;
     nodes.retain(|node| !node_role::is_witness(node));
-    let summary = node_summary(session).await?.unwrap_or(NodeSummary {
-        // Only a node of an earlier release lacks the request.
-        has_legacy_nodes: true,
-        node_count: if nodes.is_empty() { status.members.len() } else { nodes.len() },
-
-        ..NodeSummary::default()
-    });
+    let summary = node_summary(session).await?;
 
     let mut cluster = storage(session, &id.name).await?;
     cluster.node_count = summary.node_count;
@@ -62,14 +58,8 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     if local_node.is_some() && forbids_host_paths(session).await? {
         local_node = None; // The project then gets claims, as it does from another machine.
     }
-    let mut site = Site {
-        local_node,
-        has_legacy_nodes: summary.has_legacy_nodes,
-        lacks_project_support: !summary.supports_projects,
-        has_docker_node: summary.has_docker_node,
-        cluster: Some(cluster),
-        ..Site::default()
-    };
+    let mut site =
+        Site { local_node, has_docker_node: summary.has_docker_node, cluster: Some(cluster), ..Site::default() };
     check_volumes_in_place(session, &mut site).await?;
     Ok(site)
 }
@@ -78,7 +68,7 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
 /// and is known only once the namespace exists.
 pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Site) -> Result<(), ApiError> {
     let mut claims = site.cluster.iter().flat_map(|cluster| cluster.claims.values());
-    if site.lacks_project_support || claims.any(|claim| claim.is_own && claim.in_place.is_some()) {
+    if claims.any(|claim| claim.is_own && claim.in_place.is_some()) {
         return Ok(());
     }
     let metadata =
@@ -89,8 +79,8 @@ pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Sit
         "storageClassName": persistent_volume::CLASS,
     });
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec});
-    let (request, object) = (session.client.request_id(), Document(claim.to_string().into()));
-    site.forbids_host_paths = match session.write(Request::Apply { request, object, dry_run: true }).await {
+    let apply = WriteOperation::Apply(Document(claim.to_string().into()));
+    site.forbids_host_paths = match session.write(apply, true).await {
         Ok(_) => false,
         Err(error) if error.reason == Reason::NotFound => false,
         Err(error) if matches!(error.reason, Reason::Forbidden | Reason::Invalid) => true,
@@ -99,16 +89,12 @@ pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Sit
     Ok(())
 }
 
-/// Returns `None` if the responding node cannot decode the request.
-pub(crate) async fn node_summary(session: &Session<'_>) -> Result<Option<NodeSummary>, ApiError> {
+/// Requests the facts about the nodes that every user may know.
+pub(crate) async fn node_summary(session: &Session<'_>) -> Result<NodeSummary, ApiError> {
     let request = Request::NodeSummary;
-    match session.client.request(request.clone()).await {
-        Ok(Response::Overview(document)) => serde_json::from_slice(&document.0)
-            .map(Some)
-            .map_err(|error| ApiError::new(Reason::Internal, "failed to decode the response", error.to_string())),
-        Ok(response) => Err(unexpected(&request, &response)),
-        Err(error) if error.reason == Reason::BadRequest => Ok(None),
-        Err(error) => Err(error),
+    match session.client.request(request.clone()).await? {
+        Response::Overview(document) => decode_json(&document),
+        response => Err(unexpected(&request, &response)),
     }
 }
 
@@ -128,7 +114,7 @@ async fn this_machine(socket: &Path) -> Result<Option<NodeMarker>, ApiError> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error.to_string())),
         Err(_) => {}
     }
-    // A daemon of an earlier release writes no marker, but tells root its name.
+    // A daemon that has failed to write its marker still tells root its name.
     Ok(match local_node::request(socket, &Request::Status, PROBE_TIMEOUT).await {
         Ok(Response::Status(status)) => Some(NodeMarker { cluster: status.cluster, name: status.node_name }),
         _ => None,

@@ -307,10 +307,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
 async fn create_stopped(session: &mut Session<'_>, rollout: &Rollout<'_>, options: &Options) -> Result<(), CliError> {
     let deadline = Instant::now() + rollout.settings.wait_timeout;
     let mut updates = Box::pin(rollout.write_resources(session, deadline)).await?;
-    // Earlier releases would start the containers.
-    let Some(cluster) = options.site.cluster.as_ref().filter(|_| !options.site.lacks_project_support) else {
-        return Ok(());
-    };
+    let Some(cluster) = &options.site.cluster else { return Ok(()) };
     for service in rollout.updated().into_iter().filter(|service| !cluster.services.contains_key(&service.name)) {
         let Some(update) = updates.remove(&service.name) else { continue };
         let update = Update { recreates: false, stays_stopped: true, ..update };

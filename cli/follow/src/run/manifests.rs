@@ -25,7 +25,7 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    rpc::{Propagation, Reference, Request},
+    rpc::{Propagation, Reference},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -155,15 +155,7 @@ async fn prune(
         return Ok(session
             .warn(&[format!("{} has left the repository, and stays because {because}", object_name(&object))])?);
     }
-    let request = session.client.request_id();
-    session
-        .write(Request::Delete {
-            request,
-            object: reference,
-            grace_seconds: None,
-            propagation: Propagation::Background,
-        })
-        .await?;
+    session.delete(reference, None, Propagation::Background).await?;
     Ok(writeln!(session.console.out, "{} deleted", object_name(&object))?)
 }
 

@@ -15,17 +15,8 @@ use quorate_apiserver::notification_settings::{
     ReceiverError,
 };
 use quorate_args::{Notify, ReceiverFormat, SetReceiver};
-use quorate_client::{
-    error::CliError,
-    output,
-    session::{Filter, Session},
-};
-use quorate_objects::{
-    capability::Capability,
-    kinds::{NODES, SECRETS},
-    meta::age::human_duration,
-    object::Object,
-};
+use quorate_client::{error::CliError, output, session::Session};
+use quorate_objects::{kinds::SECRETS, meta::age::human_duration, object::Object};
 use quorate_problems::notification_state::{STATE_NAME, State, TestResult};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -69,7 +60,6 @@ async fn set(session: &mut Session<'_>, arguments: &SetReceiver, stdin: &mut dyn
             session.create(&secret).await?;
         }
     }
-    warn_about_old_members(session).await?;
     writeln!(session.console.out, "Receiver {name} is set. Test it with: quorate notify test {name}")?;
     Ok(())
 }
@@ -121,26 +111,6 @@ fn invalid(error: ReceiverError) -> CliError {
     CliError::usage(SET_FAILED, error.to_string(), "see `quorate notify set --help`")
 }
 
-/// Warns if a member can become a leader that does not know notifications.
-async fn warn_about_old_members(session: &mut Session<'_>) -> io::Result<()> {
-    let listed = session.list(&NODES, &Filter::default()).await;
-    let warning = match listed {
-        Ok(nodes) => {
-            let is_old = |node: &&Object| node.is_member_without(Capability::Notifications);
-            let old: Vec<&str> = nodes.iter().filter(is_old).map(Object::name).collect();
-            if old.is_empty() {
-                return Ok(());
-            }
-            format!(
-                "a leader before release 0.3 sends no notifications and no heartbeats; upgrade these members: {}",
-                old.join(", ")
-            )
-        }
-        Err(error) => format!("failed to check for members before release 0.3, which send nothing: {}", error.because),
-    };
-    session.warn(&[warning])
-}
-
 async fn show(session: &mut Session<'_>) -> Result<(), CliError> {
     let secret = get_secret(session, NAME).await?;
     let settings = secret.as_ref().map(NotificationSettings::parse).unwrap_or_default();
@@ -167,7 +137,7 @@ async fn show(session: &mut Session<'_>) -> Result<(), CliError> {
         ]);
     }
     output::table(&["NAME", "FORMAT", "INTERVAL", "PENDING", "LAST SENT", "SITE"], rows, session.console.out)?;
-    Ok(warn_about_old_members(session).await?)
+    Ok(())
 }
 
 async fn test(session: &mut Session<'_>, only: Option<&str>) -> Result<(), CliError> {
@@ -183,7 +153,6 @@ async fn test(session: &mut Session<'_>, only: Option<&str>) -> Result<(), CliEr
         secret.set(&["data", name.as_str()], receiver.to_data());
     }
     session.replace(&secret).await?;
-    warn_about_old_members(session).await?;
 
     let deadline = session.clock.now() + TEST_TIMEOUT;
     let mut state = get_state(session).await?;
@@ -271,22 +240,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn set_names_the_members_that_would_send_nothing() {
-        let node = |name: &str, version: &str| {
-            json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
-                "status": {"nodeInfo": {"kubeletVersion": version}}})
-        };
+    async fn set_says_how_to_test_the_receiver() {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": NAME, "namespace": NAMESPACE}});
         let transport = MockTransport::new([
             Ok(vec![objects(std::slice::from_ref(&secret))]),
             changed(ChangeKind::Configured, &secret),
-            Ok(vec![objects(&[node("n1", "v0.3.0"), node("n2", "v0.2.0")]), quorate_proto::rpc::Response::End]),
         ]);
         let printed =
             run_in(&transport, async |session| set(session, &arguments(), &mut &b"https://hooks.test/a"[..]).await)
                 .await;
-        let expected = "Receiver ops is set. Test it with: quorate notify test ops\n[stderr] warning: a leader before \
-                        release 0.3 sends no notifications and no heartbeats; upgrade these members: n2\n";
-        assert_eq!(printed, expected);
+        assert_eq!(printed, "Receiver ops is set. Test it with: quorate notify test ops\n");
     }
 }

@@ -24,7 +24,10 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::txn::{Document, Revision, Versioned},
-    rpc::{OutputFormat, Request},
+    rpc::{
+        OutputFormat,
+        write::{DeleteOptions, Patch, PatchType, WriteOperation},
+    },
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -118,10 +121,8 @@ async fn move_pods(
 async fn evict(session: &Session<'_>, planned: &Move) -> Result<(), ApiError> {
     let object = reference_to(&PODS, &planned.pod.object);
     let patch = Document(Bytes::from(json!({"metadata": {"annotations": {REBALANCE_TO: planned.to}}}).to_string()));
-    let request = session.client.request_id();
-    session.write(Request::Patch { request, object: object.clone(), patch, dry_run: false }).await?;
-    let request = session.client.request_id();
-    session.write(Request::Evict { request, object, grace_seconds: None, dry_run: false }).await.map(drop)
+    session.write(WriteOperation::Patch(object.clone(), Patch::new(PatchType::Merge, patch)), false).await?;
+    session.write(WriteOperation::Evict(object, DeleteOptions::default()), false).await.map(drop)
 }
 
 /// Lists the objects that planning reads. The lists have different revisions, which is harmless

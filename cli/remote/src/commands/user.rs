@@ -19,12 +19,9 @@ use quorate_client::{
     session::Session,
 };
 use quorate_mesh::PrivateKey;
-use quorate_proto::{
-    error::{ApiError, Reason},
-    rpc::{
-        Request, Response,
-        user::{NewUser, UserRequest},
-    },
+use quorate_proto::rpc::{
+    Request, Response,
+    user::{NewUser, UserRequest},
 };
 
 use crate::commands::kubeconfig::{kubeconfig, restrict_to_owner};
@@ -34,7 +31,7 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: User) -> Result<(), Cli
         User::Add(arguments) => add(session, arguments).await,
         User::List => {
             let request = Request::User(UserRequest::List);
-            let table = match session.client.request(request.clone()).await.map_err(explain_old_node)? {
+            let table = match session.client.request(request.clone()).await? {
                 Response::Table(table) => table,
                 response => return Err(unexpected(&request, &response).into()),
             };
@@ -45,7 +42,7 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: User) -> Result<(), Cli
         User::Revoke { name } => {
             let request =
                 Request::User(UserRequest::Revoke { request: session.client.request_id(), name: name.clone() });
-            match session.client.request(request.clone()).await.map_err(explain_old_node)? {
+            match session.client.request(request.clone()).await? {
                 Response::Done => Ok(writeln!(session.console.out, "user/{name} revoked")?),
                 response => Err(unexpected(&request, &response).into()),
             }
@@ -68,7 +65,7 @@ async fn add(session: &mut Session<'_>, arguments: AddUser) -> Result<(), CliErr
         let (name, role, namespace) = (name.clone(), role.clone(), namespace.clone());
         Request::User(UserRequest::Add(NewUser { request, name, groups, role, namespace, signing_request }))
     };
-    let user = request_certificate(&session.client, key, add, session.clock.wall()).await.map_err(explain_old_node)?;
+    let user = request_certificate(&session.client, key, add, session.clock.wall()).await?;
     let credentials = match output {
         CredentialFormat::Kubeconfig => {
             let nodes: Vec<_> = endpoints.iter().map(String::as_str).collect();
@@ -95,12 +92,4 @@ async fn add(session: &mut Session<'_>, arguments: AddUser) -> Result<(), CliErr
         session.warn(warning.as_slice())?;
     }
     Ok(())
-}
-
-/// Adds a hint to the error of a node that cannot decode user requests.
-fn explain_old_node(error: ApiError) -> ApiError {
-    match error.reason {
-        Reason::BadRequest => error.hint("release 0.1 has no users: upgrade all nodes first"),
-        _ => error,
-    }
 }

@@ -1,7 +1,6 @@
 //! The tokens of a context that uses single sign-on, in `~/.config/quorate/tokens/`.
 //!
-//! They are kept out of `config.toml`, so that earlier releases can still read that file, and a
-//! refresh locks only its own context.
+//! They are kept out of `config.toml`, so that a refresh locks only its own context.
 //!
 //! Invariant: the file has mode 0600, and is replaced atomically and only under its lock.
 

@@ -26,7 +26,7 @@ pub(super) async fn check(socket: &Path) -> Vec<Finding> {
     match reports {
         Ok(reports) => reports.into_iter().map(evaluate).collect(),
         Err(because) => {
-            let fix = "try again once the node is Ready; a daemon before release 0.4 has no self-test";
+            let fix = "try again once the node is Ready";
             vec![Finding::warning(NAME, format!("nothing was tried from a pod's side: {because}"), fix)]
         }
     }

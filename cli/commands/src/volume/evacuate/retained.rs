@@ -19,7 +19,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::{Propagation, Reference, Request},
+    rpc::{Propagation, Reference},
 };
 use quorate_storage::{
     persistent_volume,
@@ -128,18 +128,13 @@ async fn advance(session: &Session<'_>, name: &str, node: &str) -> Result<Step<b
             let hint = "set its `persistentVolumeReclaimPolicy` to Retain, and run the command again";
             return Err(ApiError::new(Reason::Invalid, what, because).hint(hint));
         }
-        Action::Reserve => session.replace(&reserved(&volume, node)).await.map_err(|error| match error.reason {
-            Reason::Invalid => error.hint("a retained volume moves only when all members run release 0.4 or later"),
-            _ => error,
-        })?,
+        Action::Reserve => session.replace(&reserved(&volume, node)).await?,
         Action::CreateClaim => {
             session.create(&temporary_claim(&volume)).await?;
         }
         Action::DeleteClaim => {
             let object = claim_reference(NAMESPACE, &claim_name(&volume));
-            let request = session.client.request_id();
-            let propagation = Propagation::Background;
-            session.write(Request::Delete { request, object, grace_seconds: None, propagation }).await?;
+            session.delete(object, None, Propagation::Background).await?;
         }
         Action::Restore => {
             let restored = restored(&volume).map_err(|error| {

@@ -90,9 +90,7 @@ pub async fn back_up(session: &mut Session<'_>, name: &str, arguments: &ComposeB
 
 /// Returns a warning for each claim and host path of the project that no backup has.
 async fn left_out(session: &Session<'_>, project: &Project) -> Result<Vec<String>, ApiError> {
-    let Some(mut unprotected) = claims::list(session, false).await?.unprotected else {
-        return Ok(vec![format::UNKNOWN_COVERAGE.to_owned()]);
-    };
+    let mut unprotected = claims::list(session, false).await?.unprotected.unwrap_or_default();
     let of_claims = project.claims.iter().map(|claim| format!("pvc/{}", claim.name()));
     let of_workloads = project.workloads.iter().map(|it| format!("{}/{}", it.kind().to_lowercase(), it.name()));
     let objects: Vec<String> = of_claims.chain(of_workloads).collect();

@@ -10,7 +10,7 @@ use std::io::Read;
 
 use quorate_args::compose::ComposeRestore;
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
-use quorate_objects::{capability::Capability, kinds::NAMESPACES, object::Object};
+use quorate_objects::{kinds::NAMESPACES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
@@ -26,7 +26,7 @@ use super::{Project, by_node, node_name};
 use crate::volume::{
     backups, format,
     namespace_restore::{refusals, restore_objects},
-    restore::{keeps_replaced_data, name_claims, replace},
+    restore::{name_claims, replace},
 };
 
 /// The backups from which a project is restored.
@@ -39,8 +39,6 @@ struct Sources {
     objects: Option<RestoredObjects>,
     /// Whether the user was refused the site backup.
     is_tenant: bool,
-    /// The project to which the objects are limited. An earlier release restores those of the whole namespace.
-    scope: Option<String>,
 }
 
 /// The restore of a project in the session's namespace, in the steps between which its release can change.
@@ -74,9 +72,7 @@ impl<'a> Restoration<'a> {
             Err(error) if error.reason == Reason::Forbidden => Vec::new(),
             listed => listed?,
         };
-        let can_limit = !nodes.is_empty() && nodes.iter().all(|node| node.supports(Capability::ProjectRestore));
-        let scope = can_limit.then_some(name);
-        let sources = Box::pin(Sources::read(session, &project, scope, arguments.snapshot.as_deref(), &what)).await?;
+        let sources = Box::pin(Sources::read(session, &project, name, arguments.snapshot.as_deref(), &what)).await?;
         // Only an administrator may choose a node.
         let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
         let node = arguments.node.as_deref().map(node_name).or(default_node);
@@ -119,7 +115,8 @@ impl<'a> Restoration<'a> {
             );
             backups::confirm(session, &question, &self.what, stdin)?;
         }
-        self.errors = Box::pin(create_objects(session, &self.project, &self.sources, &self.plan, &self.what)).await?;
+        self.errors =
+            Box::pin(create_objects(session, self.name, &self.project, &self.sources, &self.plan, &self.what)).await?;
         Ok(())
     }
 
@@ -129,7 +126,6 @@ impl<'a> Restoration<'a> {
     /// Fails if a restore does.
     pub async fn restore_data(self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
         let Self { name, arguments, plan, node, mut errors, .. } = self;
-        let is_undoable = Box::pin(keeps_replaced_data(session)).await?;
         for (backup, claims) in &plan.restores {
             let (snapshot, force) = (backup.clone(), arguments.force);
             let intent = match node.clone() {
@@ -137,7 +133,7 @@ impl<'a> Restoration<'a> {
                 None => Intent::Restore { snapshot: Some(snapshot), from: None, force },
             };
             let mut undoable = claims.clone();
-            undoable.retain(|claim| is_undoable && plan.replaced.contains(claim));
+            undoable.retain(|claim| plan.replaced.contains(claim));
             Box::pin(replace(session, claims, &intent, &undoable, arguments.wait)).await?;
         }
         errors.extend(plan.unrestorable);
@@ -145,7 +141,7 @@ impl<'a> Restoration<'a> {
             return Ok(errors);
         }
         let restored: Vec<String> = plan.restores.into_values().flatten().collect();
-        let is_undoable = is_undoable && restored.iter().all(|claim| plan.replaced.contains(claim));
+        let is_undoable = restored.iter().all(|claim| plan.replaced.contains(claim));
         let project = Box::pin(Project::load(session, name)).await?;
         let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));
         for (node, claims) in by_node(volumes) {
@@ -179,7 +175,7 @@ impl Sources {
     async fn read(
         session: &mut Session<'_>,
         project: &Project,
-        scope: Option<&str>,
+        name: &str,
         id: Option<&str>,
         what: &str,
     ) -> Result<Self, CliError> {
@@ -191,12 +187,12 @@ impl Sources {
             Some(Err(SelectError::UnknownId(id))) => (None, Some(id)),
             Some(Err(error)) => return Err(backups::selection_error(what, &error, &namespace).into()),
         };
-        let mut sources = Self { volumes, named, objects: None, is_tenant: false, scope: scope.map(str::to_owned) };
+        let mut sources = Self { volumes, named, objects: None, is_tenant: false };
         if !project.workloads.is_empty() && site_id.is_none() {
             return Ok(sources);
         }
 
-        let read = Box::pin(restore_objects(session, scope, site_id.clone(), true, what)).await;
+        let read = Box::pin(restore_objects(session, Some(name), site_id.clone(), true, what)).await;
         let error = match read {
             Ok(objects)
                 if sources.named.as_ref().is_none_or(|it| it.may_be_of(objects.namespace_identity.as_deref())) =>
@@ -258,20 +254,15 @@ fn warn_of_obstacles(session: &mut Session<'_>, project: &Project, target: &Obje
 /// Creates the missing objects of the site backup, or else the namespace that new claims need. Returns the refusals.
 async fn create_objects(
     session: &mut Session<'_>,
+    name: &str,
     project: &Project,
     sources: &Sources,
     plan: &Plan,
     what: &str,
 ) -> Result<Vec<ApiError>, CliError> {
     if let Some(planned) = &sources.objects {
-        let objects =
-            restore_objects(session, sources.scope.as_deref(), Some(planned.snapshot.clone()), false, what).await?;
+        let objects = restore_objects(session, Some(name), Some(planned.snapshot.clone()), false, what).await?;
         writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
-        // Later releases restore them.
-        if !objects.created.is_empty() && sources.scope.is_none() {
-            let remedy = "if the cluster lacks one, run `quorate compose up --build`, or load it";
-            writeln!(session.console.err, "note: built and loaded images are not restored; {remedy}")?;
-        }
         return Ok(refusals(&objects));
     }
     let namespace = session.namespace();

@@ -7,7 +7,7 @@ use quorate_proto::{
     error::Reason,
     rpc::{
         Request, Response,
-        volume::{BasicSchedule, Intent, Schedule, VolumeRequest},
+        volume::{Intent, Schedule, VolumeRequest},
     },
 };
 use quorate_storage::{volume_backup::restores::RESTORES, volume_operation::HOLD};
@@ -24,9 +24,8 @@ fn listed(values: &[Value]) -> ScriptedResponse {
     Ok(vec![objects(values), Response::End])
 }
 
-fn nodes(version: &str) -> ScriptedResponse {
-    let status = json!({"nodeInfo": {"kubeletVersion": version}});
-    listed(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}, "status": status})])
+fn nodes() -> ScriptedResponse {
+    listed(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})])
 }
 
 fn claim(name: &str, volume: &str, annotations: &Value) -> Value {
@@ -90,6 +89,14 @@ fn started(transport: &Arc<MockTransport>) -> Vec<(String, Intent)> {
     intents
 }
 
+/// Returns the schedule that the second volume request has set.
+fn sent_schedule(transport: &Arc<MockTransport>) -> Schedule {
+    let VolumeRequest::SetFullSchedule { schedule, .. } = volume_requests(transport)[1] else {
+        panic!("unexpected requests")
+    };
+    schedule
+}
+
 fn restore_of(claims: &str, digit: &str) -> (String, Intent) {
     (claims.to_owned(), Intent::Restore { snapshot: Some(digit.repeat(64)), from: None, force: false })
 }
@@ -100,7 +107,6 @@ async fn restore_uses_the_backup_that_its_prompt_named() {
         let transport = MockTransport::new([
             answer(&json!([backup("b", "data", "pvc-new", 9), backup("a", "data", "pvc-new", 3)])),
             data_claim(),
-            nodes("v0.4.0"),
             answer(&operation("Restore", "Succeeded", &["data"])),
         ]);
         let printed = run_with_transport(&transport, "quorate restore claim data", input).await;
@@ -126,18 +132,13 @@ async fn restore_between_origins_shows_the_newest_of_each_and_fails_despite_yes(
 }
 
 #[tokio::test(start_paused = true)]
-async fn restore_on_an_older_cluster_promises_no_undo() {
+async fn backup_of_release_0_3_is_restored_without_a_known_size() {
     let volumes = json!([{"claim": "data", "directory": "pvc-new", "requestedBytes": 1}]);
     let old = json!([{"id": "a".repeat(64), "time": NOW, "isScheduled": false, "volumes": volumes}]);
-    // A tenant may not list the nodes.
-    for release in [vec![nodes("v0.3.0")], vec![refusal(Reason::Forbidden), answer(&json!({"items": []}))]] {
-        let mut responses = vec![answer(&old), data_claim()];
-        responses.extend(release);
-        responses.push(answer(&operation("Restore", "Succeeded", &["data"])));
-        let printed = run_command("quorate volume restore data --yes", "", responses).await;
-        assert!(printed.contains("(unknown size, 0s old, of this volume)"), "{printed}");
-        assert!(printed.contains("restored from snapshot") && !printed.contains("undo"), "{printed}");
-    }
+    let responses = vec![answer(&old), data_claim(), answer(&operation("Restore", "Succeeded", &["data"]))];
+    let printed = run_command("quorate volume restore data --yes", "", responses).await;
+    assert!(printed.contains("(unknown size, 0s old, of this volume)"), "{printed}");
+    assert!(printed.contains("restored from snapshot"), "{printed}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,12 +180,6 @@ async fn verification_tests_each_saved_claim_and_fails_on_damage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn node_that_cannot_decode_a_new_request_needs_an_upgrade() {
-    let printed = run_command("quorate volume verify --site", "", vec![refusal(Reason::BadRequest)]).await;
-    assert!(printed.contains("a release before 0.4") && printed.contains("upgrade all nodes"), "{printed}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn list_shows_verification_and_limits_its_warnings() {
     let partial = with(with(summary("part"), "lastVerified", json!(NOW - 3 * HOUR)), "isPartlyVerified", json!(true));
     let damaged = with(summary("bad"), "verificationError", json!("a pack is corrupt"));
@@ -200,18 +195,23 @@ async fn list_shows_verification_and_limits_its_warnings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn schedule_uses_the_new_request_only_for_new_settings() {
-    let current = json!({"everySeconds": 86_400, "keep": 7, "keepWeekly": 4});
-    for (flags, is_basic) in [("--keep 3", true), ("--keep-weekly 4", true), ("--verify-share 0", false)] {
-        let transport = MockTransport::new([target(&current), target(&current)]);
+async fn schedule_changes_only_in_the_settings_that_the_flags_name() {
+    let stored = json!({"everySeconds": 86_400, "keep": 7, "keepWeekly": 4});
+    let current = Schedule { keep_weekly: 4, ..Schedule::new(86_400, 7) };
+    for (flags, expected) in [
+        ("--keep 3", Schedule { keep: 3, ..current }),
+        ("--keep-weekly 4", current),
+        ("--verify-share 0", Schedule { verify_bytes: 0, ..current }),
+    ] {
+        let transport = MockTransport::new([target(&stored), target(&stored)]);
         let printed = run_with_transport(&transport, &format!("quorate volume schedule --cluster {flags}"), "").await;
-        assert_eq!(matches!(volume_requests(&transport)[1], VolumeRequest::SetSchedule { .. }), is_basic, "{flags}");
+        assert_eq!(sent_schedule(&transport), expected, "{flags}");
         assert!(printed.contains("every 24h, keep 7, 4 weekly\n"), "{printed}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn setup_falls_back_on_an_older_cluster_and_keeps_an_existing_schedule() {
+async fn setup_starts_a_schedule_and_keeps_an_existing_one() {
     let password = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(password.path(), "a-long-test-password\n").unwrap();
     let directory = tempfile::tempdir().unwrap();
@@ -220,21 +220,15 @@ async fn setup_falls_back_on_an_older_cluster_and_keeps_an_existing_schedule() {
         format!("quorate backup setup /mnt/backups --password-file {password} --recovery-file {}", recovery.display());
     let basic = json!({"everySeconds": 86_400, "keep": 7});
     let list = json!({"items": [summary("data")], "unprotected": [host_path("web")]});
-    let expected = Some(BasicSchedule { every_seconds: 86_400, keep: 7 });
 
-    let older = [target(&Value::Null), refusal(Reason::Invalid), target(&basic), answer(&list), nodes("v0.3.0")];
-    let transport = MockTransport::new(older);
+    let transport = MockTransport::new([target(&Value::Null), target(&basic), answer(&list), nodes()]);
     let printed = run_with_transport(&transport, &line, "").await;
-    let requests = volume_requests(&transport);
-    let full = Schedule { keep_weekly: 4, keep_monthly: 6, ..Schedule::new(86_400, 7) };
-    assert!(matches!(requests[1], VolumeRequest::SetFullSchedule { schedule, .. } if schedule == full));
-    assert!(matches!(requests[2], VolumeRequest::SetSchedule { schedule, .. } if schedule == expected));
-    assert!(printed.contains("only the interval and --keep are set") && !printed.contains("exit code"), "{printed}");
+    assert_eq!(sent_schedule(&transport), Schedule { keep_weekly: 4, keep_monthly: 6, ..Schedule::new(86_400, 7) });
+    assert!(!printed.contains("exit code"), "{printed}");
 
-    let transport = MockTransport::new([target(&basic), target(&basic), answer(&list), nodes("v0.4.0")]);
+    let transport = MockTransport::new([target(&basic), target(&basic), answer(&list), nodes()]);
     let printed = run_with_transport(&transport, &line, "").await;
-    let requests = volume_requests(&transport);
-    assert!(matches!(requests[1], VolumeRequest::SetSchedule { schedule, .. } if schedule == expected));
+    assert_eq!(sent_schedule(&transport), Schedule::new(86_400, 7));
     assert!(printed.contains("and are verified.") && printed.contains("cannot include deployment/web"), "{printed}");
 }
 
@@ -255,12 +249,10 @@ async fn site_backup_does_not_wait_for_volumes_and_claims_only_what_is_true() {
     for (unprotected, flaw, is_backed_up) in [
         (json!([]), None, true),
         (json!([host_path("web")]), None, false),
-        (Value::Null, None, false),
         (json!([]), Some("it may not restore"), false),
     ] {
         let transport = MockTransport::new([
             target(&Value::Null),
-            nodes("v0.4.0"),
             answer(&json!({"items": [summary("data")]})),
             answer(&operation("Backup", "Copying", &["data"])),
             answer(&operation("SiteBackup", "Succeeded", &[])),
@@ -272,22 +264,6 @@ async fn site_backup_does_not_wait_for_volumes_and_claims_only_what_is_true() {
         assert_eq!(printed.contains("The site is backed up"), is_backed_up, "{printed}");
         assert_eq!(printed.contains("[exit code 1]"), flaw.is_some(), "{printed}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn site_backup_of_an_older_cluster_writes_the_objects_last() {
-    let transport = MockTransport::new([
-        target(&Value::Null),
-        nodes("v0.3.0"),
-        answer(&json!({"items": [summary("data")]})),
-        answer(&operation("Backup", "Copying", &["data"])),
-        answer(&json!([operation("Backup", "Succeeded", &["data"])])),
-        answer(&operation("SiteBackup", "Succeeded", &[])),
-        answer(&json!({"items": []})),
-    ]);
-    let printed = run_with_transport(&transport, "quorate site backup", "").await;
-    assert!(matches!(volume_requests(&transport)[4], VolumeRequest::BackUpSite { .. }), "{printed}");
-    assert!(!printed.contains("exit code"), "{printed}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -344,8 +320,7 @@ async fn generated_password_outlasts_a_failure_and_a_repetition() {
         serde_json::from_slice::<Value>(&settings.credentials.0.0).unwrap()["password"].as_str().unwrap().to_owned()
     };
     let schedule = json!({"everySeconds": 86_400, "keep": 7});
-    let success =
-        |current| vec![current, target(&schedule), target(&schedule), answer(&json!({"items": []})), nodes("v0.5.0")];
+    let success = |current| vec![current, target(&schedule), target(&schedule), answer(&json!({"items": []})), nodes()];
 
     let generated = sent_password(vec![answer(&Value::Null), refusal(Reason::Invalid)]).await;
     assert!(generated.len() == 32 && !recovery.exists());

@@ -71,7 +71,7 @@ impl AnonymousClaims {
         let config = build::image_config(context, member)?;
         let mut paths = config.map(image_volume_paths).unwrap_or_default();
         // An image whose configuration is unknown must not lose the volumes that it had.
-        if config.is_none() || context.site.has_legacy_nodes {
+        if config.is_none() {
             paths.extend(self.names.get(&member.label).into_iter().flat_map(BTreeMap::keys).cloned());
         }
         Ok(paths)

@@ -70,7 +70,7 @@ pub(super) fn convert<'a>(
     environment.apply(context, pod, &mut container)?;
     health_check::apply(context, pod, &mut container, member)?;
     kernel_limits::apply(context, pod, member)?;
-    device_rules::apply(context, pod, &mut container, member)?;
+    device_rules::apply(context, pod, member)?;
     lifecycle(context, pod, &mut container, service)?;
     resources(context, &mut container, service)?;
     Ok(container)

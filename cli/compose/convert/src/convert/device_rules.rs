@@ -3,12 +3,11 @@
 use std::{collections::BTreeMap, path::Path};
 
 use quorate_objects::pod::container_options::{self, Device};
-use serde_json::{Value, json};
 
 use super::{
-    context::{Context, push},
+    context::Context,
     graph::Member,
-    pod::{Pod, can_use_options, invalid_option},
+    pod::{Pod, invalid_option},
 };
 use crate::{diagnostic::Result, files::resolve, node::Node};
 
@@ -18,12 +17,7 @@ const MAX_DEVICES: usize = 256;
 /// Docker's default: read, write and mknod.
 const DEFAULT_PERMISSIONS: &str = "rwm";
 
-pub(super) fn apply(
-    context: &mut Context<'_>,
-    pod: &mut Pod,
-    container: &mut Value,
-    member: &Member<'_>,
-) -> Result<()> {
+pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Result<()> {
     let service = member.node;
     let entries = service.items_of("devices")?;
     if entries.len() > MAX_DEVICES {
@@ -39,19 +33,12 @@ pub(super) fn apply(
             None => context.ignore(node, "a device must be a path; to use a GPU, set `gpus`"),
         }
     }
-    let devices: Vec<Device> = by_target.into_values().collect();
-    if context.site.has_legacy_nodes {
-        mount_as_host_paths(context, pod, container, service, &devices)?;
-    } else {
-        pod.container_options(&member.label).devices = devices;
-    }
+    pod.container_options(&member.label).devices = by_target.into_values().collect();
 
     for node in service.items_of("device_cgroup_rules")? {
         let rule = node.text()?;
         container_options::check_device_cgroup_rule(rule).map_err(|error| invalid_option(node, &error))?;
-        if can_use_options(context, node) {
-            pod.container_options(&member.label).device_cgroup_rules.push(rule.to_owned());
-        }
+        pod.container_options(&member.label).device_cgroup_rules.push(rule.to_owned());
     }
     Ok(())
 }
@@ -80,26 +67,4 @@ fn parse(node: &Node) -> Result<Option<Device>> {
     };
     device.check().map_err(|error| invalid_option(node, &error))?;
     Ok(Some(device))
-}
-
-/// Mounts the devices, which is all that a node before release 0.3 can do.
-fn mount_as_host_paths(
-    context: &mut Context<'_>,
-    pod: &mut Pod,
-    container: &mut Value,
-    service: &Node,
-    devices: &[Device],
-) -> Result<()> {
-    for device in devices {
-        let name = pod.add_volume(&device.host_path, json!({"hostPath": {"path": device.host_path}}));
-        push(&mut container["volumeMounts"], json!({"name": name, "mountPath": device.container_path}));
-    }
-    if let Some(node) = service.get("devices")
-        && !devices.is_empty()
-        && !service.flag("privileged")?
-    {
-        let warning = node.problem("are mounted, but only a privileged container can open most devices");
-        context.warn(warning.hint("upgrade all nodes to release 0.3, or set `privileged: true`"));
-    }
-    Ok(())
 }

@@ -1,8 +1,7 @@
 //! The Services of a Compose service: one for its names, and those that publish its ports.
 //!
 //! In Docker, a name reaches every port of a container, and may contain `_` and `.`. Annotations give
-//! both properties to a Service with a cluster IP. Nodes before release 0.3 ignore them, so there a
-//! service is headless unless it lists its ports, and each name becomes a Service of its own.
+//! both properties to a Service with a cluster IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,19 +45,13 @@ impl<'a> Name<'a> {
 }
 
 /// Returns whether a service's names resolve to the addresses of its pods instead of a cluster IP.
-pub(super) fn is_headless(context: &mut Context<'_>, group: &Group<'_>, ports: &[Port<'_>]) -> Result<bool> {
+pub(super) fn is_headless(context: &mut Context<'_>, group: &Group<'_>) -> Result<bool> {
     let mode = group.node().at(&["deploy", "endpoint_mode"]);
     let parse = |text: &str| ["dnsrr", "vip"].contains(&text).then_some(text == "vip");
     let is_vip = mode.map(|mode| mode.parse("`vip` or `dnsrr`", parse)).transpose()?;
-    if !context.site.has_legacy_nodes {
-        // A process in the host network can only bind to its name if that is the node's address.
-        let is_on_host = network::networks(context, group.node())?.is_none();
-        return Ok(!is_vip.unwrap_or(!is_on_host));
-    }
-    // Each service in a shared network namespace can have undeclared ports.
-    let is_exposed = ports.iter().any(|port| port.publication == Publication::None)
-        && group.members.iter().all(|member| member.node.get("expose").is_some());
-    Ok(ports.is_empty() || !is_vip.unwrap_or(is_exposed))
+    // A process in the host network can only bind to its name if that is the node's address.
+    let is_on_host = network::networks(context, group.node())?.is_none();
+    Ok(!is_vip.unwrap_or(!is_on_host))
 }
 
 pub(super) fn services(
@@ -88,24 +81,14 @@ pub(super) fn services(
     let mut resources = Vec::new();
     for (index, member) in group.members.iter().enumerate() {
         let mut body = json!({"spec": spec});
-        if !context.site.has_legacy_nodes {
-            if !endpoints.is_headless {
-                body["metadata"]["annotations"][ALL_PORTS] = json!("true");
-            }
-            // The names of all members lead to one address, as they do in Docker.
-            if index == 0 {
-                annotate_names(context, group, &aliases, &mut body["metadata"]["annotations"])?;
-            }
+        if !endpoints.is_headless {
+            body["metadata"]["annotations"][ALL_PORTS] = json!("true");
+        }
+        // The names of all members lead to one address, as they do in Docker.
+        if index == 0 {
+            annotate_names(context, group, &aliases, &mut body["metadata"]["annotations"])?;
         }
         resources.push(context.object("Service", &member.label, Some(group.name()), &member.node.location, body)?);
-    }
-    if context.site.has_legacy_nodes {
-        resources.extend(legacy_aliases(context, group, &aliases, &spec)?);
-        let has_odd_name = group.members.iter().any(|member| !member.label.eq_ignore_ascii_case(member.name))
-            || aliases.iter().any(|alias| dns_label(&alias.text) != alias.text);
-        if groups.len() > 1 && (has_odd_name || endpoints.is_headless) {
-            warn_about_legacy_nodes(context);
-        }
     }
     resources.extend(published_services(context, group, endpoints)?);
     Ok(resources)
@@ -145,40 +128,6 @@ fn annotate_names(
         annotations[DNS_NETWORKS] = json!(network::dns_networks(&networks));
     }
     Ok(())
-}
-
-/// Returns a Service for each alias, named by the alias as a DNS label.
-fn legacy_aliases(
-    context: &mut Context<'_>,
-    group: &Group<'_>,
-    aliases: &[Name<'_>],
-    spec: &Value,
-) -> Result<Vec<Resource>> {
-    let mut own: BTreeSet<String> = group.members.iter().map(|member| member.label.clone()).collect();
-    let mut resources = Vec::new();
-    for alias in aliases {
-        let label = dns_label(&alias.text);
-        if own.contains(&label) {
-            continue;
-        }
-        if context.has_object("Service", &label) {
-            warn_about_taken_name(context, alias);
-            continue;
-        }
-        let body = json!({"spec": spec});
-        resources.push(context.object("Service", &label, Some(group.name()), &alias.node.location, body)?);
-        own.insert(label);
-    }
-    Ok(resources)
-}
-
-/// Adds the same warning for every service, so that the project gets it once.
-fn warn_about_legacy_nodes(context: &mut Context<'_>) {
-    let warning = context.root.report(
-        "a node runs a release before 0.3, so names with `_` or `.` do not resolve, and the address of a service \
-         without `expose` changes with its pods",
-    );
-    context.warn(warning.hint("upgrade all nodes; until then, write `-` for these characters when you connect"));
 }
 
 fn warn_about_taken_name(context: &mut Context<'_>, name: &Name<'_>) {

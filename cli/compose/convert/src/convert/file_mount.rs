@@ -60,7 +60,7 @@ pub(super) fn copy(context: &mut Context<'_>, path: &Path, node: &Node) -> Resul
         Ok(metadata) => metadata,
         Err(error) => return Ok(CopyResult::Impossible(error.at(&node.location))),
     };
-    if !content.is_directory && can_set_owners(context) {
+    if !content.is_directory {
         content.owner = Some(FileOwner { uid: metadata.uid, gid: metadata.gid });
         content.files.values_mut().for_each(|(_, mode)| *mode = metadata.mode);
     }
@@ -69,11 +69,6 @@ pub(super) fn copy(context: &mut Context<'_>, path: &Path, node: &Node) -> Resul
     }
     context.budget.charge(content.size()).map_err(|error| error.at(&node.location))?;
     Ok(CopyResult::Files(Rc::new(content)))
-}
-
-/// Returns whether all nodes can give the copy of a single file an owner other than root.
-fn can_set_owners(context: &Context<'_>) -> bool {
-    !context.site.lacks_project_support && !context.site.has_legacy_nodes
 }
 
 /// Returns whether a file only keeps its directory in version control.
@@ -164,7 +159,7 @@ pub(super) fn definition<'a>(
     let is_secret = section == "secrets";
     let mut mode = node.get("mode").map_or(Ok(DEFAULT_MODE), units::mode)?;
     let external = external_name(name, definition)?;
-    let is_owner_possible = external.is_none() && can_set_owners(context);
+    let is_owner_possible = external.is_none();
     let mut owner = FileOwner::default();
     for (key, id) in [("uid", &mut owner.uid), ("gid", &mut owner.gid)] {
         let Some(given) = node.get(key) else { continue };

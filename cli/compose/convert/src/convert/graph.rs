@@ -253,13 +253,6 @@ fn dependency(context: &mut Context<'_>, edge: &Edge<'_>, target: &str) -> Depen
 
 /// Converts an edge between two containers of one pod, whose node enforces it.
 fn order_within_group(context: &mut Context<'_>, member: &mut Member<'_>, edge: &Edge<'_>) {
-    if context.site.lacks_project_support || context.site.has_legacy_nodes {
-        if edge.condition != Condition::Started {
-            let reason = "services that share a network namespace start together until all nodes run release 0.4";
-            context.ignore(edge.node, reason);
-        }
-        return;
-    }
     let condition = match edge.condition {
         Condition::Started => StartCondition::Started,
         // The node would keep waiting after a failure.

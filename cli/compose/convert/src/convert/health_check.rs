@@ -92,7 +92,8 @@ pub(super) fn apply(
         if let Some(own) = own {
             own.mark_read();
             if image.is_none() && matches!(test, Test::Inherited) {
-                warn_of_unknown_image(context, own);
+                let warning = own.problem("has no `test`, and only `quorate compose up` reads the image's HEALTHCHECK");
+                context.manifest_warnings.push(warning);
             }
         }
         return Ok(());
@@ -109,7 +110,7 @@ pub(super) fn apply(
         (0, Some(check)) => check.start_period_millis.map(to_seconds),
         (own, _) => Some(own),
     };
-    // If an older node has described the image, a slow start cannot be told from a failure.
+    // An image that release 0.3 has recorded has no start period, so a slow start cannot be told from a failure.
     if let Some(start_period) = start_period {
         let failing = u64::from(retries) * (u64::from(interval) + CHECK_SECONDS);
         // The startup probe may notice a success one period later than Docker.
@@ -129,15 +130,6 @@ fn record_unhealthy_after(pod: &mut Pod, container: &str, seconds: u64) {
         None => format!("{container}={seconds}"),
     };
     *annotation = json!(entries);
-}
-
-fn warn_of_unknown_image(context: &mut Context<'_>, check: &Node) {
-    if context.site.has_legacy_nodes {
-        context.ignore(check, "it has no `test`, and an image's HEALTHCHECK needs release 0.3 on all nodes");
-    } else {
-        let warning = check.problem("has no `test`, and only `quorate compose up` reads the image's HEALTHCHECK");
-        context.manifest_warnings.push(warning);
-    }
 }
 
 /// Returns the first value that is not zero.

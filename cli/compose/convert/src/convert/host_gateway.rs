@@ -15,7 +15,7 @@ pub(super) fn host_gateway(
     node: &Node,
 ) -> Result<Option<Resource>> {
     let site = context.site;
-    let Some(host) = gateway_node(site).filter(|_| !site.has_legacy_nodes && is_valid_name(name)) else {
+    let Some(host) = gateway_node(site).filter(|_| is_valid_name(name)) else {
         let warning = node.report(format!("host `{name}` is ignored: `host-gateway` differs between nodes"));
         context.warn(warning.hint("use the machine's address, or the name of its node"));
         return Ok(None);

@@ -6,14 +6,14 @@ use serde_json::json;
 use super::{
     context::{Context, push},
     graph::Member,
-    pod::{Pod, can_use_options, invalid_option},
+    pod::{Pod, invalid_option},
 };
 use crate::diagnostic::Result;
 
 pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Result<()> {
     sysctls(context, pod, member)?;
-    ulimits(context, pod, member)?;
-    pids_limit(context, pod, member)
+    ulimits(pod, member)?;
+    pids_limit(pod, member)
 }
 
 fn sysctls(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Result<()> {
@@ -32,18 +32,15 @@ fn sysctls(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Res
         checked.map_err(|error| invalid_option(node, &error))?;
         if SAFE_SYSCTLS.contains(&name) {
             push(&mut pod.spec["securityContext"]["sysctls"], json!({"name": name, "value": value}));
-        } else if can_use_options(context, node) {
+        } else {
             pod.options.sysctls.insert(name.to_owned(), value.to_owned());
         }
     }
     Ok(())
 }
 
-fn ulimits(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Result<()> {
+fn ulimits(pod: &mut Pod, member: &Member<'_>) -> Result<()> {
     let Some(limits) = member.node.get("ulimits") else { return Ok(()) };
-    if !can_use_options(context, limits) {
-        return Ok(());
-    }
     for (name, node) in limits.entries()? {
         if node.is_null() || name.starts_with("x-") {
             continue;
@@ -60,12 +57,12 @@ fn ulimits(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Res
     Ok(())
 }
 
-fn pids_limit(context: &mut Context<'_>, pod: &mut Pod, member: &Member<'_>) -> Result<()> {
+fn pids_limit(pod: &mut Pod, member: &Member<'_>) -> Result<()> {
     let keys = [member.node.get("pids_limit"), member.node.at(&["deploy", "resources", "limits", "pids"])];
     for node in keys.into_iter().flatten() {
         // As in Docker, zero and negative numbers set no limit.
         let limit: i32 = node.number()?;
-        if limit > 0 && can_use_options(context, node) {
+        if limit > 0 {
             pod.container_options(&member.label).pids_limit = Some(limit.unsigned_abs());
         }
     }

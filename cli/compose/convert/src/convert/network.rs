@@ -44,7 +44,7 @@ pub(super) fn policy(
         pod.spec["dnsPolicy"] = json!("ClusterFirstWithHostNet");
         return Ok(None);
     };
-    if !context.site.has_legacy_nodes && !networks.is_empty() {
+    if !networks.is_empty() {
         pod.metadata["annotations"][DNS_NETWORKS] = json!(dns_networks(&networks));
     }
 
@@ -157,19 +157,11 @@ fn warn_about_definition(context: &mut Context<'_>, key: &str, groups: &[Group<'
         context.ignore(driver, "every pod is on the pod network");
     }
     let Some(external) = external_name(key, definition)? else { return Ok(()) };
-    let warning = if context.site.has_legacy_nodes {
-        let warning = definition.problem("admits other projects, but does not resolve their names");
-        warning.hint("a service of another project is reachable as SERVICE.PROJECT")
-    } else if external.ends_with("_default") {
-        // A project's networks are closed to other namespaces unless its file says otherwise.
+    // A project's networks are closed to other namespaces unless its file says otherwise.
+    if external.ends_with("_default") && !only_reaches_proxy(key, groups)? {
         let warning =
             definition.problem("is another project's default network, which is closed unless it has a `name`");
-        warning.hint(format!("set `networks.default.name: {external}` in that project"))
-    } else {
-        return Ok(());
-    };
-    if !only_reaches_proxy(key, groups)? {
-        context.warn(warning);
+        context.warn(warning.hint(format!("set `networks.default.name: {external}` in that project")));
     }
     Ok(())
 }

@@ -101,7 +101,7 @@ pub(super) fn require_docker_socket(
         None if Constraints::read(group)?.selects_nodes() => return Ok(()),
         None if site.has_docker_node == Some(false) => "no node uses the Docker runtime".to_owned(),
         _ => {
-            // A node has no such label while a release before 0.4 leads.
+            // This also admits a node that has no such label yet.
             require(pod, &Requirement { key: RUNTIME_LABEL, is_equal: false, value: NATIVE_RUNTIME });
             return Ok(());
         }

@@ -138,7 +138,7 @@ impl Pod {
             context.ignore(node, &error.to_string());
             return None;
         }
-        can_use_options(context, node).then(|| name.to_owned())
+        Some(name.to_owned())
     }
 
     fn share_namespaces(&mut self, context: &mut Context<'_>, service: &Node) -> Result<()> {
@@ -219,19 +219,11 @@ impl Pod {
         if let Some(owner) = service_with_address(context.root, text)? {
             // Nothing would answer there, so no external name would resolve.
             context.ignore(node, &format!("{text} is the fixed address of `{owner}`, which its pod does not get"));
-        } else if self.uses_host_network || can_use_options(context, node) {
+        } else {
             self.options.dns_servers.push(server);
         }
         Ok(())
     }
-}
-
-/// Returns whether all nodes honour container options. Otherwise warns that `node` has no effect.
-pub(super) fn can_use_options(context: &mut Context<'_>, node: &Node) -> bool {
-    if context.site.has_legacy_nodes {
-        context.ignore(node, "it needs release 0.3 on all nodes");
-    }
-    !context.site.has_legacy_nodes
 }
 
 /// Returns the error for a key whose value is invalid as a container option.

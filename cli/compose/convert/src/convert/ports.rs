@@ -69,7 +69,7 @@ pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<
         // Host ports are listed in the pod, and the others must be in one Service.
         let is_balanced =
             matches!(entry.address, "" | "0.0.0.0" | "[::]") && !entry.is_host_mode && !entry.published.is_empty();
-        let can_split = (is_balanced || !is_published) && !context.site.has_legacy_nodes;
+        let can_split = is_balanced || !is_published;
         unsplit += if can_split { 0 } else { targets.len() };
         if ports.len() + targets.len() > MAX_PORTS || unsplit > MAX_LISTED_PORTS {
             let limit = if can_split {

@@ -95,7 +95,7 @@ impl<'a, 'b> Planner<'a, 'b> {
         self.place_directories(context, &paths, &mut layout);
 
         let node = self.project_node(context, &paths);
-        let members = self.members(context, node.as_deref(), &paths);
+        let members = self.members(node.as_deref(), &paths);
         if !members.is_empty() {
             let place = self.project_files(context, node.as_deref(), &paths, &layout);
             layout.claims.insert(PROJECT_CLAIM.to_owned(), ListedClaim { place, node });
@@ -210,13 +210,9 @@ impl<'a, 'b> Planner<'a, 'b> {
     }
 
     /// Returns the services that list the project claim. There are none if none of them would have data.
-    fn members(&self, context: &Context<'_>, node: Option<&str>, paths: &[DataPath<'_>]) -> Vec<&'b str> {
-        let exists = self.cluster.claims.contains_key(PROJECT_CLAIM);
-        if !exists && context.site.lacks_project_support {
-            return Vec::new();
-        }
+    fn members(&self, node: Option<&str>, paths: &[DataPath<'_>]) -> Vec<&'b str> {
         let mut members = Vec::new();
-        let mut has_data = exists;
+        let mut has_data = self.cluster.claims.contains_key(PROJECT_CLAIM);
         for (service, tie) in self.ties {
             let has_own_data = tie.has_local_claim || paths.iter().any(|path| path.service == service);
             if (has_own_data || tie.needs_company) && self.may_join(tie, node, paths) {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{
     context::{Context, push},
-    pod::{Pod, can_use_options, invalid_option},
+    pod::{Pod, invalid_option},
 };
 use crate::{diagnostic::Result, node::Node};
 
@@ -13,13 +13,13 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, container: &mut Va
     let name = container["name"].as_str().unwrap_or_default().to_owned();
     let mut security = Value::Null;
     if let (Some(node), Some(text)) = (service.get("user"), service.text_of("user")?) {
-        pod.container_options(&name).user = user(context, &mut security, node, text.trim())?;
+        pod.container_options(&name).user = user(&mut security, node, text.trim())?;
     }
     for node in service.items_of("group_add")? {
         let group = node.text()?.trim();
-        if let Some(id) = numeric_id(context, group) {
+        if let Some(id) = numeric_id(group) {
             push(&mut pod.spec["securityContext"]["supplementalGroups"], json!(id));
-        } else if !group.is_empty() && can_use_options(context, node) {
+        } else if !group.is_empty() {
             container_options::check_account_name(group).map_err(|error| invalid_option(node, &error))?;
             pod.container_options(&name).groups.push(group.to_owned());
         }
@@ -45,22 +45,17 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, container: &mut Va
 
 /// Converts `USER[:GROUP]`. IDs go into the security context. If a part is a name, this returns the
 /// container option, which the node looks up in the image.
-fn user(context: &Context<'_>, security: &mut Value, node: &Node, text: &str) -> Result<Option<String>> {
+fn user(security: &mut Value, node: &Node, text: &str) -> Result<Option<String>> {
     // Either part is empty if it comes from a variable that is not set.
     let (user, group) = text.split_once(':').unwrap_or((text, ""));
-    let is_id = |name: &str| name.is_empty() || numeric_id(context, name).is_some();
+    let is_id = |name: &str| name.is_empty() || numeric_id(name).is_some();
     if is_id(user) && is_id(group) {
         for (name, field) in [(user, "runAsUser"), (group, "runAsGroup")] {
-            if let Some(id) = numeric_id(context, name) {
+            if let Some(id) = numeric_id(name) {
                 security[field] = json!(id);
             }
         }
         return Ok(None);
-    }
-    if context.site.has_legacy_nodes {
-        // Ignoring the key would run the service as the image's user, which is often root.
-        let error = node.problem("must be numeric until all nodes run release 0.3");
-        return Err(error.hint("`docker run IMAGE id NAME` prints the IDs"));
     }
     let user = if user.is_empty() { "0" } else { user };
     let named = if group.is_empty() { user.to_owned() } else { format!("{user}:{group}") };
@@ -69,11 +64,9 @@ fn user(context: &Context<'_>, security: &mut Value, node: &Node, text: &str) ->
 }
 
 /// Parses a user or group ID. Only `root` has the same ID in every image.
-fn numeric_id(context: &Context<'_>, name: &str) -> Option<i32> {
+fn numeric_id(name: &str) -> Option<i32> {
     match name {
         "root" => Some(0),
-        // Older nodes cannot look up a name, and this is the ID in most images.
-        "nobody" | "nogroup" if context.site.has_legacy_nodes => Some(65534),
         _ => name.parse().ok().filter(|id| *id >= 0),
     }
 }

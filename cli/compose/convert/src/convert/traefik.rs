@@ -202,8 +202,7 @@ fn route(
     groups: &[Group<'_>],
 ) -> Result<Option<Route>> {
     let Some(rule) = router.get("rule").or(router.values().next()) else { return Ok(None) };
-    let has_legacy_nodes = context.site.has_legacy_nodes;
-    let scope = Scope { root: context.root, groups, has_legacy_nodes };
+    let scope = Scope { root: context.root, groups };
     let mut warn =
         |outcome: &str, reason: &str| context.warn(rule.report(format!("router `{name}` {outcome}: {reason}")));
     let services = below(labels, "http.services.");
@@ -254,10 +253,8 @@ fn route(
         Some("h2c") => drop(settings.annotations.insert("backend-protocol", "GRPC".to_owned())),
         _ => {}
     }
-    if !has_legacy_nodes {
-        let sticky = below(&services, &format!("{service}.loadbalancer.sticky."));
-        settings.annotations.extend(convert_options(&sticky, equivalents::sticky_cookie).unwrap_or_default());
-    }
+    let sticky = below(&services, &format!("{service}.loadbalancer.sticky."));
+    settings.annotations.extend(convert_options(&sticky, equivalents::sticky_cookie).unwrap_or_default());
     let lowest = ports.iter().filter(|port| port.protocol == "TCP").map(|port| port.target).min();
     let port = match (server.get("port"), lowest) {
         (Some(node), _) => node.number::<NonZeroU16>()?.get(),
@@ -322,12 +319,10 @@ fn is_public(host: &str) -> bool {
     host.rsplit_once('.').is_some_and(|(_, domain)| !PRIVATE_DOMAINS.contains(&domain))
 }
 
-/// What the conversion of a middleware needs to know about the project and the cluster.
+/// What the conversion of a middleware needs to know about the project.
 struct Scope<'a> {
     root: &'a Node,
     groups: &'a [Group<'a>],
-    /// Nodes before release 0.3 know none of the annotations of [`equivalents`].
-    has_legacy_nodes: bool,
 }
 
 /// Applies a middleware that any service of the project defines. Returns the reason if it may
@@ -343,7 +338,7 @@ fn apply_middleware(scope: &Scope<'_>, reference: &str, settings: &mut Settings)
     let Some(kind) = first_segments(&options).pop_first() else { return unsupported("is not defined in the project") };
     let option = |key: &str| options.get(&format!("{kind}.{key}"));
     let own = below(&options, &format!("{kind}."));
-    let is_free = |annotation: &str| !scope.has_legacy_nodes && !settings.annotations.contains_key(annotation);
+    let is_free = |annotation: &str| !settings.annotations.contains_key(annotation);
     match kind {
         "forwardauth" => {
             return Ok(
@@ -383,9 +378,6 @@ fn apply_forward_auth(
     options: &Labels<'_>,
     settings: &mut Settings,
 ) -> Result<Option<&'static str>> {
-    if scope.has_legacy_nodes {
-        return Ok(Some("needs release 0.3 on every node"));
-    }
     // After `stripprefix`, the service's rules would be written for the stripped path.
     if settings.annotations.contains_key("auth-url") || !settings.stripped_prefixes.is_empty() {
         return Ok(Some("must come before `stripprefix`, and be the router's only `forwardauth`"));

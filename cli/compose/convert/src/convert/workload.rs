@@ -91,10 +91,7 @@ pub(super) fn replication(
         _ if mode == Some("global") => Controller::DaemonSet,
         Some(Restart::OnFailure { retries }) if must_complete => Controller::Job { retries },
         _ if must_complete => Controller::Job { retries: 0 },
-        // A node before release 0.3 would run a Deployment's task again and again.
-        Some(Restart::OnFailure { retries }) if !is_server && (retries == 0 || context.site.has_legacy_nodes) => {
-            Controller::Job { retries }
-        }
+        Some(Restart::OnFailure { retries: 0 }) if !is_server => Controller::Job { retries: 0 },
         _ => Controller::Deployment,
     };
     if let Some(RestartPolicy { restart, node }) = policy {
@@ -165,11 +162,11 @@ fn restart_policy(service: &Node) -> Result<Option<RestartPolicy<'_>>> {
 }
 
 /// Leaves the containers stopped that Docker would not restart after a successful exit.
-fn mark_completing(context: &Context<'_>, group: &Group<'_>, pod: &mut Pod, controller: Controller) -> Result<()> {
-    let is_supported = controller == Controller::Deployment && !context.site.has_legacy_nodes;
+fn mark_completing(group: &Group<'_>, pod: &mut Pod, controller: Controller) -> Result<()> {
+    let is_deployment = controller == Controller::Deployment;
     for member in &group.members {
         let always_restarts = restart_policy(member.node)?.is_some_and(|policy| policy.restart == Restart::Always);
-        pod.container_options(&member.label).stays_completed = is_supported && !always_restarts;
+        pod.container_options(&member.label).stays_completed = is_deployment && !always_restarts;
     }
     Ok(())
 }
@@ -202,7 +199,7 @@ pub(super) fn convert(
     let mut metadata = json!({});
     annotate(context, &mut metadata, service, &["deploy", "labels"])?;
     let mut spec = json!({});
-    mark_completing(context, group, &mut pod, controller)?;
+    mark_completing(group, &mut pod, controller)?;
     order_containers(group, &mut pod);
     spec["template"] = pod.into_template(service)?;
     let kind = if let Controller::Job { retries } = controller {

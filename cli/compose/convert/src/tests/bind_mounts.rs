@@ -1,7 +1,7 @@
 //! Tests of sequences of `up`, `down` and edits: every mount stays with its data.
 //!
-//! These show the pins, with which a cluster that has a node of release 0.3 is left. `project_claim` has a
-//! current cluster.
+//! These show the pins, which remain for a user who may not create volumes in place. `project_claim` has a
+//! user who may.
 
 mod project_claim;
 
@@ -21,7 +21,7 @@ struct World {
     /// The files of the machine that runs `up`.
     files: Vec<(&'static str, String)>,
     image_volumes: Option<Vec<String>>,
-    supports_projects: bool,
+    forbids_host_paths: bool,
     /// The value of `x-quorate.paths`.
     choices: &'static str,
 }
@@ -33,7 +33,7 @@ impl World {
             cluster: Cluster { node_count: 3, ..Cluster::default() },
             files,
             image_volumes: None,
-            supports_projects: false,
+            forbids_host_paths: true,
             choices: "",
         }
     }
@@ -47,7 +47,7 @@ impl World {
     /// Converts and deploys services on `machine`, which is a node unless it is `laptop`.
     fn up(&mut self, machine: &str, services: &str) -> Result<Project, String> {
         let mut site = Site { cluster: Some(self.cluster.clone()), ..Site::default() };
-        site.lacks_project_support = !self.supports_projects;
+        site.forbids_host_paths = self.forbids_host_paths;
         site.local_node = (machine != "laptop").then(|| machine.to_owned());
         if let Some(volumes) = self.image_volumes.clone() {
             let config = ImageConfig { volumes, ..ImageConfig::default() };
@@ -125,24 +125,32 @@ const DATA: &str = "db: <volumes: ['./data:/data']>";
 #[test]
 fn first_up_decides_by_machine_and_an_unchanged_project_keeps_its_pods() {
     for (services, on_node, on_laptop) in [
-        (DATA, "/shop/data @n1", "bind-data"),
-        ("a: <volumes: ['./conf:/c']>", "/shop/conf @n1", "bind-conf"),
+        (DATA, "/shop/data compose-home @n1", "bind-data compose-home"),
+        ("a: <volumes: ['./conf:/c']>", "/shop/conf compose-home @n1", "bind-conf compose-home"),
         ("a: <volumes: ['./conf:/c:ro', './conf/a:/a:ro']>", "copy copy", "copy copy"),
-        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a @n1", "copy"),
-        ("a: <volumes: ['./large:/l:ro']>", "/shop/large @n1", "bind-large"),
+        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home @n1", "copy"),
+        ("a: <volumes: ['./large:/l:ro']>", "/shop/large compose-home @n1", "bind-large compose-home"),
         (
             "a: <volumes: ['./conf:/c:ro']>, b: <volumes: ['./conf/new:/n']>",
-            "/shop/conf @n1; /shop/conf/new @n1",
-            "bind-conf; bind-conf [new]",
+            "/shop/conf compose-home @n1; /shop/conf/new compose-home @n1",
+            "bind-conf compose-home; bind-conf [new] compose-home",
         ),
-        ("a: <volumes: ['./conf:/c:ro']>, b: <volumes: ['./conf:/c'], profiles: [p]>", "/shop/conf @n1", "bind-conf"),
-        ("a: <volumes: ['./data:/d', 'x:/x']>, b: <volumes: ['x:/x']>", "/shop/data x @n1; x @n1", "bind-data x; x"),
+        (
+            "a: <volumes: ['./conf:/c:ro']>, b: <volumes: ['./conf:/c'], profiles: [p]>",
+            "/shop/conf compose-home @n1",
+            "bind-conf compose-home",
+        ),
+        (
+            "a: <volumes: ['./data:/d', 'x:/x']>, b: <volumes: ['x:/x']>",
+            "/shop/data x compose-home @n1; x compose-home",
+            "bind-data x compose-home; x compose-home",
+        ),
         (
             "a: <ports: ['127.0.0.1:1:1']>, b: <network_mode: host>, c: <ports: [1]>",
             "@n1; @n1; ",
             "compose-node; compose-node; ",
         ),
-        ("a: <ports: ['127.0.0.1:1:1'], volumes: ['x:/x']>", "x @n1", "x compose-node"),
+        ("a: <ports: ['127.0.0.1:1:1'], volumes: ['x:/x']>", "x compose-home", "x compose-home"),
         (
             "a: <volumes: ['/etc/localtime:/t:ro']>, b: <volumes: ['/proc:/p:ro']>",
             "/etc/localtime; /proc @n1",
@@ -173,12 +181,12 @@ fn directory_stays_on_its_node_through_edits_and_other_machines() {
     let mut world = World::new(&[]);
     world.storage("n1", DATA);
     let project = world.up("n2", DATA).unwrap();
-    assert_eq!(describe(&project), "/shop/data @n1");
+    assert_eq!(describe(&project), "/shop/data compose-home @n1");
     assert!(has_warning(&project, "`./data` remains /shop/data on node n1, so the files here are not used"));
     assert_eq!(world.storage("laptop", "db: <>"), "");
     world.files.push(("data/file", "text".to_owned()));
-    assert_eq!(world.storage("laptop", "renamed: <volumes: ['./data:/data:ro']>"), "/shop/data @n1");
-    assert_eq!(world.storage("laptop", "a: <volumes: ['./data/sub:/s']>"), "/shop/data/sub @n1");
+    assert_eq!(world.storage("laptop", "renamed: <volumes: ['./data:/data:ro']>"), "/shop/data compose-home @n1");
+    assert_eq!(world.storage("laptop", "a: <volumes: ['./data/sub:/s']>"), "/shop/data/sub compose-home @n1");
 
     let error = world.up("n2", "db: <volumes: ['./data:/data', './more:/more']>").unwrap_err();
     assert!(
@@ -191,7 +199,7 @@ fn directory_stays_on_its_node_through_edits_and_other_machines() {
 
     // After `down -v`, only a node that has files takes the path over.
     world.down_with_volumes();
-    assert_eq!(world.storage("laptop", DATA), "/shop/data @n1");
+    assert_eq!(world.storage("laptop", DATA), "/shop/data compose-home @n1");
     world.down_with_volumes();
     let project = world.up("n2", DATA).unwrap();
     assert!(has_warning(&project, "`./data` changes from /shop/data on node n1 to /shop/data on node n2"));
@@ -203,10 +211,10 @@ fn claim_stays_when_files_appear_and_when_up_runs_on_a_node() {
     let project = world.up("laptop", DATA).unwrap();
     assert_eq!(project.services[0].claims[0].origin, ClaimOrigin::Bind { directory: "/shop/data".into() });
     world.files.push(("data/readme", "text".to_owned()));
-    assert_eq!(world.storage("laptop", "db: <volumes: ['./data:/data:ro']>"), "bind-data");
+    assert_eq!(world.storage("laptop", "db: <volumes: ['./data:/data:ro']>"), "bind-data compose-home");
     world.down_with_volumes();
     let project = world.up("n1", DATA).unwrap();
-    assert_eq!(describe(&project), "bind-data");
+    assert_eq!(describe(&project), "bind-data compose-home");
     assert!(has_warning(&project, "`./data` remains the volume `bind-data`, so the files here are not used"));
 
     let error = world.up("laptop", "db: <volumes: ['bind-data:/data']>").unwrap_err();
@@ -214,7 +222,7 @@ fn claim_stays_when_files_appear_and_when_up_runs_on_a_node() {
     let error = world.up("laptop", "db: <volumes: ['.:/app']>").unwrap_err();
     assert!(error.ends_with("`.` does not contain the data of `./data`, which is the volume `bind-data`"), "{error}");
     world.cluster.claims.clear();
-    assert_eq!(world.storage("n1", DATA), "/shop/data @n1");
+    assert_eq!(world.storage("n1", DATA), "/shop/data compose-home @n1");
 }
 
 #[test]
@@ -235,11 +243,11 @@ fn absolute_path_never_starts_on_an_arbitrary_node() {
     let mut world = World::new(&["/run/media/file"]);
     let error = world.up("laptop", media).unwrap_err();
     assert!(error.ends_with("/run/media is a path of a node, and nothing tells which one"), "{error}");
-    assert_eq!(world.storage("n2", media), "/run/media @n2");
-    assert_eq!(world.storage("laptop", "renamed: <volumes: ['/run/media/sub:/m']>"), "/run/media/sub @n2");
+    assert_eq!(world.storage("n2", media), "/run/media compose-home @n2");
+    assert_eq!(world.storage("laptop", "renamed: <volumes: ['/run/media/sub:/m']>"), "/run/media/sub compose-home @n2");
     assert!(has_warning(&world.up("n1", media).unwrap(), "/run/media remains on node n2"));
     world.down_with_volumes();
-    assert_eq!(world.storage("n1", media), "/run/media @n1");
+    assert_eq!(world.storage("n1", media), "/run/media compose-home @n1");
 
     // As in a stack file, each service has its own directory of this name.
     let on = |name: &str, node: &str| {
@@ -249,7 +257,10 @@ fn absolute_path_never_starts_on_an_arbitrary_node() {
     };
     let mut world = World::new(&["/run/media/file"]);
     assert!(world.up("n1", &on("a", "n2")).unwrap_err().ends_with("which the constraints of a exclude"));
-    assert_eq!(world.storage("n1", &format!("{}, {}", on("a", "n1"), on("b", "n2"))), "/run/media @n1; /run/media @n2");
+    assert_eq!(
+        world.storage("n1", &format!("{}, {}", on("a", "n1"), on("b", "n2"))),
+        "/run/media compose-home @n1; /run/media @n2"
+    );
     assert!(world.up("laptop", &on("b", "n3")).unwrap_err().ends_with("which the constraints of b exclude"));
 }
 
@@ -270,17 +281,20 @@ fn project_of_release_0_2_keeps_its_claims_copies_and_node() {
     world.cluster.services.insert("db".to_owned(), deployed);
     for machine in ["n1", "laptop", "n2"] {
         let project = world.up(machine, services).unwrap();
-        assert_eq!(describe(&project), "copy bind-data db-e /srv compose-node");
+        assert_eq!(describe(&project), "copy bind-data db-e /srv compose-home compose-node");
         assert!(has_warning(&project, "this bind mount is copied to the cluster, where it is read-only"));
     }
     let writable = services.replace(":/c'", ":/c:rw'");
-    assert_eq!(world.storage("laptop", &writable), "bind-conf bind-data db-e /srv compose-node");
+    assert_eq!(world.storage("laptop", &writable), "bind-conf bind-data db-e /srv compose-home compose-node");
 
     // After its `down`, only the claims remain.
     let mut world = World::new(&["data/readme"]);
     world.add_old_claim("bind-data", "n2");
     world.add_old_claim("compose-node", "n2");
-    assert_eq!(world.storage("n1", "db: <volumes: ['./data:/d', '/srv:/s']>"), "bind-data /srv compose-node");
+    assert_eq!(
+        world.storage("n1", "db: <volumes: ['./data:/d', '/srv:/s']>"),
+        "bind-data /srv compose-home compose-node"
+    );
 }
 
 #[test]
@@ -288,28 +302,31 @@ fn image_volume_keeps_its_claim() {
     let mut world = World::new(&[]);
     world.image_volumes = Some(vec!["/data/".to_owned(), "/sys/fs/cgroup".to_owned()]);
     assert!(has_warning(&world.up("n1", "db: <scale: 2>").unwrap(), "/data of several replicas starts anew"));
-    assert_eq!(world.storage("n1", "db: <volumes: ['x:/data']>"), "x");
+    assert_eq!(world.storage("n1", "db: <volumes: ['x:/data']>"), "x compose-home");
     // The preferred name belongs to a named volume.
-    assert_eq!(world.storage("n1", "db: <>, web: <volumes_from: [db]>"), "db-data-2; db-data-2");
-    assert_eq!(world.storage("n1", "db: <volumes: [/data]>"), "db-data-2");
+    assert_eq!(
+        world.storage("n1", "db: <>, web: <volumes_from: [db]>"),
+        "db-data-2 compose-home; db-data-2 compose-home"
+    );
+    assert_eq!(world.storage("n1", "db: <volumes: [/data]>"), "db-data-2 compose-home");
     let project = world.up("n1", "db: <scale: 2>").unwrap();
     assert!(
         describe(&project).is_empty() && has_warning(&project, "/data of several replicas starts anew in each pod")
     );
     world.image_volumes = None;
-    assert_eq!(world.storage("laptop", "db: <>"), "db-data-2");
+    assert_eq!(world.storage("laptop", "db: <>"), "db-data-2 compose-home");
 }
 
 #[test]
 fn new_copy_of_a_deleted_project_uses_its_own_directories() {
     let services = "db: <volumes: ['./data:/d']>";
     let mut world = World::new(&["old/data/file"]);
-    assert_eq!(world.storage("n1", services), "/shop/data @n1");
+    assert_eq!(world.storage("n1", services), "/shop/data compose-home @n1");
     world.down_with_volumes();
     // The deleted project was in another directory, which still has its files.
     let record = serde_json::to_string(&world.cluster.record).unwrap().replace("/shop/data", "/shop/old/data");
     world.cluster.record = serde_json::from_str(&record).unwrap();
-    assert_eq!(world.storage("n1", services), "/shop/data @n1");
+    assert_eq!(world.storage("n1", services), "/shop/data compose-home @n1");
 }
 
 #[test]
@@ -361,7 +378,7 @@ fn path_that_must_exist_is_checked_on_the_machine_that_supplies_it() {
         let error = World::new(&[]).up(machine, &strict(source)).unwrap_err();
         assert!(error.ends_with("does not exist, and `create_host_path` is false"), "{error}");
     }
-    for (source, expected) in [("./data", "/shop/data @n1"), ("/srv", "/srv @n1")] {
+    for (source, expected) in [("./data", "/shop/data compose-home @n1"), ("/srv", "/srv compose-home @n1")] {
         let mut world = World::new(&["data/file", "/srv/file"]);
         assert_eq!(world.storage("n1", &strict(source)), expected);
         world.files.clear();

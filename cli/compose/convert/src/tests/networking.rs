@@ -46,38 +46,26 @@ fn every_port_syntax_is_published() {
     }
 }
 
-/// Converts a project for a cluster with a node of release 0.2.
-fn legacy_project(text: &str) -> Project {
-    let mut options = options();
-    options.site.has_legacy_nodes = true;
-    convert_files(&options, &[("compose.yaml", text)]).unwrap()
-}
-
 fn annotation<'a>(project: &'a Project, service: &str, key: &str) -> &'a Value {
     &object(project, "Service", service)["metadata"]["annotations"][key]
 }
 
 #[test]
 fn name_has_a_cluster_ip_on_all_ports() {
-    for (keys, is_headless, is_headless_on_legacy_nodes) in [
-        ("", false, true),
-        ("ports: [80]", false, true),
-        ("expose: [80]", false, false),
-        ("deploy: {endpoint_mode: vip}", false, true),
-        ("ports: [80]\ndeploy: {endpoint_mode: vip}", false, false),
-        ("expose: [80]\ndeploy: {endpoint_mode: dnsrr}", true, true),
-        ("network_mode: host", true, true),
+    for (keys, is_headless) in [
+        ("", false),
+        ("ports: [80]", false),
+        ("expose: [80]", false),
+        ("deploy: {endpoint_mode: vip}", false),
+        ("ports: [80]\ndeploy: {endpoint_mode: vip}", false),
+        ("expose: [80]\ndeploy: {endpoint_mode: dnsrr}", true),
+        ("network_mode: host", true),
     ] {
-        let current = project(&web(keys));
-        let spec = &object(&current, "Service", "web")["spec"];
+        let project = project(&web(keys));
+        let spec = &object(&project, "Service", "web")["spec"];
         assert_eq!(spec["clusterIP"] == "None", is_headless, "{keys}");
-        assert_eq!(annotation(&current, "web", ALL_PORTS).is_null(), is_headless, "{keys}");
+        assert_eq!(annotation(&project, "web", ALL_PORTS).is_null(), is_headless, "{keys}");
         assert!(is_headless || spec["ports"].is_array(), "a cluster IP needs a port: {keys}");
-
-        let legacy = legacy_project(&web(keys));
-        let service = object(&legacy, "Service", "web");
-        assert_eq!(service["spec"]["clusterIP"] == "None", is_headless_on_legacy_nodes, "{keys}");
-        assert_eq!(service["metadata"].get("annotations"), None, "{keys}");
     }
 }
 
@@ -112,17 +100,6 @@ fn names_that_cannot_resolve_are_reported() {
 }
 
 #[test]
-fn legacy_nodes_get_a_service_for_each_name_and_one_warning() {
-    let project = legacy_project(&(web("links: ['my_db:linked']") + DATABASE));
-    for name in ["my-db", "store", "sql-example", "linked"] {
-        assert_eq!(object(&project, "Service", name)["spec"]["selector"][crate::SERVICE_LABEL], "my-db");
-    }
-    let about_nodes = warnings(&project).into_iter().filter(|warning| warning.contains("a release before 0.3"));
-    assert_eq!(about_nodes.count(), 1);
-    assert!(workload(&project, "web")["spec"]["template"]["metadata"]["annotations"][DNS_NETWORKS].is_null());
-}
-
-#[test]
 fn host_gateway_is_the_node_of_the_client() {
     let text = web("extra_hosts: ['host.docker.internal:host-gateway']");
     let expected = "compose.yaml:4: host `host.docker.internal` is ignored: `host-gateway` differs between nodes";
@@ -142,16 +119,8 @@ fn generated_objects_count_against_the_size_limit() {
         let lines: String = (0..400).map(|number| format!("  s{number}: {{image: i, {keys}}}\n")).collect();
         web("") + &lines
     };
-    let aliases: Vec<_> = (0..200).map(|number| format!("a{number}")).collect();
-    let many_aliases = web(&format!("expose: [1-1024]\nnetworks: {{default: {{aliases: [{}]}}}}", aliases.join(",")));
-    for (text, has_legacy_nodes) in [
-        (services("expose: [1-1024]"), false),
-        (services("ports: [1-1024], network_mode: 'service:web'"), false),
-        (many_aliases, true),
-    ] {
-        let mut options = options();
-        options.site.has_legacy_nodes = has_legacy_nodes;
-        let message = convert_files(&options, &[("compose.yaml", text.as_str())]).unwrap_err();
+    for text in [services("expose: [1-1024]"), services("ports: [1-1024], network_mode: 'service:web'")] {
+        let message = convert_files(&options(), &[("compose.yaml", text.as_str())]).unwrap_err();
         assert!(message.ends_with("the project expands beyond the limit of 64 MiB"), "{message}");
     }
     assert_eq!(project(&services("expose: [80]")).services.len(), 401);

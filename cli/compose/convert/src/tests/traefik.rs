@@ -150,11 +150,6 @@ services:
     assert_eq!(annotation(&current, "auth-url"), "http://sign-in:9091/api/verify?rd=https://sso.test/");
     assert_eq!(annotation(&current, "auth-response-headers"), "Remote-User,Remote-Groups");
     assert_eq!(object(&current, "Service", "sign-in")["spec"]["ports"][0]["port"], 9091);
-
-    let mut options = options();
-    options.site.has_legacy_nodes = true;
-    let legacy = convert_files(&options, &[("compose.yaml", FILE)]).unwrap();
-    assert_eq!(annotation(&legacy, "denylist-source-range"), "0.0.0.0/0,::/0");
 }
 
 #[test]

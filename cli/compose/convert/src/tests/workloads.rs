@@ -149,26 +149,6 @@ fn service_on_the_host_network_asks_its_dns_servers_directly() {
 }
 
 #[test]
-fn cluster_with_older_nodes_gets_no_container_options() {
-    let legacy = |keys: &str| convert_at(Site { has_legacy_nodes: true, ..Site::default() }, keys);
-    assert_eq!(
-        legacy("user: www").unwrap_err(),
-        "compose.yaml:4: `user` must be numeric until all nodes run release 0.3"
-    );
-    assert_eq!(workload(&legacy("restart: on-failure").unwrap(), "web")["kind"], "Job");
-
-    let project = legacy("ulimits: {nproc: 9, nofile: 9}\ndevices: [/dev/dri]").unwrap();
-    assert_eq!(pod_options(&project), Value::Null);
-    assert_eq!(container(&project)["volumeMounts"][0]["mountPath"], "/dev/dri");
-    for expected in [
-        "compose.yaml:4: `ulimits` is ignored: it needs release 0.3 on all nodes",
-        "compose.yaml:5: `devices` are mounted, but only a privileged container can open most devices",
-    ] {
-        assert!(warnings(&project).iter().any(|warning| warning == expected), "{:?}", warnings(&project));
-    }
-}
-
-#[test]
 fn health_check_of_the_image_fills_in_what_the_service_omits() {
     let probe = |keys: &str| {
         let test = vec!["CMD".to_owned(), "check".to_owned()];
@@ -246,14 +226,10 @@ fn user_is_never_dropped() {
 }
 
 #[test]
-fn nobody_is_looked_up_in_the_image_unless_a_node_is_older() {
-    let keys = "user: nobody:nogroup";
-    let current = project(&web(keys));
-    assert_eq!(pod_options(&current)["containers"]["web"]["user"], "nobody:nogroup");
-    assert_eq!(container(&current)["securityContext"], Value::Null);
-
-    let legacy = convert_at(Site { has_legacy_nodes: true, ..Site::default() }, keys).unwrap();
-    assert_eq!(container(&legacy)["securityContext"], json!({"runAsUser": 65534, "runAsGroup": 65534}));
+fn nobody_is_looked_up_in_the_image() {
+    let project = project(&web("user: nobody:nogroup"));
+    assert_eq!(pod_options(&project)["containers"]["web"]["user"], "nobody:nogroup");
+    assert_eq!(container(&project)["securityContext"], Value::Null);
 }
 
 #[test]

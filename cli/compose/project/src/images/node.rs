@@ -78,13 +78,7 @@ fn is_transient(error: &ApiError) -> bool {
 fn classify(error: ApiError) -> Failure {
     match error.reason {
         Reason::NotFound => Failure::Unobtainable(error),
-        Reason::Forbidden => Failure::Unsupported(error),
-        // The node cannot decode the request.
-        Reason::BadRequest => {
-            let because = "the node runs a release before 0.3";
-            let error = ApiError::new(Reason::BadRequest, "failed to resolve the images", because);
-            Failure::Unsupported(error.hint("upgrade the cluster with `quorate upgrade`"))
-        }
+        Reason::Forbidden => Failure::Forbidden(error),
         _ => Failure::Other(error.into()),
     }
 }

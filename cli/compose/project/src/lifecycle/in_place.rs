@@ -9,22 +9,12 @@ use quorate_objects::{
     object::Object,
     pod::run_state::{self, PAUSED, STOPPED},
 };
-use quorate_proto::{
-    error::{ApiError, Reason},
-    rpc::Propagation,
-};
+use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::site;
-
 /// Time within which a node must confirm a request that needs no grace period.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Returns whether all nodes obey the annotations.
-pub(super) async fn is_supported(session: &Session<'_>) -> Result<bool, ApiError> {
-    Ok(site::node_summary(session).await?.is_some_and(|summary| summary.supports_projects))
-}
 
 /// Sets annotations of a pod, and removes those that are null. A pod that is gone needs none.
 pub(super) async fn annotate(session: &Session<'_>, pod: &Object, annotations: &Value) -> Result<(), ApiError> {
@@ -93,12 +83,8 @@ pub(super) async fn start(session: &Session<'_>, pods: &[Object]) -> Result<(), 
     Ok(())
 }
 
-/// Runs a pod that has completed again. It keeps its files if the nodes can do that, and is replaced otherwise.
-pub(crate) async fn run_again(session: &Session<'_>, pod: &Object, deadline: Instant) -> Result<(), ApiError> {
-    if !is_supported(session).await? {
-        inventory::delete(session, pod, Propagation::Background).await?;
-        return inventory::wait_until_gone(session, pod, deadline).await;
-    }
+/// Runs a pod that has completed again. It keeps its files.
+pub(crate) async fn run_again(session: &Session<'_>, pod: &Object) -> Result<(), ApiError> {
     request_stop(session, pod, 0).await?;
     let stopped = wait_for_node(session, pod, "timed out starting a completed container", has_stopped).await;
     start(session, std::slice::from_ref(pod)).await?;

@@ -27,7 +27,6 @@ pub(crate) async fn pause(
     arguments: &ComposePause,
 ) -> Result<(), CliError> {
     let what = "failed to pause the services";
-    ensure_supported(session, what).await?;
     let deployed = DeployedProject::load(session, options, project).await?;
     let selection = deployed.select(session, &arguments.services, what)?;
     // Dependents go first, so that none sees its dependency hang.
@@ -78,7 +77,6 @@ pub(super) async fn signal(
     if signal.is_empty() || signal.len() > MAX_SIGNAL_BYTES || !is_word {
         return Err(CliError::usage(what, "the value of --signal is not a signal", "use a name such as SIGHUP"));
     }
-    ensure_supported(session, what).await?;
     let deployed = DeployedProject::load(session, options, project).await?;
     // Unlike a stop, a signal spares the other containers of a shared pod.
     let named: Vec<String> = arguments.services.iter().map(|name| dns_label(name)).collect();
@@ -111,14 +109,6 @@ async fn send(session: &Session<'_>, pod: &Object, request: &str, what: &str) ->
 /// Returns what the node's answer adds to the request, which is nothing after a success.
 fn answer<'a>(pod: &'a Object, request: &str) -> Option<&'a str> {
     Condition::new(pod.condition(SIGNAL_CONDITION)?).message()?.strip_prefix(request)
-}
-
-async fn ensure_supported(session: &Session<'_>, what: &str) -> Result<(), ApiError> {
-    if in_place::is_supported(session).await? {
-        return Ok(());
-    }
-    let error = ApiError::new(Reason::Conflict, what, "a node runs a release before 0.4");
-    Err(error.hint("upgrade all nodes, or run `kill` in the service with `quorate compose exec`"))
 }
 
 async fn running_pods(

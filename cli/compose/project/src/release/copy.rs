@@ -56,17 +56,14 @@ pub(crate) async fn before(
         wanted.remove(claim.name());
     }
     let mut copy = DataCopy::default();
-    if flag != DataCopyFlag::Never && history.is_supported && !wanted.is_empty() {
+    if flag != DataCopyFlag::Never && !wanted.is_empty() {
         copy = Box::pin(release_copy::take(session, &wanted, flag == DataCopyFlag::Always)).await?;
     }
     let is_copied = |claim: &&String| copy.parts.iter().any(|part| part.claims.contains(claim));
     let missed: Vec<&str> = wanted.iter().filter(|claim| !is_copied(claim)).map(String::as_str).collect();
     let left_out = written.iter().filter(|claim| !is_copied(claim)).cloned().collect();
     if !missed.is_empty() && flag != DataCopyFlag::Never {
-        let remedy = match history.is_supported {
-            true => "`--data-copy always` waits for it, and `x-quorate.no-data-copy` leaves a volume out",
-            false => "it needs release 0.5 on all nodes",
-        };
+        let remedy = "`--data-copy always` waits for it, and `x-quorate.no-data-copy` leaves a volume out";
         session.warn(&[format!("this release has no copy of {} ({remedy})", missed.join(", "))])?;
     }
     copy.left_out = left_out;

@@ -102,7 +102,7 @@ impl Before {
         }
         // The copy is the data of what runs now, so that must be a release first.
         if let Some(found) = self.current.as_mut().filter(|_| self.history.current().is_none()) {
-            retain_images(session, &self.history, found).await?;
+            retain_images(session, found).await?;
             let draft = Release { source: Source::Found, outcome: Outcome::Started, ..Release::default() };
             let added = self.history.add(session, found, draft).await;
             if !is_recorded(session, &self.history, added).await? {
@@ -115,7 +115,7 @@ impl Before {
             None => settings.data_copy,
         };
         let data_before = Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, flag)).await?;
-        retain_images(session, &self.history, &mut next).await?;
+        retain_images(session, &mut next).await?;
         let draft = Release { data_before, commit: settings.commit.clone(), ..Release::default() };
         let added = self.history.add(session, &next, draft).await;
         is_recorded(session, &self.history, added).await
@@ -139,9 +139,9 @@ impl Before {
 }
 
 /// Gives the loaded images of a release names that no later load changes.
-async fn retain_images(session: &mut Session<'_>, history: &History, contents: &mut Contents) -> Result<(), CliError> {
+async fn retain_images(session: &mut Session<'_>, contents: &mut Contents) -> Result<(), CliError> {
     let loaded = contents.services.iter_mut().flat_map(|service| &mut service.loaded);
-    for image in loaded.filter(|image| history.is_supported && image.retained_as.is_none() && !image.name.is_empty()) {
+    for image in loaded.filter(|image| image.retained_as.is_none() && !image.name.is_empty()) {
         // The name may have another image by now.
         let exact = match &image.ids[..] {
             [id] if !image.name.contains('@') => format!("{}@{id}", image.name),

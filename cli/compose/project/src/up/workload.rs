@@ -109,7 +109,7 @@ pub(super) async fn apply(
     // attempt now, because the user may have removed the cause.
     for pod in pods.filter(|pod| !run_state::is_stopped(pod)) {
         if has_completed(pod) {
-            Box::pin(lifecycle::run_again(session, pod, deadline)).await?;
+            Box::pin(lifecycle::run_again(session, pod)).await?;
         } else if readiness::obstacle(pod).is_some() {
             inventory::delete(session, pod, Propagation::Background).await?;
         }

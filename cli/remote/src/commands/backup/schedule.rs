@@ -14,7 +14,7 @@ use quorate_commands::volume::target;
 use quorate_objects::{kinds::CONFIGMAPS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
-    rpc::{Propagation, Reference, Request},
+    rpc::{Propagation, Reference},
 };
 use serde_json::json;
 
@@ -57,8 +57,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) ->
     let current = stored.as_ref().map(Schedule::parse);
     let schedule = if off {
         if stored.is_some() {
-            let (request, propagation) = (session.client.request_id(), Propagation::Background);
-            session.write(Request::Delete { request, object: reference(), grace_seconds: None, propagation }).await?;
+            session.delete(reference(), None, Propagation::Background).await?;
         }
         None
     } else if every.is_none() && keep.is_none() && recipient.is_empty() {
@@ -114,8 +113,7 @@ fn needs_target(arguments: &ScheduleArgs) -> bool {
 
 async fn has_target(session: &Session<'_>) -> Result<bool, ApiError> {
     match target::current(session).await {
-        // A node before release 0.3 has none.
-        Err(error) if matches!(error.reason, Reason::BadRequest | Reason::Forbidden) => Ok(false),
+        Err(error) if error.reason == Reason::Forbidden => Ok(false),
         target => Ok(target?.is_some()),
     }
 }

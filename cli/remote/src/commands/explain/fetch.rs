@@ -246,7 +246,6 @@ impl Fetcher<'_, '_> {
         match error.reason {
             Reason::Unavailable | Reason::Timeout | Reason::Unauthorized => return Err(error),
             Reason::Forbidden => self.context.mark_unreadable(kind, "you may not read them"),
-            // For example, an older node does not know the kind.
             _ => self.context.mark_unreadable(kind, &error.because),
         }
         Ok(())

@@ -169,7 +169,6 @@ async fn connect(session: &Session<'_>, target: &Target) -> Result<(), ApiError>
 fn interpret(outcome: Result<(), ApiError>) -> Verdict {
     let Err(error) = outcome else { return Verdict::Open };
     match error.reason {
-        // Releases before 0.3 report a refusal as an internal error.
         Reason::Conflict => Verdict::Closed,
         Reason::Forbidden => Verdict::Inconclusive("you may not forward ports".to_owned()),
         // The transport of the dashboard has no connections to ports.

@@ -215,7 +215,7 @@ mod tests {
         };
         let volumes =
             vec![backup("a", &[PROJECT_CLAIM, "db", "removed"]), backup("b", &[PROJECT_CLAIM, PIN_CLAIM, "db"])];
-        let sources = Sources { volumes, named: None, objects: None, is_tenant: false, scope: None };
+        let sources = Sources { volumes, named: None, objects: None, is_tenant: false };
         let nodes = [("n1", "Unknown"), ("n2", "True"), ("n3", "True")].map(|(name, ready)| {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
             Object::from_value(

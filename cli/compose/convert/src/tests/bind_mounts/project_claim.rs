@@ -6,7 +6,7 @@ use super::*;
 use crate::PROJECT_CLAIM;
 
 fn world(files: &[&'static str]) -> World {
-    World { supports_projects: true, ..World::new(files) }
+    World { forbids_host_paths: false, ..World::new(files) }
 }
 
 impl World {
@@ -100,8 +100,11 @@ fn moved_project_stays_moved_whichever_machine_runs_up() {
 fn project_of_release_0_3_keeps_its_paths_and_its_copies() {
     let services = "db: <volumes: ['./pg:/d', './conf/a:/a:ro']>, web: <volumes: ['./html:/h:ro']>";
     let mut world = World::new(&["pg/rows", "conf/a", "html/index"]);
-    assert_eq!(world.storage("n1", services), "copy /shop/pg @n1; copy");
-    world.supports_projects = true;
+    assert_eq!(world.storage("n1", services), "copy /shop/pg compose-home @n1; copy");
+    // Release 0.3 had neither volumes in place nor a project claim.
+    world.cluster.claims.remove(PROJECT_CLAIM);
+    world.cluster.services.get_mut("db").unwrap().claims.remove(PROJECT_CLAIM);
+    world.forbids_host_paths = false;
     let project = world.up("n1", services).unwrap();
     assert_eq!(describe(&project), "/shop/conf/a /shop/pg bind-pg compose-home; copy");
     assert!(has_warning(&project, "`./html` stays a copy"));
