@@ -69,10 +69,11 @@ struct RevisionOp {
 }
 
 impl RevisionOp {
-    /// Decodes a row and its previous revision, which is `None` in formats 1 and 2.
-    fn read(row: &[u8]) -> io::Result<(Self, Option<Revision>)> {
+    /// Decodes a row and its previous revision.
+    fn read(row: &[u8]) -> io::Result<(Self, Revision)> {
         let (before, envelope) = record::split_number(row);
-        Ok((record::decode(envelope)?, before.map(Revision)))
+        let before = before.ok_or_else(|| record::corruption_error("invalid kv_rev row".to_owned()))?;
+        Ok((record::decode(envelope)?, Revision(before)))
     }
 }
 
@@ -399,9 +400,8 @@ fn hash(before: u32, revision: Revision, operation: &[u8], history: &[u8]) -> u3
     hasher.finalize()
 }
 
-/// Decodes a `kv_rev` row into the key, whether it was deleted, and the previous revision if the
-/// row has one.
-pub(crate) fn decode_operation(row: &[u8]) -> io::Result<(Key, bool, Option<Revision>)> {
+/// Decodes a `kv_rev` row into the key, whether it was deleted, and the previous revision.
+pub(crate) fn decode_operation(row: &[u8]) -> io::Result<(Key, bool, Revision)> {
     let (RevisionOp { key, deleted }, before) = RevisionOp::read(row)?;
     Ok((key, deleted, before))
 }

@@ -31,8 +31,11 @@ use crate::{
     record,
     snapshot::SnapshotStore,
     storage::{
-        self, Batch, BufferedEngine, DiskEngine, Engine, FencedEngine, MemoryEngine, columns::Column,
-        disk_space::ballast, format, with_view,
+        self, Batch, BufferedEngine, DiskEngine, Engine, FencedEngine, MemoryEngine,
+        columns::Column,
+        disk_space::ballast,
+        format::{self, UnreleasedFormat},
+        with_view,
     },
     testing::mutants::{self, Mutant},
 };
@@ -101,6 +104,14 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
+    /// The store was written by a development build from before the first release.
+    #[error("{} has store format {format}, which no release has written: only format {} can be opened", path.display(), format::FORMAT)]
+    UnreleasedFormat {
+        /// The directory.
+        path: PathBuf,
+        /// The format found.
+        format: u32,
+    },
     /// The timing configuration is inconsistent.
     #[error("invalid Raft timing configuration")]
     Timing(#[source] openraft::ConfigError),
@@ -133,7 +144,8 @@ impl OpenError {
             | Self::Foreign { path, .. }
             | Self::Corrupt { path, .. }
             | Self::DataLoss { path, .. }
-            | Self::NewerFormat { path, .. } => directory.clone_into(path),
+            | Self::NewerFormat { path, .. }
+            | Self::UnreleasedFormat { path, .. } => directory.clone_into(path),
             Self::Timing(_) | Self::Raft(_) | Self::Fenced(_) => {}
         }
         self
@@ -289,18 +301,12 @@ fn verify_and_replay(
     full_scan: bool,
 ) -> Result<(LogStore, WriterLoop, Meta), OpenError> {
     let owner = with_view(&**engine, |view| {
-        let older = format::check(view)?;
         let cluster = view.get(Column::RaftMeta, b"cluster_id")?.map(|row| record::decode(&row)).transpose()?;
         let node = view.get(Column::RaftMeta, b"node_id")?.map(|row| record::decode(&row)).transpose()?;
-        Ok(cluster.zip(node).map(|(cluster, node)| (cluster, node, older)))
+        Ok(cluster.zip(node))
     });
     match owner.map_err(error_at(path))? {
-        Some((cluster, node, older)) => {
-            check_owner(config, path, cluster, node)?;
-            if older {
-                upgrade_format(&**engine).map_err(error_at(path))?;
-            }
-        }
+        Some((cluster, node)) => check_owner(config, path, cluster, node)?,
         None => write_identity(config, &**engine).map_err(error_at(path))?,
     }
     let mut meta = with_view(&**engine, |view| mvcc::check(view)).map_err(error_at(path))?;
@@ -309,13 +315,13 @@ fn verify_and_replay(
         let because = if full_scan {
             "the store was not shut down cleanly (for example, after a power failure)"
         } else {
-            "the store has no key count yet (for example, after an upgrade)"
+            "the store has no key count yet (for example, after a restore)"
         };
         tracing::info!("{because}: verifying the entire state before startup");
         let log_progress = |read: usize| tracing::info!(mebibytes = read >> 20, "verifying state");
         let keys = with_view(&**engine, |view| scrub::verify_state(view, &mut scrub::with_progress(log_progress)))
             .map_err(error_at(path))?;
-        meta.keys = meta.keys.or(keys);
+        meta.keys.get_or_insert(keys);
     }
     let level = mark.as_ref().map(|mark| mark.contents().clone());
     let (log, writer) = LogStore::open(Arc::clone(engine), mark).map_err(error_at(path))?;
@@ -354,14 +360,6 @@ fn write_identity(config: &Config, engine: &dyn Engine) -> io::Result<()> {
     engine.sync()
 }
 
-/// Records the current format version. Must precede any other write to an older database.
-fn upgrade_format(engine: &dyn Engine) -> io::Result<()> {
-    let mut batch = Batch::default();
-    format::write_version(&mut batch)?;
-    engine.write(batch)?;
-    engine.sync()
-}
-
 fn check_owner(config: &Config, path: &Path, cluster: ClusterId, node: NodeId) -> Result<(), OpenError> {
     let foreign = |found, expected| OpenError::Foreign { path: path.to_path_buf(), found, expected };
     if cluster != config.cluster {
@@ -375,9 +373,15 @@ fn check_owner(config: &Config, path: &Path, cluster: ClusterId, node: NodeId) -
 
 pub(crate) fn error_at(path: &Path) -> impl Fn(io::Error) -> OpenError {
     let path = path.to_path_buf();
-    move |source| match source.kind() {
-        _ if is_corruption(&source) => OpenError::Corrupt { path: path.clone(), source },
-        io::ErrorKind::Unsupported => OpenError::NewerFormat { path: path.clone(), source },
-        _ => OpenError::Io { path: path.clone(), source },
+    move |source| {
+        let path = path.clone();
+        if let Some(&UnreleasedFormat(format)) = source.get_ref().and_then(|cause| cause.downcast_ref()) {
+            return OpenError::UnreleasedFormat { path, format };
+        }
+        match source.kind() {
+            _ if is_corruption(&source) => OpenError::Corrupt { path, source },
+            io::ErrorKind::Unsupported => OpenError::NewerFormat { path, source },
+            _ => OpenError::Io { path, source },
+        }
     }
 }

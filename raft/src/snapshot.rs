@@ -374,8 +374,8 @@ impl<S: BlockSink> SnapshotWriter<S> {
         self.flush_full_blocks()
     }
 
-    /// Writes the entire state. The current version of each key is written twice, because release
-    /// 0.1 expects it in a separate column family.
+    /// Writes the entire state. The current version of each key is written twice, because the
+    /// reader of a backup takes its objects from `Column::Current`.
     pub(crate) fn write_state(&mut self, view: &dyn View) -> io::Result<()> {
         mvcc::for_each_current(view, &mut |key, row| {
             self.write_row(Column::Current, key.as_str().as_bytes(), &record::encode(row)?)?;

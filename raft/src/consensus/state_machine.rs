@@ -160,7 +160,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut installed = self.snapshot_builder.installed().await;
         *installed += 1;
         self.key_cache.reset(None);
-        let install = move || -> io::Result<Option<u64>> {
+        let install = move || -> io::Result<u64> {
             let mut count = KeyCounter::default();
             let counted = |row: io::Result<Row>| {
                 let row = row.and_then(|row| count.add_row(&row).map(|()| row));
@@ -175,7 +175,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let (meta, leases) = with_view(&*self.engine, |view| Ok((Meta::load(view)?, mvcc::leases(view)?)))?;
         self.snapshot_builder.record_persisted(&meta);
         // The next batch persists the key count.
-        self.meta = Meta { keys, ..meta };
+        self.meta = Meta { keys: Some(keys), ..meta };
         self.cache = None;
         self.key_cache.reset(Some(self.meta.revision));
         self.feed.reset(progress(&self.meta), leases.into_iter().collect());

@@ -167,7 +167,7 @@ pub(crate) fn with_progress(mut report: impl FnMut(usize)) -> impl FnMut(usize) 
 ///
 /// # Errors
 /// Fails if data is corrupt or missing, or if `throttle` aborts the scrub.
-pub(crate) fn verify_state(view: &dyn View, throttle: &mut Throttle<'_>) -> io::Result<Option<u64>> {
+pub(crate) fn verify_state(view: &dyn View, throttle: &mut Throttle<'_>) -> io::Result<u64> {
     let meta = Meta::load(view)?;
     let (mut versions, mut count) = (RowChecksum::default(), KeyCounter::default());
     let mut before: Vec<u8> = Vec::new();

@@ -45,13 +45,8 @@ pub(crate) fn compaction_step(view: &dyn View, from: &[u8], operations: usize) -
             .ok_or_else(|| record::corruption_error("invalid kv_rev key".to_owned()))?;
         let (operation, before) = RevisionOp::read(row)?;
         let name = operation.key.as_str();
-        let older = match before {
-            Some(Revision(0)) => None,
-            Some(before) => Some(columns::history_key(name, before)),
-            None => version_before(view, name, revision)?,
-        };
-        if let Some(older) = older {
-            batch.delete(Column::History, older);
+        if before != Revision(0) {
+            batch.delete(Column::History, columns::history_key(name, before));
         }
         if operation.deleted {
             batch.delete(Column::History, columns::history_key(name, revision));
@@ -68,19 +63,4 @@ pub(crate) fn compaction_step(view: &dyn View, from: &[u8], operations: usize) -
         batch.delete_range(Column::Revisions, first, next.clone());
         CompactionStep { batch, next }
     }))
-}
-
-/// Finds the `kv_hist` key of the newest version before a revision. This lookup takes ten times as
-/// long as the rest of the work.
-fn version_before(view: &dyn View, key: &str, revision: Revision) -> io::Result<Option<Vec<u8>>> {
-    let Some(before) = revision.0.checked_sub(1) else { return Ok(None) };
-    let from = columns::history_key(key, Revision(before));
-    let mut to = columns::history_key(key, Revision(0));
-    to.push(0);
-    let mut found = None;
-    view.scan(Column::History, &from, Some(&to), &mut |key, _| {
-        found = Some(key.to_vec());
-        Ok(ControlFlow::Break(()))
-    })?;
-    Ok(found)
 }

@@ -82,12 +82,6 @@ impl DedupIndex {
     pub(crate) fn load(view: &dyn View, meta: &Meta) -> io::Result<Self> {
         let retained = meta.outcomes.clone();
         let mut dedup = Self { sequences: retained.start..retained.start, ..Self::default() };
-        // Format 1 had one row per sequence number and one per outcome.
-        let (from, to) = (columns::sequence_key(retained.start), columns::sequence_key(retained.end));
-        view.scan(Column::Dedup, &from, Some(&to), &mut |_, row| {
-            dedup.add(record::decode(row)?);
-            Ok(ControlFlow::Continue(()))
-        })?;
         let (from, to) = (columns::dedup_key(0), columns::dedup_key(retained.end));
         view.scan(Column::Dedup, &from, Some(&to), &mut |key, row| {
             let first = columns::parse_dedup_key(key)
@@ -169,10 +163,7 @@ impl DedupIndex {
         let missing =
             || record::corruption_error(format!("the request outcome with sequence number {sequence} is missing"));
         let after = self.rows.partition_point(|first| *first <= sequence);
-        let Some(first) = after.checked_sub(1).and_then(|row| self.rows.get(row)).copied() else {
-            let row = view.get(Column::Dedup, &columns::request_key(request))?.ok_or_else(missing)?;
-            return record::decode(&row).map(Some);
-        };
+        let first = after.checked_sub(1).and_then(|row| self.rows.get(row)).copied().ok_or_else(missing)?;
         let row = view.get(Column::Dedup, &columns::dedup_key(first))?.ok_or_else(missing)?;
         let row: Vec<(RequestId, CommandOutcome)> = record::decode(&row)?;
         let found = usize::try_from(sequence - first).ok().and_then(|at| row.into_iter().nth(at));
@@ -249,8 +240,6 @@ impl<'a> ApplyBatch<'a> {
             }
             self.batch.delete(Column::Dedup, columns::dedup_key(*first));
         }
-        let first = dedup.rows.front().copied().unwrap_or(self.stored.outcomes.end);
-        delete_legacy_rows(&mut self.batch, dedup, retained.start.min(first));
         let requests = std::mem::take(&mut self.outcomes).into_iter().map(|(request, _)| request).collect();
         let evicted = usize::try_from(retained.start - self.stored.outcomes.start).map_err(io::Error::other)?;
         Ok(DedupUpdate { requests, rows, evicted })
@@ -260,14 +249,6 @@ impl<'a> ApplyBatch<'a> {
 /// Returns the request at `offset` from the oldest retained one.
 fn request_at(order: &VecDeque<RequestId>, offset: u64) -> Option<&RequestId> {
     order.get(usize::try_from(offset).ok()?)
-}
-
-/// Deletes the format 1 rows of the outcomes before a sequence number.
-fn delete_legacy_rows(batch: &mut Batch, dedup: &DedupIndex, before: u64) {
-    for (sequence, request) in (dedup.sequences.start..before).zip(&dedup.order) {
-        batch.delete(Column::Dedup, columns::request_key(*request));
-        batch.delete(Column::Dedup, columns::sequence_key(sequence));
-    }
 }
 
 /// Returns the form in which an outcome is stored.

@@ -24,9 +24,6 @@ pub(crate) struct KeyCounter {
     versions: u64,
     /// Number of versions that compacting the operations would remove.
     historical: u64,
-    /// Whether an operation lacks its previous revision, as in formats 1 and 2, which makes
-    /// `historical` unknown.
-    is_incomplete: bool,
 }
 
 impl KeyCounter {
@@ -36,9 +33,8 @@ impl KeyCounter {
     }
 
     /// Counts an operation, given whether it deleted its key and the revision that it replaced.
-    pub(crate) fn add_operation(&mut self, deleted: bool, before: Option<Revision>) {
-        self.historical += u64::from(deleted) + u64::from(before > Some(Revision(0)));
-        self.is_incomplete |= before.is_none();
+    pub(crate) fn add_operation(&mut self, deleted: bool, before: Revision) {
+        self.historical += u64::from(deleted) + u64::from(before > Revision(0));
     }
 
     /// Counts a state row of any column.
@@ -57,13 +53,13 @@ impl KeyCounter {
         Ok(())
     }
 
-    /// Returns the number of keys after a complete scan, or `None` if it cannot be determined.
+    /// Returns the number of keys after a complete scan.
     ///
     /// A version that was lost before the first count is missing here too. If more versions are
     /// missing than there are keys, the count wraps around, and later additions still give the
     /// right result.
-    pub(crate) const fn keys(&self) -> Option<u64> {
-        if self.is_incomplete { None } else { Some(self.versions.wrapping_sub(self.historical)) }
+    pub(crate) const fn keys(&self) -> u64 {
+        self.versions.wrapping_sub(self.historical)
     }
 
     /// Checks that the number of versions matches a key count.
@@ -72,7 +68,7 @@ impl KeyCounter {
     /// Fails if there are too many or too few versions.
     pub(crate) fn check(&self, keys: u64) -> io::Result<()> {
         let (found, expected) = (self.versions, keys.wrapping_add(self.historical));
-        if self.is_incomplete || found == expected {
+        if found == expected {
             return Ok(());
         }
         Err(record::corruption_error(format!("the MVCC history has {found} versions, expected {expected}")))

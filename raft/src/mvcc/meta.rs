@@ -14,8 +14,8 @@ use crate::{
     storage::{Batch, View, columns::Column},
 };
 
-/// Key of the row that holds the key count followed by the state hash. Up to format 4, and in
-/// snapshots, it holds only the hash.
+/// Key of the row that holds the key count followed by the state hash. In snapshots and
+/// backups, it holds only the hash.
 const HASH_ROW: &[u8] = b"hash";
 
 /// Minimum revision bump in a disaster recovery: eleven days at 1,000 revisions per second. It is
@@ -87,8 +87,7 @@ impl Meta {
         Ok(read(view, "rev")?.unwrap_or_default())
     }
 
-    /// Returns the rows for a snapshot. They omit the key count, which older versions cannot parse,
-    /// so the receiver counts the keys itself.
+    /// Returns the rows for a snapshot. They omit the key count, so the receiver counts the keys itself.
     pub(crate) fn rows(&self) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
         Ok(vec![
             row("applied", &self.applied)?,

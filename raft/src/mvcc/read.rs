@@ -325,7 +325,7 @@ pub(crate) enum Replay {
 }
 
 /// A revision, one of its operations, and the previous revision if the row has one.
-type ReplayedOp = (Revision, RevisionOp, Option<Revision>);
+type ReplayedOp = (Revision, RevisionOp, Revision);
 
 /// Returns the complete revisions after `after`, until they total `limit` bytes. Events that match
 /// `previous` include their previous values.
@@ -382,9 +382,8 @@ fn build_update(
         // not fit in memory.
         if bytes <= cap::APPEND && previous.is_some_and(|spec| spec.matches(&event)) {
             let before = match before {
-                Some(Revision(0)) => None,
-                Some(before) => exact_version(view, &event.key, before)?,
-                None => version_at(view, &event.key, Revision(revision.0 - 1))?,
+                Revision(0) => None,
+                before => exact_version(view, &event.key, before)?,
             };
             bytes += before.as_ref().map_or(0, |row| row.value.len());
             event.before = before.map(|row| row.row(&event.key));

@@ -11,13 +11,13 @@
 //! | `dedup` | sequence number in apply order | request IDs and outcomes from that number on |
 //! | `log_meta` | `vote`, `purged`, `committed` | per-row structs |
 //!
-//! Raft snapshots and backups also contain `kv_cur`, with the current version of each key. Release
-//! 0.1 reads that column and also stored it.
+//! Raft snapshots and backups also contain `kv_cur`, with the current version of each key, from
+//! which a backup can be inspected without a database.
 //!
 //! Invariant: all state machine data is in [`Column::STATE`] or `sm_meta`, and snapshots include
 //! all of those columns.
 
-use quorate_proto::{ids::RequestId, kv::txn::Revision};
+use quorate_proto::kv::txn::Revision;
 pub(crate) use quorate_store_format::Column;
 
 /// Encodes a `raft_log` key.
@@ -103,20 +103,6 @@ pub(crate) fn parse_dedup_key(key: &[u8]) -> Option<u64> {
     key.strip_prefix(b"a")?.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// Encodes the `dedup` key of a request's response in format 1.
-pub(crate) fn request_key(request: RequestId) -> Vec<u8> {
-    let mut bytes = vec![b'r'];
-    bytes.extend(request.0.to_be_bytes());
-    bytes
-}
-
-/// Encodes the `dedup` key of a request's sequence number in format 1.
-pub(crate) fn sequence_key(sequence: u64) -> Vec<u8> {
-    let mut bytes = vec![b'o'];
-    bytes.extend(sequence.to_be_bytes());
-    bytes
-}
-
 /// Returns the first key after all keys that start with `prefix`, or `None` if there is none.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
@@ -133,7 +119,7 @@ mod tests {
     fn column_numbers_are_unique_and_stable() {
         let numbers: Vec<u8> = Column::ALL.into_iter().map(Column::number).collect();
         assert_eq!(numbers, [0, 1, 2, 4, 5, 6, 7, 8]);
-        assert_eq!(Column::from_number(3), Some(Column::Current), "as it was in release 0.1");
+        assert_eq!(Column::from_number(3), Some(Column::Current), "released backups have it");
         assert_eq!(Column::from_number(Column::NUMBERS as u8), None);
         let others = [Column::RaftMeta, Column::StateMeta];
         assert_eq!(Column::ALL.len(), Column::STATE.len() + Column::LOG.len() + others.len());

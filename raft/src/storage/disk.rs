@@ -44,6 +44,7 @@ use crate::{
     record,
     storage::{
         columns::Column,
+        format,
         rocksdb_error::io_error,
         wal::{Wal, WalIndex},
     },
@@ -52,11 +53,10 @@ use crate::{
 mod erase;
 mod options;
 
-pub(super) type Db = DBWithThreadMode<MultiThreaded>;
+type Db = DBWithThreadMode<MultiThreaded>;
 
 /// The `sm_meta` key of the current state generation, stored as a bare number without a record
-/// envelope. Binaries up to format 4 read it first and conclude that a newer version wrote the
-/// store. They would otherwise miss a column and discard an intact store.
+/// envelope.
 const GENERATION_KEY: &[u8] = b"generation";
 
 /// The `raft_meta` key of the redo record for the last batch that changed both state and log: the
@@ -149,11 +149,11 @@ impl DiskEngine {
             ColumnFamilyDescriptor::new(name, options)
         });
         let db = Db::open_cf_descriptors(&options, &database, families).map_err(io_error)?;
-        let wal_directory = log(directory);
-        crate::storage::wal::migrate::migrate_log(&db, &wal_directory)?;
+        // This precedes every write, and the creation of a log that another format may keep elsewhere.
+        check_format(&db)?;
         let open = OpenDatabase {
             db,
-            wal: Wal::open(&wal_directory)?,
+            wal: Wal::open(&log(directory))?,
             cache,
             generation: RwLock::new(0),
             closing: AtomicBool::new(false),
@@ -175,12 +175,12 @@ impl OpenDatabase {
     /// Loads the current generation and drops the leftovers of an interrupted snapshot install.
     fn load_generation(&self, names: &[String]) -> io::Result<()> {
         let meta = self.family(Column::StateMeta, 0)?;
-        let (generation, is_older) = match self.db.get_cf(&meta, GENERATION_KEY).map_err(io_error)? {
-            Some(row) => match record::split_number(&row) {
-                (Some(generation), _) => (generation, false),
-                (None, row) => (record::decode(row)?, true),
-            },
-            None => (0, true),
+        let generation = match self.db.get_cf(&meta, GENERATION_KEY).map_err(io_error)? {
+            Some(row) => {
+                let (generation, _) = record::split_number(&row);
+                generation.ok_or_else(|| record::corruption_error("invalid state generation in sm_meta".to_owned()))?
+            }
+            None => 0,
         };
         let written = self.db.get_cf(&meta, b"applied").map_err(io_error)?.is_some();
         for column in Column::STATE {
@@ -192,16 +192,8 @@ impl OpenDatabase {
                 self.db.create_cf(&name, &family_options(&name, &self.cache)).map_err(io_error)?;
             }
         }
-        if is_older {
-            // Mark the store as newer before dropping the column that older binaries require.
-            self.db
-                .put_cf_opt(&meta, GENERATION_KEY, record::with_number(generation, &[]), &synced())
-                .map_err(io_error)?;
-        }
         for name in names {
-            // Include `kv_cur`, which is no longer stored.
-            let mut columns = Column::STATE.iter().chain(&[Column::Current]);
-            let state = columns.any(|column| name.split('@').next() == Some(column.name()));
+            let state = Column::STATE.iter().any(|column| name.split('@').next() == Some(column.name()));
             if state && !Column::STATE.iter().any(|column| *name == family(*column, generation)) {
                 self.db.drop_cf(name).map_err(io_error)?;
             }
@@ -280,12 +272,21 @@ impl OpenDatabase {
     }
 }
 
+/// Checks the format of a database, unless it is new. Its first write stores its owner and its format.
+fn check_format(db: &Db) -> io::Result<()> {
+    let Some(meta) = db.cf_handle(Column::RaftMeta.name()) else { return Ok(()) };
+    if db.get_cf(&meta, b"node_id").map_err(io_error)?.is_none() {
+        return Ok(());
+    }
+    format::check(db.get_cf(&meta, format::ROW).map_err(io_error)?.as_deref())
+}
+
 fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::NotConnected, "the store is closed")
 }
 
 /// Options for a write that is durable on return.
-pub(super) fn synced() -> WriteOptions {
+fn synced() -> WriteOptions {
     let mut write_options = WriteOptions::default();
     write_options.set_sync(true);
     write_options
@@ -506,7 +507,7 @@ impl DiskView<'_> {
 }
 
 /// Visits the rows of a column family, starting at `from`.
-pub(super) fn visit_rows<D: DBAccess>(
+fn visit_rows<D: DBAccess>(
     mut rows: DBRawIteratorWithThreadMode<'_, D>,
     from: &[u8],
     each: &mut RowVisitor<'_>,

@@ -11,31 +11,33 @@
 use std::io;
 
 use bytes::Bytes;
-use quorate_store_format::version::read;
-pub(crate) use quorate_store_format::version::{ROW, STATE, check_snapshot};
+use quorate_store_format::version;
+pub(crate) use quorate_store_format::version::{ROW, STATE, UnreleasedFormat, check_snapshot};
 
 use crate::{
     record,
-    storage::{Batch, View, columns::Column},
+    storage::{Batch, columns::Column},
 };
 
 /// The database format that this binary writes.
 pub const FORMAT: u32 = 5;
 
-/// Adds the format row to the first batch written to a new or older database.
+/// Adds the format row to the first batch written to a new database.
 pub(crate) fn write_version(batch: &mut Batch) -> io::Result<()> {
     batch.put(Column::RaftMeta, ROW.to_vec(), record::encode(&FORMAT)?);
     Ok(())
 }
 
-/// Checks that the database is readable. Returns `true` if it has an older format, which the first
-/// write upgrades. A database without a format row has format 1.
+/// Checks the format row of a database that has been written to.
 ///
 /// # Errors
-/// `Unsupported` if a newer version wrote it.
-pub(crate) fn check(view: &dyn View) -> io::Result<bool> {
-    let row: Option<Bytes> = view.get(Column::RaftMeta, ROW)?;
-    Ok(read(row.as_ref(), FORMAT)? < FORMAT)
+/// `Unsupported` if it has another format.
+pub(crate) fn check(row: Option<&[u8]>) -> io::Result<()> {
+    match row {
+        Some(row) => version::check(row, FORMAT),
+        // The first format had no such row.
+        None => Err(UnreleasedFormat(1).into()),
+    }
 }
 
 /// Returns the format row that a Raft snapshot or backup includes with its `sm_meta` rows.

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use quorate_proto::kv::txn::Revision;
 
-use super::{wal::Wal, *};
+use super::*;
 use crate::{fault::Fence, record, storage::columns, tests::fixture::copy_tree};
 
 fn each_engine(scenario: impl Fn(&dyn Engine)) {
@@ -257,71 +257,6 @@ fn batch_to_state_and_log_is_crash_atomic() {
         let left = DiskEngine::open(&killed).unwrap();
         assert_eq!((entries(&left), keys(&left, Column::Lease)), (vec![2], vec!["a".to_owned()]));
         left.close();
-    }
-}
-
-/// Opens the database as an older binary would, creating the given column families.
-fn open_as_older_binary(directory: &Path, families: &[&str]) -> rocksdb::DB {
-    let mut options = rocksdb::Options::default();
-    options.create_if_missing(true);
-    options.create_missing_column_families(true);
-    let there = rocksdb::DB::list_cf(&options, database(directory)).unwrap_or_default();
-    let families = there.into_iter().chain(families.iter().map(|name| (*name).to_owned()));
-    rocksdb::DB::open_cf(&options, database(directory), families).unwrap()
-}
-
-#[test]
-fn interrupted_log_migration_is_redone() {
-    let directory = tempfile::tempdir().unwrap();
-    let db = open_as_older_binary(directory.path(), &["raft_log", "raft_meta"]);
-    for index in 0..3 {
-        db.put_cf(&db.cf_handle("raft_log").unwrap(), columns::log_key(index), b"").unwrap();
-    }
-    drop(db);
-    // Leftovers of a migration that was killed.
-    let staging = directory.path().join("log.draft");
-    Wal::open(&staging).unwrap().write(&append_entry(0).ops).unwrap();
-    let disk = DiskEngine::open(directory.path()).unwrap();
-    assert_eq!(entries(&disk), [0, 1, 2]);
-    assert!(!staging.exists());
-}
-
-#[test]
-fn failed_downgrade_does_not_lose_the_log() {
-    let directory = tempfile::tempdir().unwrap();
-    let disk = DiskEngine::open(directory.path()).unwrap();
-    disk.write(append_entry(1)).unwrap();
-    disk.sync().unwrap();
-    disk.close();
-    // An older binary expects the log's column family and creates it.
-    drop(open_as_older_binary(directory.path(), &["raft_log"]));
-    for _ in 0..2 {
-        let disk = DiskEngine::open(directory.path()).unwrap();
-        assert_eq!(entries(&disk), [1]);
-        disk.close();
-    }
-}
-
-#[test]
-fn older_binary_detects_newer_format_before_missing_column() {
-    let directory = tempfile::tempdir().unwrap();
-    let db = open_as_older_binary(
-        directory.path(),
-        &["raft_meta", "sm_meta", "kv_cur", "kv_hist", "kv_rev", "lease", "dedup"],
-    );
-    db.put_cf(&db.cf_handle("sm_meta").unwrap(), b"applied", b"1").unwrap();
-    drop(db);
-    for installed in [false, true] {
-        let disk = DiskEngine::open(directory.path()).unwrap();
-        if installed {
-            disk.replace(&mut std::iter::empty(), put(Column::StateMeta, "applied", "2")).unwrap();
-        }
-        disk.close();
-        let db = open_as_older_binary(directory.path(), &[]);
-        assert!(db.cf_handle("kv_cur").is_none());
-        // An older binary reads the state generation first.
-        let row = db.get_cf(&db.cf_handle("sm_meta").unwrap(), b"generation").unwrap().unwrap();
-        assert_eq!(record::decode::<u64>(&row).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 }
 

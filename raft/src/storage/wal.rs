@@ -31,7 +31,6 @@ use crate::record;
 mod direct_io;
 pub(crate) mod frame;
 mod index;
-pub(crate) mod migrate;
 
 use self::direct_io::DirectWriter;
 pub(crate) use index::WalIndex;

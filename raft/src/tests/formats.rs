@@ -1,8 +1,7 @@
-//! Compatibility tests with golden stores of every format: each must open, contain its data and
-//! accept writes.
+//! Compatibility tests with the golden store of the released format: it must open, contain its data
+//! and accept writes.
 //!
-//! `UPDATE=1` writes the golden store of the current format. Stores of older formats are never
-//! rewritten.
+//! `UPDATE=1` writes the golden store of a new format. That of a released format is never rewritten.
 
 use std::{
     collections::BTreeMap,
@@ -30,7 +29,10 @@ use crate::{
     MemoryEngine, Store, record,
     recovery::quorum_loss::inspect_store,
     snapshot::{BlockSink, Header, SnapshotStore, SnapshotWriter},
-    storage::format::{self, FORMAT},
+    storage::{
+        self,
+        format::{self, FORMAT},
+    },
     testing::fuzz::files::snapshot_file,
     transport::{rpc::SnapshotId, snapshot_receiver::SnapshotReceiver},
 };
@@ -91,40 +93,35 @@ async fn write(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn golden_store_of_every_format_opens_and_accepts_writes() {
+async fn golden_store_opens_and_accepts_writes() {
     if env::var_os("UPDATE").is_some() && !golden(FORMAT).exists() {
         write(&golden(FORMAT)).await;
     }
-    for format in 1..=FORMAT {
-        let directory = tempfile::tempdir().unwrap();
-        copy_tree(&golden(format), directory.path());
-        // The second iteration opens the store as this version left it.
-        for opened in 0..2 {
-            let store = open(directory.path()).await;
-            let names: Vec<_> = store.rows("/").unwrap().1.into_iter().map(|(key, _)| key).collect();
-            assert_eq!(&names[..3], ["a", "c", "leased"].map(key), "format {format}");
-            let past = Query { at: Some(Revision(2)), ..Query::new(everything()) };
-            let page = store.query(ReadConsistency::Stale, &past).await.unwrap();
-            assert_eq!(page.rows.len(), 2, "format {format}");
-            let mut watch = store.watch(Revision(0)).unwrap();
-            assert_eq!(changes(&mut watch, NEWEST).await.len(), 6, "format {format}");
-            assert_eq!(store.lease(lease()).await.unwrap().keys, [key("leased")], "format {format}");
+    let directory = tempfile::tempdir().unwrap();
+    copy_tree(&golden(FORMAT), directory.path());
+    // The second iteration opens the store as this version left it.
+    for opened in 0..2 {
+        let store = open(directory.path()).await;
+        let names: Vec<_> = store.rows("/").unwrap().1.into_iter().map(|(key, _)| key).collect();
+        assert_eq!(&names[..3], ["a", "c", "leased"].map(key));
+        let past = Query { at: Some(Revision(2)), ..Query::new(everything()) };
+        let page = store.query(ReadConsistency::Stale, &past).await.unwrap();
+        assert_eq!(page.rows.len(), 2);
+        let mut watch = store.watch(Revision(0)).unwrap();
+        assert_eq!(changes(&mut watch, NEWEST).await.len(), 6);
+        assert_eq!(store.lease(lease()).await.unwrap().keys, [key("leased")]);
 
-            // A completed request is deduplicated and returns its original outcome.
-            let put = |name: &str| Txn::new().put(key(name), document("new"));
-            assert_eq!(store.propose(FIRST.0, put("other")).await.unwrap(), FIRST.1, "format {format}");
-            let again = store.branch(RequestId(11), branch()).await.unwrap();
-            assert_eq!((again.revision, again.results.unwrap().len()), (NEWEST, 2), "format {format}");
+        // A completed request is deduplicated and returns its original outcome.
+        let put = |name: &str| Txn::new().put(key(name), document("new"));
+        assert_eq!(store.propose(FIRST.0, put("other")).await.unwrap(), FIRST.1);
+        let again = store.branch(RequestId(11), branch()).await.unwrap();
+        assert_eq!((again.revision, again.results.unwrap().len()), (NEWEST, 2));
 
-            let next = Outcome::Applied(Revision(NEWEST.0 + 1 + opened));
-            let request = RequestId(u128::from(20 + opened));
-            assert_eq!(store.propose(request, put(&format!("new-{opened}"))).await.unwrap(), next, "format {format}");
-            // The first two formats record less, so keys can be counted only after their history is
-            // compacted.
-            let keys = if format > 2 { Some(4 + opened) } else { None };
-            assert_eq!(verified_key_count(&store), keys, "format {format}");
-            store.shutdown().await;
-        }
+        let next = Outcome::Applied(Revision(NEWEST.0 + 1 + opened));
+        let request = RequestId(u128::from(20 + opened));
+        assert_eq!(store.propose(request, put(&format!("new-{opened}"))).await.unwrap(), next);
+        assert_eq!(verified_key_count(&store), Some(4 + opened));
+        store.shutdown().await;
     }
 }
 
@@ -137,14 +134,36 @@ fn files(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn inspecting_a_store_does_not_upgrade_its_format() {
-    for format in 1..=FORMAT {
+fn inspecting_a_store_does_not_change_it() {
+    let directory = tempfile::tempdir().unwrap();
+    copy_tree(&golden(FORMAT), directory.path());
+    let before = files(directory.path());
+    let survivor = inspect_store(directory.path(), CLUSTER, NodeId::from(1)).unwrap();
+    assert!(survivor.last.is_some(), "{survivor:?}");
+    assert!(files(directory.path()) == before);
+}
+
+#[tokio::test]
+async fn store_of_an_unreleased_format_is_refused_by_name() {
+    for format in 1..FORMAT {
         let directory = tempfile::tempdir().unwrap();
-        copy_tree(&golden(format), directory.path());
-        let before = files(directory.path());
-        let survivor = inspect_store(directory.path(), CLUSTER, NodeId::from(1)).unwrap();
-        assert!(survivor.last.is_some(), "format {format}: {survivor:?}");
-        assert!(files(directory.path()) == before, "format {format} was changed");
+        copy_tree(&golden(FORMAT), directory.path());
+        // The first formats kept their log in the database.
+        fs::remove_dir_all(storage::log(directory.path())).unwrap();
+        let (options, path) = (rocksdb::Options::default(), storage::database(directory.path()));
+        let db = rocksdb::DB::open_cf(&options, &path, rocksdb::DB::list_cf(&options, &path).unwrap()).unwrap();
+        let meta = db.cf_handle("raft_meta").unwrap();
+        match format {
+            1 => db.delete_cf(&meta, format::ROW).unwrap(),
+            _ => db.put_cf(&meta, format::ROW, record::encode(&format).unwrap()).unwrap(),
+        }
+        drop(meta);
+        drop(db);
+
+        let error = open_alone(directory.path(), CLUSTER, 1).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains(&format!("has store format {format}, which no release")), "{error}");
+        assert!(!error.is_corruption(), "the node would set the store aside");
+        assert!(!storage::log(directory.path()).exists());
     }
 }
 
@@ -155,7 +174,7 @@ fn snapshot_format_matches_release_0_1() {
         fs::write(&path, snapshot_file()).unwrap();
     }
     let golden = fs::read(path).unwrap();
-    assert!(golden == snapshot_file(), "a node of release 0.1 could not read this snapshot");
+    assert!(golden == snapshot_file(), "the stored snapshot of a release could not be read");
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("current"), golden).unwrap();
     let (header, rows) = SnapshotStore::disk(directory.path().to_owned()).current().unwrap().unwrap().read().unwrap();
@@ -175,15 +194,14 @@ impl BlockSink for SingleBlock {
 }
 
 #[tokio::test(start_paused = true)]
-async fn snapshot_of_newer_format_is_rejected_at_first_block() {
+async fn snapshot_of_another_format_is_rejected_at_first_block() {
     let mut cluster = Cluster::empty(StorageKind::Memory);
     cluster.start(1).await;
     cluster.store(1).initialize().await.unwrap();
     cluster.put(1, "a").await;
     let snapshot = cluster.store(1).inner.snapshot_builder.clone().build_snapshot().await.unwrap();
     let (header, _) = snapshot.snapshot.file().await.unwrap().read().unwrap();
-    // Release 0.1 reads rows up to this format, and must be able to install a snapshot from this
-    // version.
+    // The last release reads rows of this format, and must be able to install this snapshot.
     assert!(header.meta.contains(&(format::ROW.to_vec(), record::encode(&3_u32).unwrap())));
 
     let receive = |version: Option<u32>| {
@@ -195,8 +213,8 @@ async fn snapshot_of_newer_format_is_rejected_at_first_block() {
         receiver.announce(id.clone()).unwrap();
         receiver.receive_block(&id, 0, crc32fast::hash(&block), block).map_err(|error| error.to_string())
     };
-    // Snapshots without a format version predate the field.
-    assert_eq!([None, Some(1), Some(format::STATE)].map(receive), [Ok(1), Ok(1), Ok(1)]);
+    assert_eq!([None, Some(format::STATE)].map(receive), [Ok(1), Ok(1)]);
+    assert_eq!(receive(Some(2)), Err("data format 2 predates release 0.1.0".to_owned()));
     let newer = format::STATE + 1;
     let because =
         format!("data format {newer} is not supported: this version of quorate reads formats up to {}", format::STATE);

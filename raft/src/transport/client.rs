@@ -248,15 +248,12 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<Acknowledgement, RpcError> {
         let append = to_wire_append(&request);
-        let previous = append.previous;
         // Requests on this path carry no entries. Entries go through the pipe.
         let response = self.send_heartbeat(append, Runtime::scaled(option.hard_ttl())).await?;
         if let RpcResponse::Appended(AppendResult::Upto(upto)) = &response {
             self.record_ack(request.vote, *upto);
         }
         match response {
-            // A conflict is always at the request's previous entry, which older releases omit.
-            RpcResponse::Appended(AppendResult::Conflict(None)) => to_acknowledgement(AppendResult::Conflict(previous)),
             RpcResponse::Appended(result) => to_acknowledgement(result),
             other => Err(unexpected_response(&other)),
         }

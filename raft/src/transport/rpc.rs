@@ -160,7 +160,7 @@ impl AppendRequest {
 
     /// Removes a commit index that belongs to a later leader than the one that sends this request.
     ///
-    /// A leader that runs release 0.1 checks its leadership before it reads the commit index. If its
+    /// The pinned openraft checks its leadership before it reads the commit index. If its
     /// replication task is descheduled between the two while the node is deposed and re-elected, the
     /// request combines the old vote with the new commit index. A follower that still accepts the old
     /// vote would apply entries that were never committed.
@@ -181,7 +181,7 @@ impl AppendRequest {
 pub(crate) enum AppendResult {
     /// The log is durable through this entry.
     Upto(Option<LogId>),
-    /// The follower's log conflicts at this entry. Releases before 0.3 omit it outside a pipe.
+    /// The follower's log conflicts at this entry. `None` is a protocol error.
     Conflict(Option<LogId>),
     /// The follower has a newer vote.
     HigherVote(Vote),

@@ -113,8 +113,8 @@ fn assert_matches_model(node: &Node, model: &Model) {
     with_view(&*node.rows, |view| {
         let meta = check(view)?;
         assert_eq!((meta.revision, meta.compacted), (revision, Revision(model.compacted)));
-        let keys = Some(model.current().len() as u64);
-        assert_eq!((meta.keys, scrub::verify_state(view, &mut |_| Ok(()))?), (keys, keys));
+        let keys = model.current().len() as u64;
+        assert_eq!((meta.keys, scrub::verify_state(view, &mut |_| Ok(()))?), (Some(keys), keys));
         for at in (0..=model.revision() + 1).map(|at| Some(Revision(at))).chain([None]) {
             let request = Query { at, ..Query::new(KeyRange::all()) };
             assert_eq!(query(view, &request)?, model.query(model.current(), &request), "at {at:?}");

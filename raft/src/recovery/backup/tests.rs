@@ -123,7 +123,7 @@ fn unknown_record_version_is_not_reported_as_corruption() {
 
 #[test]
 fn backup_records_its_format_and_newer_is_rejected() {
-    // Release 0.1 reads rows up to this format and must be able to restore this backup.
+    // The last release reads rows of this format and must be able to restore this backup.
     let row = (format::ROW.to_vec(), record::encode(&3_u32).unwrap());
     assert!(Backup::open(small_backup().as_slice()).is_ok_and(|backup| backup.meta.contains(&row)));
     let error_of = |number: u32| {

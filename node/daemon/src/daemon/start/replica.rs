@@ -49,6 +49,9 @@ impl From<OpenError> for LaunchError {
             OpenError::NewerFormat { .. } => Self::Failed(startup_error(&error).hint(
                 "the data is intact: start the newer version again; to downgrade, see docs/reference/upgrades.md",
             )),
+            OpenError::UnreleasedFormat { .. } => Self::Failed(
+                startup_error(&error).hint("the data is intact: release 0.5.0 converts it when it starts on it once"),
+            ),
             error => Self::Failed(startup_error(&error)),
         }
     }
