@@ -94,8 +94,8 @@ pub fn inspect_store_with_keys(
     })
 }
 
-/// Runs `find` on a temporary copy of a store. Opening the original would replay its log and
-/// upgrade its format, after which an older version could no longer open it.
+/// Runs `find` on a temporary copy of a store. Opening the original would replay its log, and
+/// an inspection must change nothing.
 fn with_store_copy<T>(
     directory: &Path,
     cluster: ClusterId,

@@ -26,7 +26,7 @@ use crate::{
     },
     transport::{
         MessagePriority,
-        rpc::{self, RpcRejection, RpcRequest, RpcResponse, TimingReport},
+        rpc::{self, RpcRequest, RpcResponse, TimingReport},
     },
 };
 
@@ -95,12 +95,7 @@ impl Inner {
         let Ok(response) = self.network.call(node, request, MessagePriority::Urgent, ROUND_INTERVAL).await else {
             return;
         };
-        let report = match rpc::decode(&response) {
-            Ok(RpcResponse::Timing(report)) => report,
-            // An older version reports nothing, but its round-trip time is still valid.
-            Ok(RpcResponse::Rejected(RpcRejection::Malformed(_))) => TimingReport::default(),
-            _ => return,
-        };
+        let Ok(RpcResponse::Timing(report)) = rpc::decode(&response) else { return };
         self.latency_monitor.lock().record_round_trip(node, sent_at, Instant::now());
         self.record_timing_report(node, report);
     }

@@ -41,7 +41,7 @@ use crate::{
     testing::mutants::{self, Mutant},
     transport::{
         MessagePriority,
-        rpc::{self, RpcRejection, RpcRequest, RpcResponse},
+        rpc::{self, RpcRequest, RpcResponse},
     },
     watch::Progress,
 };
@@ -189,12 +189,8 @@ impl Inner {
         let Ok(response) = self.network.call(node, request, MessagePriority::Urgent, rpc_timeout).await else {
             return false;
         };
-        match rpc::decode(&response) {
-            Ok(RpcResponse::AckHistory(history)) => self.merge_ack_history(history),
-            // Older versions have no acknowledgement history.
-            Ok(RpcResponse::Rejected(RpcRejection::Malformed(_))) => {}
-            _ => return false,
-        }
+        let Ok(RpcResponse::AckHistory(history)) = rpc::decode(&response) else { return false };
+        self.merge_ack_history(history);
         if !self.rollback_check.borrow().nodes.contains(&node) {
             self.rollback_check.send_modify(|check| {
                 check.nodes.insert(node);

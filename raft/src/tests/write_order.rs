@@ -175,7 +175,7 @@ async fn key_count_is_restored_after_crash_following_snapshot() {
     let (_log, mut state) = parts(&disk);
     state.install_snapshot(&sent.meta, sent.snapshot).await.unwrap();
     let stored_count = with_view(&disk, |view| Ok(Meta::load(view)?.keys)).unwrap();
-    assert_eq!(stored_count, None, "snapshots omit the key count for compatibility with older versions");
+    assert_eq!(stored_count, None, "snapshots omit the key count");
     let opened = open::open(&config(), Storage::Memory(disk.crash())).unwrap();
     assert_eq!(opened.meta.keys, Some(3));
 }

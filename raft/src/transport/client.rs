@@ -149,15 +149,11 @@ impl PeerClient {
 
     /// Sends a heartbeat and records the free disk space that the peer reports.
     async fn send_heartbeat(&self, append: AppendRequest, deadline: Duration) -> Result<RpcResponse, RpcError> {
-        let beat = RpcRequest::Heartbeat(append.clone());
+        let beat = RpcRequest::Heartbeat(append);
         match self.call_raw(&beat, MessagePriority::Urgent, RPCTypes::AppendEntries, deadline).await? {
             RpcResponse::Heartbeat { appended, disk_space } => {
                 self.peer_space.record(self.target, disk_space);
                 Ok(RpcResponse::Appended(appended))
-            }
-            // Older versions do not support this request.
-            RpcResponse::Rejected(RpcRejection::Malformed(_)) => {
-                self.call(&RpcRequest::Append(append), MessagePriority::Urgent, RPCTypes::AppendEntries, deadline).await
             }
             RpcResponse::Rejected(refused) => Err(rejection_error(&refused)),
             response => Ok(response),
