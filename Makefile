@@ -119,10 +119,13 @@ test-vm-replicated: ## Test a database on a replicated volume in two VMs, with R
 	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
 	SEED=$(SEED) tools/vm/cluster test "$$deb" $(ONLY)
 
-test-upgrade: old-binaries install build-tests ## Upgrade three hosts one by one from each binary in OLD="a b"; needs root
+test-upgrade: old-binaries install build-tests ## Test the upgrade from each binary in OLD="a b"; needs root
 	@. tools/env
+	last=$$(ls tests/golden | grep '^[0-9]' | sort --version-sort | tail -n 1)
 	for binary in $(OLD); do
-	  OLD="$$(realpath "$$binary")" $(NEXTEST) --test e2e --profile upgrade --run-ignored only
+	  # A running cluster upgrades from the last release, and is refused from an earlier one.
+	  other=$$([[ $$("$$binary" --version) == "quorate $$last."* ]] && echo refusal || echo rolling)
+	  OLD="$$(realpath "$$binary")" $(NEXTEST) --test e2e --profile upgrade --run-ignored only -E "not test(::$$other::)"
 	done
 
 old-binaries:
@@ -130,7 +133,7 @@ old-binaries:
 	  [ ! -f "$$binary" ] || [ ! -x "$$binary" ] || continue
 	  echo "error: failed to prepare the upgrade test" >&2
 	  echo "  because: '$$binary' in OLD is not an executable file" >&2
-	  echo "  hint: name the binaries of earlier releases, as in OLD=\"0.2.0/quorate 0.3.0/quorate\"" >&2
+	  echo "  hint: name the binaries of earlier releases, as in OLD=\"0.4.0/quorate 0.5.0/quorate\"" >&2
 	  exit 2
 	done
 

@@ -1,8 +1,11 @@
-//! Release numbers, by which nodes of different versions are compared.
+//! Release numbers, and the rule that nodes and clients may be one release apart.
+//!
+//! The rule counts minor releases. A patch release changes no format and no protocol.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 /// The number of a release, without the build that a version may name after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -12,7 +15,24 @@ pub struct Release {
     patch: u32,
 }
 
+/// Two releases that cannot be in one running cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error("{newer} does not work beside {older}, because nodes may be only one release apart")]
+pub struct StepTooLong {
+    /// The older release.
+    pub older: Release,
+    /// The newer release.
+    pub newer: Release,
+}
+
 impl Release {
+    /// The release of this program.
+    pub const CURRENT: Self = Self::new(
+        number(env!("CARGO_PKG_VERSION_MAJOR")),
+        number(env!("CARGO_PKG_VERSION_MINOR")),
+        number(env!("CARGO_PKG_VERSION_PATCH")),
+    );
+
     /// Creates a release number.
     #[must_use]
     pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
@@ -28,6 +48,58 @@ impl Release {
         let minor = numbers.next()?.parse().ok()?;
         let patch = numbers.next()?.parse().ok()?;
         numbers.next().is_none().then_some(Self { major, minor, patch })
+    }
+
+    /// Returns the minor release that this one is or patches.
+    #[must_use]
+    pub const fn without_patch(self) -> Self {
+        Self { patch: 0, ..self }
+    }
+}
+
+impl StepTooLong {
+    /// Compares two versions. One that names no release, as in a test, works beside any other.
+    #[must_use]
+    pub fn between(one: &str, other: &str) -> Option<Self> {
+        Self::between_releases(Release::parse(one)?, Release::parse(other)?)
+    }
+
+    /// Compares a version with that of this program.
+    #[must_use]
+    pub fn from_version(version: &str) -> Option<Self> {
+        Self::between_releases(Release::parse(version)?, Release::CURRENT)
+    }
+
+    /// Compares two releases, in either order.
+    #[must_use]
+    pub fn between_releases(one: Release, other: Release) -> Option<Self> {
+        let (older, newer) = (one.min(other), one.max(other));
+        let is_one_step = match newer.major - older.major {
+            0 => newer.minor - older.minor <= 1,
+            // Only the newer program can know which minor release was the last of its predecessor.
+            1 => newer.minor == 0,
+            _ => false,
+        };
+        (!is_one_step).then_some(Self { older, newer })
+    }
+
+    /// Returns both ways in which a cluster of the older release reaches the newer one.
+    #[must_use]
+    pub fn ways_forward(self) -> String {
+        let next = Release::new(self.older.major, self.older.minor.saturating_add(1), 0);
+        format!(
+            "upgrade to {next} and finalize first, and so through each release; or stop Quorate on all nodes, install \
+             {} on each, and start them, which keeps their data",
+            self.newer
+        )
+    }
+}
+
+/// Reads a number of Cargo's version while the program is compiled.
+const fn number(digits: &str) -> u32 {
+    match u32::from_str_radix(digits, 10) {
+        Ok(number) => number,
+        Err(_) => panic!("Cargo's version consists of numbers"),
     }
 }
 
@@ -57,6 +129,26 @@ mod tests {
         ] {
             assert_eq!(Release::parse(version), expected, "{version}");
         }
+    }
+
+    #[test]
+    fn releases_work_together_only_one_step_apart() {
+        for (one, other, is_refused) in [
+            ("0.6.0", "0.6.3+ab", false),
+            ("0.5.0", "0.6.9", false),
+            ("0.4.9", "0.6.0", true),
+            ("v0.1.0+ab", "0.6.0-rc.1", true),
+            ("0.9.0", "1.0.2", false),
+            ("0.9.0", "1.1.0", true),
+            ("0.9.0", "2.0.0", true),
+            ("test", "0.6.0", false),
+        ] {
+            assert_eq!(StepTooLong::between(one, other).is_some(), is_refused, "{one} {other}");
+            assert_eq!(StepTooLong::between(one, other), StepTooLong::between(other, one));
+        }
+        let ways = StepTooLong::between("0.6.0", "0.3.1").unwrap().ways_forward();
+        assert!(ways.starts_with("upgrade to 0.4.0 ") && ways.contains("install 0.6.0 on each"), "{ways}");
+        assert_eq!(Release::parse(env!("CARGO_PKG_VERSION")), Some(Release::CURRENT));
     }
 
     proptest! {

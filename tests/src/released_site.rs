@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use quorate_objects::release::Release;
+use quorate_proto::release::Release;
 
 use crate::{file_search::SECRET, loopback::LoopbackCluster};
 

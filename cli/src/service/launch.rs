@@ -17,7 +17,7 @@ use quorate_client::error::CliError;
 use quorate_launcher::{Installation, process};
 use quorate_node::daemon::{Engine, Settings, oom_score};
 use quorate_process::Program;
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::error::{ApiError, Reason, chain};
 use tokio::signal::unix::{self, SignalKind};
 use tokio_util::sync::CancellationToken;
 
@@ -86,6 +86,12 @@ pub(crate) fn run(settings: Settings, daemon: impl FnOnce(Settings) -> Result<()
     }
     let installation = Installation::new(&settings.data);
     let launch = if process::is_supervised() {
+        if let Some(because) =
+            installation.refuse_long_step().map_err(|error| failed(&io::Error::other(chain(&error))))?
+        {
+            tracing::error!(because, "returning to the previous version");
+            return Err(CliError::Exit(RESTART_CODE));
+        }
         None
     } else {
         supervisor::wait_for_data_dir(&installation, &settings.data)?;

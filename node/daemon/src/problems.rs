@@ -26,6 +26,9 @@ use quorate_proto::{
     },
 };
 
+/// The reason of the problem of a node that is more than one release apart.
+pub(crate) const UNSUPPORTED_RELEASE: &str = "UnsupportedRelease";
+
 /// The name of the background task that sends a node's heartbeats to the leader.
 pub(crate) const HEARTBEAT_TASK: &str = "heartbeat";
 
@@ -43,11 +46,11 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
     }
     for alarm in &health.node_alarms {
         let subject = node_subject(&alarm.node);
-        let finding = if alarm.reason == NodeFault::DiskFailed.condition_type() {
-            // The node has just responded, so its missing heartbeats are not due to power or the network.
+        let finding = if let Some(hint) = hint_for_silent_node(&alarm.reason) {
+            // The node has responded, so its missing heartbeats are not due to power or the network.
             let is_replaced = |reason: &str| reason == "NodeNotReady" || reason == alarm.reason;
             found.retain(|problem| problem.object != subject || !is_replaced(&problem.reason));
-            Finding::error("Alarm", &alarm.message).hint(NodeFault::DiskFailed.hint())
+            Finding::error("Alarm", &alarm.message).hint(hint)
         } else {
             Finding::warning("Alarm", &alarm.message)
         };
@@ -61,6 +64,14 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
     found.extend(tasks.filter_map(check_task));
     quorate_problems::sort(&mut found);
     found
+}
+
+/// Returns the hint for an alarm, if its reason explains why a node sends no heartbeats.
+fn hint_for_silent_node(reason: &str) -> Option<&'static str> {
+    if reason == UNSUPPORTED_RELEASE {
+        return Some("the node's containers keep running; see `Upgrading by hand` in docs/guides/upgrade.md");
+    }
+    (reason == NodeFault::DiskFailed.condition_type()).then(|| NodeFault::DiskFailed.hint())
 }
 
 /// Returns the alarm that the disk of `node` has failed, if there is one.

@@ -27,6 +27,7 @@ use std::{
 
 use quorate_fs::{atomic_file, if_exists};
 use quorate_process::ProgramError;
+use quorate_proto::release::StepTooLong;
 use thiserror::Error;
 
 pub use self::state::{AfterExit, Launch};
@@ -283,6 +284,27 @@ impl Installation {
         if process::is_supervised() { self.read()?.check_store_format(format) } else { Ok(()) }
     }
 
+    /// Ends this program's trial if the previous version is more than one release older, and returns the reason.
+    /// Releases up to 0.5 start an upgrade of any length, so the program on trial must refuse it.
+    ///
+    /// # Errors
+    /// Fails if the previous version cannot be determined, or on an I/O error.
+    pub fn refuse_long_step(&self) -> Result<Option<String>, InstallError> {
+        let state = self.read()?;
+        let on_trial = state.upgrade.filter(|upgrade| matches!(upgrade.phase, Phase::Trial { .. }));
+        let Some(upgrade) = on_trial else { return Ok(None) };
+        let previous = match &state.retained {
+            // The state has only the name of a program that runs instead of the installed one.
+            Some(name) => staging::printed_version(&self.program_dir(name).join(staging::PROGRAM))?,
+            None => state.installed_version,
+        };
+        let previous = previous.trim_start_matches("quorate ");
+        let Some(step) = StepTooLong::between(previous, &upgrade.version) else { return Ok(None) };
+        let reason = format!("{step}. Nothing was changed. To go on, {}", step.ways_forward());
+        self.revert(&upgrade.id, &reason)?;
+        Ok(Some(reason))
+    }
+
     /// Returns whether [`Self::begin_launch`] would change the state. It must then wait until no other daemon
     /// uses the data directory, because a second daemon must not count as a failed trial.
     #[must_use]
@@ -402,5 +424,44 @@ impl Installation {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Puts 0.6.0 on trial, and returns its phase after the check.
+    fn trial_after(installed: &str, retained: Option<&str>) -> LocalPhase {
+        let directory = tempfile::tempdir().unwrap();
+        let installation = Installation::new(directory.path());
+        if let Some(version) = retained {
+            let script = format!("#!/bin/sh\necho quorate {version}\n");
+            let program = installation.program_dir("kept").join(staging::PROGRAM);
+            atomic_file::write_program(&program, script.as_bytes()).unwrap();
+        }
+        let upgrade = state::Upgrade {
+            id: "u-1".to_owned(),
+            program: "new".to_owned(),
+            version: "0.6.0+bb".to_owned(),
+            format: PackageFormat::Deb,
+            previous_store_format: 5,
+            phase: Phase::Trial { timeout: Duration::from_secs(1), attempts: 1 },
+        };
+        let retained = retained.map(|_| "kept".to_owned());
+        let on_trial = State { installed_version: installed.to_owned(), retained, upgrade: Some(upgrade) };
+        installation.update(|state| Ok(std::mem::replace(state, on_trial))).unwrap();
+        installation.refuse_long_step().unwrap();
+        installation.current().unwrap().unwrap().phase
+    }
+
+    #[test]
+    fn trial_ends_if_the_program_that_ran_before_is_too_old() {
+        assert_eq!(trial_after("0.5.0+aa", None), LocalPhase::Trial);
+        assert_eq!(trial_after("0.3.0+aa", Some("0.5.0+cc")), LocalPhase::Trial);
+        for phase in [trial_after("0.4.0+aa", None), trial_after("0.3.0+aa", Some("0.4.0+cc"))] {
+            let LocalPhase::Reverted { reason } = phase else { panic!("{phase:?}") };
+            assert!(reason.contains("upgrade to 0.5.0") && reason.contains("install 0.6.0 on each"), "{reason}");
+        }
     }
 }

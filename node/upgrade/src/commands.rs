@@ -2,17 +2,18 @@
 //!
 //! A command that finds its effect in place returns the record unchanged, so it can be repeated.
 
-use quorate_objects::{node_role::NodeRole, release::Release, snapshot::Snapshot, upgrade::Upgrade};
+use quorate_objects::{node_role::NodeRole, snapshot::Snapshot, upgrade::Upgrade};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
     kv::txn::Txn,
+    release::Release,
     rpc::upgrade::{MAX_BATCH_SIZE, MAX_READY_TIMEOUT_SECONDS, NodeState, PackageInfo, Phase, StartUpgrade},
 };
 
 use super::{
     packages,
-    progress::{self, MANUAL_STEPS, NodeFacts},
+    progress::{self, NodeFacts},
     report::Stage,
 };
 
@@ -136,6 +137,17 @@ pub fn finalize(context: &Context<'_>) -> Result<Upgrade, ApiError> {
         return Err(refuse(format!("node {} is not upgraded", node.name))
             .hint("resume with the same `quorate upgrade` command, or run `quorate upgrade rollback`"));
     }
+    // Once the cluster has stored its release, the log may hold commands that such a node cannot apply.
+    let new_release = upgrade.release().map(Release::without_patch);
+    for node in context.nodes.iter().filter(|node| node.is_replica()) {
+        if let Some(release) = Release::parse(&node.version()).filter(|release| Some(*release) < new_release) {
+            let name = &node.name;
+            return Err(refuse(format!("node {name} still has release {release}")).hint(format!(
+                "repair it so that it follows, or install the new release on it by hand; if it is gone for good, run \
+                 `quorate delete node {name}`"
+            )));
+        }
+    }
     Ok(set_in_motion(upgrade, Phase::Finalizing))
 }
 
@@ -200,16 +212,15 @@ fn check_request(request: &StartUpgrade) -> Result<Release, ApiError> {
 
 /// Checks that the packages suit the nodes, and returns the oldest release of a member.
 ///
-/// A worker's version cannot forbid an upgrade. The worker is skipped instead.
+/// A worker with a newer release is skipped, and so cannot forbid an upgrade.
 fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Release) -> Result<Release, ApiError> {
     let refuse = |because: String| ApiError::new(Reason::Conflict, START_FAILED, because);
+    if let Some((node, step)) = progress::stranded_by(nodes, release) {
+        return Err(refuse(format!("node {} runs {}: {step}", node.name, step.older)).hint(step.ways_forward()));
+    }
     let mut oldest = release;
     for node in nodes.iter().filter(|node| node.is_replica()) {
         let Some(running) = Release::parse(&node.version()) else { continue };
-        if node.is_too_old() {
-            let because = format!("node {} runs release {running}, which cannot upgrade itself", node.name);
-            return Err(refuse(because).hint(MANUAL_STEPS));
-        }
         if running > release {
             let because = format!("node {} runs release {running}, so {release} would be a downgrade", node.name);
             return Err(refuse(because).hint(
@@ -221,7 +232,7 @@ fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Release) ->
             oldest = oldest.min(running);
         }
     }
-    for node in nodes.iter().filter(|node| !node.is_too_old()) {
+    for node in nodes.iter().filter(|node| node.step_to(release).is_none()) {
         let architecture = match &node.report {
             Some(report) => Some(&report.architecture).filter(|_| report.allows_upgrades),
             None => node.recorded_architecture.as_ref(),

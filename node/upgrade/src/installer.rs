@@ -1,7 +1,7 @@
 //! The task on every node that follows the record of an upgrade.
 //!
 //! Invariant: a step is taken only on a record that was just read from the quorum. A node's own copy
-//! can be older than its installation, above all after a restart.
+//! can be older than its installation, above all after a restart. Only a trial may fail without the quorum.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,6 +16,7 @@ use quorate_peer::Upstream;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
+    release::Release,
     rpc::{self_test::SettledOutcomes, upgrade::PackageInfo},
 };
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
@@ -26,6 +27,7 @@ use tokio::{
 
 use super::{
     local_step::{Step, next_step, packages_to_keep},
+    progress::{self, NodeFacts},
     report::{NodeReport, Setback, Stage},
     self_test::{Baseline, Verdict},
     service::{CurrentRecord, UpgradeService, local_error, store_error, unavailable},
@@ -134,6 +136,15 @@ impl Installer {
             Step::Rest => return self.prune(cached.as_ref(), is_member, &report).await.map(|()| REST_INTERVAL),
             // The selection is on disk, and does not depend on the record.
             Step::Restart => return self.restart().await,
+            // The last release starts an upgrade whatever the other nodes run. Without them there may be no
+            // quorum to ask.
+            Step::Confirm(id) => {
+                if let Some((node, step)) = progress::stranded_by(&NodeFacts::list(snapshot), Release::CURRENT) {
+                    let name = &node.name;
+                    let reason = format!("node {name} runs {}: {step}. To go on, {}", step.older, step.ways_forward());
+                    return self.revert(id, reason).await.map(|()| STEP_DELAY);
+                }
+            }
             _ => {}
         }
 

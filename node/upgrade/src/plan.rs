@@ -189,7 +189,7 @@ fn next_turn(upgrade: &Upgrade, nodes: &[Assessed<'_>], seen: &Observations) -> 
     if !can_spare(leader.id, seen) {
         return Turn::Blocked(would_lose_quorum(&leader.name, seen));
     }
-    // The successor must be able to continue the upgrade, which a witness or an old release cannot.
+    // The successor must be able to continue the upgrade, which a witness or a silent member cannot.
     let can_lead = |node: &&NodeFacts| {
         let votes = seen.voters.iter().any(|voters| voters.contains(&node.id));
         let is_capable = node.role == NodeRole::Member && node.report.is_some();

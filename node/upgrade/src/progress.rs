@@ -1,22 +1,17 @@
 //! The progress of each node, derived from its Node object and its report (pure).
 
 use quorate_objects::{
-    capability::Capability,
     node_role::{self, NodeRole},
-    release::Release,
     snapshot::Snapshot,
     upgrade::Upgrade,
 };
 use quorate_proto::{
     ids::NodeId,
+    release::{Release, StepTooLong},
     rpc::upgrade::{NodeProgress, NodeState, PackageInfo, UpgradeStatus},
 };
 
 use super::report::{Need, NodeReport, Stage};
-
-/// The way to upgrade a node that predates `quorate upgrade`.
-pub(super) const MANUAL_STEPS: &str = "install the package on that machine by hand, with `apt install \
-    ./quorate_*.deb`, or by replacing the binary and restarting the service; see docs/guides/upgrade.md";
 
 /// Maximum number of characters of a reason, which a node chooses and the record may store.
 const MAX_REASON_CHARS: usize = 500;
@@ -85,14 +80,15 @@ impl NodeFacts {
         self.role != NodeRole::Worker
     }
 
-    /// Returns whether the node's release predates `quorate upgrade`.
-    pub(super) fn is_too_old(&self) -> bool {
-        !Capability::Upgrades.is_in_version(&self.version())
+    /// Returns the step to `release`, if the node is too old to take it.
+    pub(super) fn step_to(&self, release: Release) -> Option<StepTooLong> {
+        let running = Release::parse(&self.version()).filter(|running| *running < release)?;
+        StepTooLong::between_releases(running, release)
     }
 
     /// Returns whether the node can be expected to answer a request for its report.
     pub(super) fn can_report(&self) -> bool {
-        self.readiness != Readiness::Lost && !self.is_too_old()
+        self.readiness != Readiness::Lost
     }
 
     /// Returns whether the Node object suggests that the node has returned or joined after the others
@@ -112,8 +108,8 @@ impl NodeFacts {
     }
 
     fn assess(&self, upgrade: &Upgrade) -> (NodeState, Option<String>) {
-        if self.is_too_old() {
-            return (NodeState::Skipped, Some(format!("its release cannot upgrade itself: {MANUAL_STEPS}")));
+        if let Some(step) = upgrade.release().and_then(|release| self.step_to(release)) {
+            return (NodeState::Skipped, Some(format!("{step}: install {} on that machine by hand", step.newer)));
         }
         let Some(report) = &self.report else {
             return match self.readiness {
@@ -173,6 +169,13 @@ fn assess_installation(upgrade: &Upgrade, report: &NodeReport) -> (NodeState, Op
     }
 }
 
+/// Returns a node that an upgrade to `release` would cut off. One that is offline cannot hold the others back,
+/// and is reported when it returns.
+pub(super) fn stranded_by(nodes: &[NodeFacts], release: Release) -> Option<(&NodeFacts, StepTooLong)> {
+    let mut online = nodes.iter().filter(|node| node.readiness != Readiness::Lost);
+    online.find_map(|node| Some((node, node.step_to(release)?)))
+}
+
 /// Counts the reachable members that have a package.
 pub(super) fn holders(nodes: &[NodeFacts], package: &PackageInfo) -> usize {
     member_reports(nodes).filter(|report| report.holds(package)).count()
@@ -198,5 +201,6 @@ pub fn status(upgrade: &Upgrade, nodes: &[NodeFacts]) -> UpgradeStatus {
         stale: false,
         resumes: false,
         trusted_keys: Vec::new(),
+        cluster_release: None,
     }
 }

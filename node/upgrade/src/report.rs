@@ -2,8 +2,11 @@
 //!
 //! A report is sent as JSON between nodes of different releases, so fields can only be added.
 
-use quorate_objects::{release::Release, upgrade::Upgrade};
-use quorate_proto::rpc::upgrade::{PackageFormat, PackageInfo};
+use quorate_objects::upgrade::Upgrade;
+use quorate_proto::{
+    release::Release,
+    rpc::upgrade::{PackageFormat, PackageInfo},
+};
 use serde::{Deserialize, Serialize};
 
 /// The state of one node's installation.

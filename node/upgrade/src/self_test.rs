@@ -11,18 +11,12 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "passed-checks.json";
 
-/// The checks that demand more than in release 0.4, so that passing them there says nothing about the new version.
-const STRICTER_CHECKS: [Check; 3] = [Check::Disk, Check::LocalPods, Check::Peers];
-
 /// The checks that the previous version passed when a trial began.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Baseline {
     attempt_id: String,
     passed: BTreeSet<String>,
-    /// Whether the previous version had the [`STRICTER_CHECKS`].
-    #[serde(default)]
-    has_stricter_checks: bool,
 }
 
 /// What the self-test says about the version on trial.
@@ -38,14 +32,14 @@ impl Baseline {
     pub(super) fn new(attempt_id: &str, outcomes: &SettledOutcomes) -> Self {
         let passed = outcomes.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Passed(_)));
         let passed = passed.map(|(check, _)| check.name().to_owned()).collect();
-        Self { attempt_id: attempt_id.to_owned(), passed, has_stricter_checks: true }
+        Self { attempt_id: attempt_id.to_owned(), passed }
     }
 
     pub(super) fn save(&self, directory: &Path) -> io::Result<()> {
         atomic_file::write_durable(&directory.join(FILE), &serde_json::to_vec(self)?)
     }
 
-    /// Reads the baseline of an attempt. It is empty if the previous version has no self-test.
+    /// Reads the baseline of an attempt. It is empty if the previous version saved none.
     pub(super) fn load(directory: &Path, attempt_id: &str) -> io::Result<Self> {
         let Some(bytes) = if_exists(fs::read(directory.join(FILE)))? else { return Ok(Self::default()) };
         let saved: Self = serde_json::from_slice(&bytes)?;
@@ -53,10 +47,8 @@ impl Baseline {
     }
 
     pub(super) fn judge(&self, outcomes: &SettledOutcomes) -> Verdict {
-        let is_comparable = |check: &Check| self.has_stricter_checks || !STRICTER_CHECKS.contains(check);
-        let was_passed = |check: &Check| is_comparable(check) && self.passed.contains(check.name());
         // Every version has started containers, or its node would not have been Ready for its turn.
-        let is_required = |check: &Check| *check == Check::Containers || was_passed(check);
+        let is_required = |check: &Check| *check == Check::Containers || self.passed.contains(check.name());
         let mut verdict = Verdict::Passed;
         for check in Check::ALL.into_iter().filter(is_required) {
             match outcomes.get(&check) {
@@ -92,11 +84,10 @@ mod tests {
     }
 
     #[test]
-    fn check_that_has_become_stricter_is_no_regression() {
-        let now = outcomes(&[Check::Containers], &[Check::Disk]);
-        let released: Baseline = serde_json::from_str(r#"{"attemptId": "1", "passed": ["disk"]}"#).unwrap();
-        assert_eq!(released.judge(&now), Verdict::Passed);
-        assert!(matches!(Baseline::new("1", &outcomes(&[Check::Disk], &[])).judge(&now), Verdict::Regressed(_)));
+    fn baseline_of_the_last_release_is_read() {
+        let saved = r#"{"attemptId": "1", "passed": ["disk"], "hasStricterChecks": true}"#;
+        let baseline: Baseline = serde_json::from_str(saved).unwrap();
+        assert!(matches!(baseline.judge(&outcomes(&[Check::Containers], &[Check::Disk])), Verdict::Regressed(_)));
     }
 
     #[test]

@@ -1,10 +1,13 @@
 //! Test fixtures: an upgrade from [`OLD`] to [`NEW`], and nodes in each of its states.
 
-use quorate_objects::{node_role::NodeRole, release::Release, upgrade::Upgrade};
+use quorate_objects::{kinds::CLUSTERS, node_role::NodeRole, object::Object, snapshot::Snapshot, upgrade::Upgrade};
 use quorate_proto::{
     ids::{ClusterId, NodeId},
+    kv::txn::Txn,
+    release::Release,
     rpc::upgrade::{PackageFormat, PackageInfo, Phase},
 };
+use serde_json::json;
 
 use super::{
     progress::{NodeFacts, Readiness},
@@ -96,4 +99,11 @@ pub(super) fn nodes(description: &str) -> Vec<NodeFacts> {
         });
     }
     nodes
+}
+
+pub(super) fn set_cluster(snapshot: &mut Snapshot, id: ClusterId) {
+    let cluster = json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
+        "spec": {"clusterId": id}});
+    let document = Object::from_value(cluster).unwrap().to_document();
+    snapshot.commit(&Txn::new().put(CLUSTERS.key(None, "cluster").unwrap(), document)).unwrap();
 }

@@ -9,9 +9,7 @@ use quorate_launcher::package::{
     signature::{self, ReleaseKey, SIGNATURE_FILE},
 };
 use quorate_objects::{
-    capability::Capability,
     kinds::{CLUSTERS, Kind},
-    node_role::NodeRole,
     record::{Record, RecordError, RecordType},
     snapshot::Snapshot,
 };
@@ -22,7 +20,7 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{commands::START_FAILED, progress::NodeFacts};
+use crate::commands::START_FAILED;
 
 const NAME: &str = "upgrade-keys";
 
@@ -68,14 +66,6 @@ impl TrustedKeys {
             let key =
                 ReleaseKey::parse(line).map_err(|error| ApiError::new(Reason::Invalid, TRUST_FAILED, chain(&error)))?;
             keys.push(key.to_string());
-        }
-        // Any member can start an upgrade, so one that ignores the keys would defeat them.
-        let ignores_keys = |node: &NodeFacts| {
-            node.role == NodeRole::Member && !Capability::SignedUpgrades.is_in_version(&node.version())
-        };
-        if let Some(node) = NodeFacts::list(snapshot).into_iter().find(ignores_keys).filter(|_| !keys.is_empty()) {
-            let because = format!("member {} runs {}, which cannot check signatures", node.name, node.version());
-            return Err(ApiError::new(Reason::Conflict, TRUST_FAILED, because).hint("upgrade all members first"));
         }
         Record::write(&Self { keys }, snapshot, Txn::new())
             .map_err(|error| ApiError::new(Reason::Internal, TRUST_FAILED, chain(&error)))

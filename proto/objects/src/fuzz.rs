@@ -3,7 +3,9 @@
 //! `make fuzz` runs libFuzzer on these targets. The unit tests run each one on its seeds, on
 //! mutations of them and on the regression corpus. A target panics only on a bug.
 
-use crate::{disk::Portal, pod::container_options::PodOptions, release::Release};
+use quorate_proto::release::Release;
+
+use crate::{disk::Portal, pod::container_options::PodOptions};
 
 /// Reads the release of a version. It must round-trip, whatever build follows it.
 pub fn read_version(bytes: &[u8]) {

@@ -35,7 +35,6 @@ pub mod pod;
 pub mod ports;
 pub mod quoting;
 pub mod record;
-pub mod release;
 pub mod resource_claim;
 pub mod secret;
 pub mod settings;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 pub use quorate_proto::rpc::cluster::NodeRole;
 
+use crate::object::Object;
 pub use crate::object::field_cache::{DOCKER_RUNTIME, NATIVE_RUNTIME, PLACEHOLDER_LABEL};
-use crate::{object::Object, release::Release};
 
 /// The label that names the role of a node that is not a member.
 pub const ROLE_LABEL: &str = "quorate.dev/role";
@@ -106,10 +106,4 @@ pub fn worker_lost_after(node: &Object) -> Option<Duration> {
 pub fn version(node: &Object) -> Option<&str> {
     let version = node.as_node().status().kubelet_version()?;
     Some(version.strip_prefix('v').unwrap_or(version))
-}
-
-/// Returns the release that a node runs, if it is known.
-#[must_use]
-pub fn release(node: &Object) -> Option<Release> {
-    Release::parse(version(node)?)
 }

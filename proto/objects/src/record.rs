@@ -155,8 +155,10 @@ pub fn cluster_id(snapshot: &Snapshot) -> Option<ClusterId> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_proto::release::Release;
+
     use super::*;
-    use crate::{kinds::CLUSTERS, object::Object, release::Release, upgrade::Upgrade};
+    use crate::{kinds::CLUSTERS, object::Object, upgrade::Upgrade};
 
     fn put(snapshot: &mut Snapshot, name: &str, spec: &Value) {
         let object =

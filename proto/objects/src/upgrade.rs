@@ -10,6 +10,7 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
+    release::Release,
     rpc::upgrade::{PackageFormat, PackageInfo, Phase},
 };
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,6 @@ use crate::{
     kinds::{CLUSTERS, Kind},
     object::Object,
     record::{Record, RecordError, RecordType},
-    release::Release,
     snapshot::Snapshot,
 };
 
@@ -185,13 +185,6 @@ impl Upgrade {
         self.reason = Some(reason);
         self.waiting = None;
         self.active.clear();
-    }
-
-    /// Returns the release to which members may still return.
-    #[must_use]
-    pub fn fallback_release(&self) -> Option<Release> {
-        let has_ended = matches!(self.phase, Phase::Finalized | Phase::RolledBack) && self.active.is_empty();
-        (!has_ended).then_some(self.previous_release)
     }
 
     /// Returns the release of the packages.

@@ -1,11 +1,11 @@
 //! Conformance tests for all storage engines.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use quorate_proto::kv::txn::Revision;
 
 use super::*;
-use crate::{fault::Fence, record, storage::columns, tests::fixture::copy_tree};
+use crate::{fault::Fence, storage::columns, tests::fixture::copy_tree};
 
 fn each_engine(scenario: impl Fn(&dyn Engine)) {
     let directory = tempfile::tempdir().unwrap();

@@ -2,6 +2,7 @@
 
 mod console;
 mod cycles;
+mod gates;
 mod leader_writes;
 mod links;
 mod reference;

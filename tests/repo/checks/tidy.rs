@@ -707,18 +707,6 @@ fn confined_crates_are_used_only_in_their_module() {
 }
 
 #[test]
-fn only_the_capability_table_names_releases() {
-    const TABLE: &str = "proto/objects/src/capability.rs";
-    let sources = files(".rs");
-    let names_release = |line: &str| ["Release::new(", "V0_"].iter().any(|name| strip_comment(line).contains(name));
-    let found = non_test_lines(&sources).filter(|(_, _, line)| names_release(line));
-    let (in_table, elsewhere): (Vec<_>, Vec<_>) = found.partition(|(path, ..)| *path == TABLE);
-    assert!(!in_table.is_empty(), "the table was not found");
-    let violations: Vec<_> = elsewhere.iter().map(|(path, number, _)| format!("{path}:{number}")).collect();
-    assert_no_violations(&format!("code names a release instead of a capability from {TABLE}"), &violations);
-}
-
-#[test]
 fn mechanisms_are_used_only_by_their_owner() {
     let sources = files(".rs");
     let mut violations = Vec::new();

@@ -1,13 +1,12 @@
-//! Golden tests for wire and storage compatibility: everything that a release sent, stored or
-//! printed must still decode, and must encode identically.
+//! Golden tests for wire and storage compatibility: what any release has stored, and what the last
+//! release sends, must still decode, and must encode identically.
 //!
 //! `tests/golden/<release>/` has one line per value, with its name and its bytes (wire format) or
-//! its text (tokens, documents). `UPDATE=1` adds lines for new values and never changes existing
-//! ones. A mismatch means that a node of that release would not understand this build. Add a
-//! variant at the end of the enum, or a new version, instead. A release's lines may be deleted and
-//! regenerated only before it is published. Lines for values that no release has sent yet are in
-//! `tests/golden-next/`, where `UPDATE=1` puts them, and move to `tests/golden/` with the next
-//! release.
+//! its text (tokens, documents). Stored values stay under the release that introduced them, and the
+//! [`WIRE_FILES`] move on with each release. A mismatch means that this build would misread stored
+//! data or a node of the last release. Add a variant at the end of the enum, or a new version, instead.
+//!
+//! `UPDATE=1` never changes a line. It adds those of new values to `golden-next` beside that directory.
 //!
 //! Invariant: every variant of every enum that is sent or stored has a line.
 
@@ -61,7 +60,24 @@ use quorate_proto::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-const RELEASE: &str = "0.1";
+/// The files whose values are only sent, and never stored.
+const WIRE_FILES: [&str; 7] =
+    ["answer.txt", "connect.txt", "hello.txt", "images.txt", "login.txt", "request.txt", "volumes.txt"];
+
+/// Returns the directory of each release, oldest first.
+fn release_directories() -> Vec<PathBuf> {
+    let unreleased_minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
+    (1..unreleased_minor).map(|minor| Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/0.{minor}"))).collect()
+}
+
+#[test]
+fn only_the_last_release_has_wire_files() {
+    let directories = release_directories();
+    for name in WIRE_FILES {
+        let holders: Vec<_> = directories.iter().filter(|directory| directory.join(name).exists()).collect();
+        assert_eq!(holders, [directories.last().unwrap()], "{name}");
+    }
+}
 
 /// A golden file of `name value` lines, and the names compared so far.
 struct Golden {
@@ -85,7 +101,9 @@ impl Golden {
         };
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
         let path = root.join("golden-next").join(name);
-        let (mut lines, released) = (read(&path), read(&root.join("golden").join(RELEASE).join(name)));
+        let mut lines = read(&path);
+        let released: BTreeMap<_, _> =
+            release_directories().iter().flat_map(|directory| read(&directory.join(name))).collect();
         let names = released.keys().cloned().collect();
         lines.extend(released);
         Self { path, released: names, lines, compared: BTreeSet::new() }
@@ -111,9 +129,9 @@ impl Golden {
             let name = format!("{type_name}/{name}");
             let current = codec::encode(value, cap::APPEND).unwrap();
             let golden = self.line(&name, &hex(&current));
-            assert_eq!(hex(&current), golden, "{name} no longer encodes as in release {RELEASE}");
+            assert_eq!(hex(&current), golden, "{name} no longer encodes as it was released");
             let read: T = codec::decode(&unhex(&golden), cap::APPEND).unwrap_or_else(|error| panic!("{name}: {error}"));
-            assert_eq!(&read, value, "{name} no longer decodes as in release {RELEASE}");
+            assert_eq!(&read, value, "{name} no longer decodes as it was released");
         }
     }
 
@@ -711,8 +729,8 @@ fn token_format_is_stable() {
         ("user", token(TokenKind::User, &[])),
     ] {
         let text = golden.line(name, &token.reveal());
-        assert_eq!(token.reveal(), text, "a {name} token no longer encodes as in release {RELEASE}");
-        assert_eq!(text.parse::<Token>().unwrap(), token, "a {name} token no longer decodes as in release {RELEASE}");
+        assert_eq!(token.reveal(), text, "a {name} token no longer encodes as it was released");
+        assert_eq!(text.parse::<Token>().unwrap(), token, "a {name} token no longer decodes as it was released");
     }
     golden.close();
 }
@@ -726,8 +744,8 @@ fn stored_documents_round_trip_unchanged() {
         let current = found.object.to_document();
         let stored = golden.line(&name, std::str::from_utf8(&current.0).unwrap());
         let read = Object::from_document(&Document(stored.clone().into())).unwrap();
-        assert_eq!(read, found.object, "{name} no longer decodes as in release {RELEASE}");
-        assert_eq!(read.to_document().0, stored, "{name} no longer encodes as in release {RELEASE}");
+        assert_eq!(read, found.object, "{name} no longer decodes as it was released");
+        assert_eq!(read.to_document().0, stored, "{name} no longer encodes as it was released");
     }
     golden.close();
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use quorate_objects::release::Release;
+use quorate_proto::release::Release;
 use quorate_tests::released_site;
 
 #[test]

@@ -42,9 +42,6 @@ pub(super) async fn connect(node: &str, trust: &ClusterTrust) -> Result<Client, 
     let connected = Client::connect_as_bearer(&[node.to_owned()], trust, Arc::new(SystemClock::start())).await;
     connected.map_err(|error| {
         let (reason, hint) = match &error {
-            ClientError::OldRelease { .. } => {
-                (Reason::Unauthorized, "single sign-on needs release 0.3: upgrade the node, or use another one")
-            }
             ClientError::OtherCluster { .. } => (
                 Reason::Unauthorized,
                 "check the address and --ca-pin, which changes when the CA is rotated; an administrator gets both from \

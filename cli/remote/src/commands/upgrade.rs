@@ -23,6 +23,7 @@ use quorate_client::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
+    release::StepTooLong,
     rpc::{
         Request, Response,
         cluster::ClusterRequest,
@@ -70,7 +71,6 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
     let trusted_keys = status_after(&session.client, UpgradeRequest::Status).await?.trusted_keys;
     let release = release::resolve(session, &arguments.packages, &trusted_keys).await?;
     let files = packages::inspect(&release.packages).await?;
-    // An older node cannot decode a signed request.
     let signed = if trusted_keys.is_empty() { None } else { release.signed_checksums()? };
     let request = |start: StartUpgrade| match signed.clone() {
         Some(signed) => UpgradeRequest::StartSigned(start, signed),
@@ -85,6 +85,7 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
     };
     let planned = status_after(&session.client, request(start.clone())).await?;
     let version = planned.version.clone().unwrap_or_default();
+    check_step(&planned)?;
     if arguments.dry_run {
         print_plan(&planned, session.console.out)?;
         writeln!(session.console.out, "\nThe cluster can be upgraded to {version}. Nothing was changed (dry run).")?;
@@ -108,6 +109,18 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
     writeln!(session.console.out, "{verb} the upgrade to {version}.")?;
     let goal = if arguments.detach { Goal::Replicated } else { Goal::Upgraded };
     follow::follow(session, goal, &files, arguments.ready_timeout).await
+}
+
+/// Fails if the new version would refuse a node that is online. A cluster up to release 0.5 does not check that.
+fn check_step(planned: &UpgradeStatus) -> Result<(), ApiError> {
+    let version = planned.version.as_deref().unwrap_or_default();
+    for node in planned.nodes.iter().filter(|node| !matches!(node.state, NodeState::Offline | NodeState::Skipped)) {
+        if let Some(step) = StepTooLong::between(&node.version, version) {
+            let because = format!("node {} runs {}: {step}", node.name, step.older);
+            return Err(ApiError::new(Reason::Conflict, UPGRADE_FAILED, because).hint(step.ways_forward()));
+        }
+    }
+    Ok(())
 }
 
 /// Saves the state from before the upgrade. No existing file is overwritten.
@@ -144,6 +157,9 @@ async fn show_status(session: &mut Session<'_>, output_format: StatusOutput) -> 
     let out = &mut *session.console.out;
     if output_format == StatusOutput::Json {
         return output::json(&json!(status), out);
+    }
+    if let Some(release) = &status.cluster_release {
+        writeln!(out, "Release:  {release}")?;
     }
     let Some(phase) = status.phase else {
         writeln!(out, "The cluster has had no upgrade.")?;
@@ -187,25 +203,8 @@ fn print_plan(planned: &UpgradeStatus, out: &mut dyn io::Write) -> io::Result<()
     output::table(&["NAME", "VERSION", "ACTION"], rows, out)
 }
 
-/// Sends a request, and explains the refusal of a node that cannot decode it.
 async fn send(client: &Client, request: UpgradeRequest) -> Result<Response, ApiError> {
-    match client.request(Request::Cluster(ClusterRequest::Upgrade(request))).await {
-        // The decoder's complaint about the unknown request means nothing to an operator.
-        Err(error) if error.reason == Reason::BadRequest && is_older_node(client).await => {
-            let because = "the node runs release 0.1 or 0.2, which cannot upgrade itself";
-            Err(ApiError::new(Reason::BadRequest, UPGRADE_FAILED, because).hint(
-                "install the package on each such machine by hand, with `apt install ./quorate_*.deb`, one at a time \
-                 and the leader last; see docs/guides/upgrade.md",
-            ))
-        }
-        response => response,
-    }
-}
-
-/// Returns whether the node rejects an upgrade request that has no arguments, and thus cannot decode any.
-async fn is_older_node(client: &Client) -> bool {
-    let probed = client.request(Request::Cluster(ClusterRequest::Upgrade(UpgradeRequest::Status))).await;
-    probed.is_err_and(|error| error.reason == Reason::BadRequest)
+    client.request(Request::Cluster(ClusterRequest::Upgrade(request))).await
 }
 
 /// Sends a request whose response is the upgrade's status.
@@ -213,25 +212,5 @@ async fn status_after(client: &Client, request: UpgradeRequest) -> Result<Upgrad
     match send(client, request.clone()).await? {
         Response::Upgrade(document) => output::decode_json(&document),
         response => Err(unexpected(&request, &response)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_client::testing::MockTransport;
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn node_is_old_only_if_it_also_rejects_the_status_request() {
-        let rejection = ApiError::new(Reason::BadRequest, "failed to decode the request", "malformed");
-        let rejected = || Ok(vec![Response::Error(rejection.clone())]);
-
-        let old = MockTransport::new([rejected(), rejected()]);
-        let error = send(&old.client(), UpgradeRequest::Abort).await.unwrap_err();
-        assert_eq!(error.because, "the node runs release 0.1 or 0.2, which cannot upgrade itself");
-
-        let current = MockTransport::new([rejected(), Ok(vec![Response::Done])]);
-        assert_eq!(send(&current.client(), UpgradeRequest::Abort).await.unwrap_err(), rejection);
     }
 }

@@ -234,6 +234,9 @@ impl ClusterBackend for NodeClusterBackend {
                 cluster_status::foreign_address_alarm(node, address, &snapshot),
             );
         }
+        for (node, step) in self.links.refused_releases() {
+            cluster_status::add_node_alarm(&mut overview, cluster_status::release_alarm(node, step, &snapshot));
+        }
         let mut to_ask = Vec::new();
         if !forwarded {
             to_ask.extend(status.members.iter().map(|member| member.id).filter(|member| *member != self.own));

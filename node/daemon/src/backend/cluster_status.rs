@@ -18,6 +18,7 @@ use quorate_policy::workload::disruption_budget;
 use quorate_proto::{
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
+    release::{Release, StepTooLong},
     rpc::{
         ClusterStatus, Member,
         cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, NodeAlarm, Role, WorkerCounts},
@@ -34,6 +35,7 @@ use crate::{
     leader::voters,
     membership::registration,
     peer::api_call::{self, CallError},
+    problems::UNSUPPORTED_RELEASE,
 };
 
 /// Timeout for the leader's response.
@@ -199,6 +201,20 @@ pub(crate) fn foreign_address_alarm(node: NodeId, address: std::net::SocketAddr,
          and join it again"
     );
     NodeAlarm { node: peer, reason: "OtherClusterAtAddress".to_owned(), message }
+}
+
+/// Returns the alarm for a peer that this node refuses because of its release. The older of the two cannot
+/// explain that.
+pub(crate) fn release_alarm(node: NodeId, step: StepTooLong, snapshot: &Snapshot) -> NodeAlarm {
+    let peer = name_of(snapshot, node);
+    let release = if step.older == Release::CURRENT { step.newer } else { step.older };
+    let message = format!(
+        "{peer} runs {release}, and is cut off: {step}; install {} on a node that has stayed behind, which keeps its \
+         data; if the whole cluster has, {}",
+        step.newer,
+        step.ways_forward()
+    );
+    NodeAlarm { node: peer, reason: UNSUPPORTED_RELEASE.to_owned(), message }
 }
 
 /// Formats a duration in the largest whole unit.

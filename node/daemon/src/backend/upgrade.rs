@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_apiserver::ObjectStore as _;
-use quorate_objects::{snapshot::Snapshot, upgrade::Upgrade};
+use quorate_objects::{feature_gate::ClusterRelease, snapshot::Snapshot, upgrade::Upgrade};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{
@@ -80,11 +80,12 @@ impl NodeClusterBackend {
             _ => (self.objects.latest(), true),
         };
         let trusted_keys = TrustedKeys::read(&snapshot)?.keys;
+        let cluster_release = ClusterRelease::read(&snapshot)?.map(|release| release.to_string());
         let Some(upgrade) = Upgrade::read(&snapshot)? else {
-            return Ok(UpgradeStatus { stale, trusted_keys, ..UpgradeStatus::default() });
+            return Ok(UpgradeStatus { stale, trusted_keys, cluster_release, ..UpgradeStatus::default() });
         };
         let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
-        Ok(UpgradeStatus { stale, trusted_keys, ..progress::status(&upgrade, &nodes) })
+        Ok(UpgradeStatus { stale, trusted_keys, cluster_release, ..progress::status(&upgrade, &nodes) })
     }
 
     /// Commits the record that a command results in, and returns its status.

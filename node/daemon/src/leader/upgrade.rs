@@ -1,4 +1,4 @@
-//! Executes the steps of the upgrade planner.
+//! Executes the steps of the upgrade planner, and stores the cluster's release.
 //!
 //! Once an upgrade has ended, the leader contacts only the nodes whose Node object has another version.
 
@@ -14,10 +14,12 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::NodeId,
     limits::backoff::Backoff,
+    release::Release,
     rpc::upgrade::NodeState,
 };
 use quorate_task::{Next, Pass, PassResult, Task};
 use quorate_upgrade::{
+    cluster_release,
     plan::{self, Observations, Plan},
     progress::NodeFacts,
 };
@@ -40,6 +42,7 @@ struct Timers {
     turn: (String, Vec<NodeId>),
     turn_began: Instant,
     next_search: Instant,
+    next_release_check: Instant,
     /// The times at which nodes were last found to take no part.
     skipped: BTreeMap<NodeId, Instant>,
 }
@@ -53,8 +56,13 @@ pub(super) struct UpgradePlanner {
 impl UpgradePlanner {
     pub(super) fn new(leader: &Arc<LeaderTasks>) -> Self {
         let now = leader.clock.now();
-        let timers =
-            Timers { turn: (String::new(), Vec::new()), turn_began: now, next_search: now, skipped: BTreeMap::new() };
+        let timers = Timers {
+            turn: (String::new(), Vec::new()),
+            turn_began: now,
+            next_search: now,
+            next_release_check: now,
+            skipped: BTreeMap::new(),
+        };
         Self { leader: Arc::clone(leader), timers }
     }
 }
@@ -71,9 +79,30 @@ impl Task for UpgradePlanner {
     }
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
+        Box::pin(check_release(&self.leader, &mut self.timers)).await?;
         Box::pin(reconcile(&self.leader, &mut self.timers)).await?;
         Ok(Next::After(POLL_INTERVAL))
     }
+}
+
+/// Asks the members and witnesses from time to time, until the cluster has stored this program's release.
+async fn check_release(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiError> {
+    let now = leader.clock.now();
+    if now < timers.next_release_check {
+        return Ok(());
+    }
+    timers.next_release_check = now + SEARCH_INTERVAL;
+    let Some(replicas) = cluster_release::nodes_to_ask(&leader.objects.latest())? else { return Ok(()) };
+    store_release(leader, &leader.upgrades.survey(replicas).await).await
+}
+
+/// Stores this program's release, if the reports of `nodes` allow it.
+async fn store_release(leader: &LeaderTasks, nodes: &[NodeFacts]) -> Result<(), ApiError> {
+    if let Some(txn) = cluster_release::store(&leader.objects.latest(), nodes)? {
+        tracing::info!(release = %Release::CURRENT, "storing the release that all members have for good");
+        leader.commit(vec![txn]).await?;
+    }
+    Ok(())
 }
 
 async fn reconcile(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiError> {
@@ -92,6 +121,8 @@ async fn reconcile(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiE
     }
 
     let nodes = leader.upgrades.survey(NodeFacts::list(&snapshot)).await;
+    // The release's features must work as soon as the upgrade shows as finalized.
+    store_release(leader, &nodes).await?;
     let Some((view, _)) = leader.planner.current_plan() else { return Ok(()) };
     let mut in_sync = BTreeSet::from([view.leader]);
     in_sync.extend(view.health.iter().filter(|(_, health)| health.healthy_for.is_some()).map(|(id, _)| *id));

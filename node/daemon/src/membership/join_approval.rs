@@ -106,6 +106,7 @@ impl JoinApprover {
         &self,
         mut candidate: JoinCandidate<'_>,
         requested: NodeRole,
+        version: &str,
         key: &str,
     ) -> Result<(NodeId, Arc<Snapshot>), ApiError> {
         for _ in 0..MAX_ATTEMPTS {
@@ -116,6 +117,7 @@ impl JoinApprover {
             let moment = CreationContext { wall: self.clock.wall(), random: &*self.random };
             let token = registration::usable_token(&snapshot, candidate.token, moment.wall)?;
             candidate.privileges = roles::admit(&snapshot, &token.object, requested)?;
+            roles::check_release(JOIN_FAILED, &snapshot, version, candidate.privileges.role)?;
             candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
             let Registration { mut txn, name, .. } =
                 registration::register(&snapshot, &settings(&snapshot)?, &candidate, &moment)?;
@@ -201,7 +203,7 @@ impl JoinAdmission for JoinApprover {
             addresses: &join_request.addresses,
             privileges: roles::Privileges::default(),
         };
-        let (node, snapshot) = self.register(candidate, role, &key).await?;
+        let (node, snapshot) = self.register(candidate, role, &join_request.build, &key).await?;
         self.grant(&snapshot, node, &join_request.signing_request)
     }
 
@@ -218,6 +220,8 @@ impl JoinAdmission for JoinApprover {
         let new = replacement.new_id();
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
+            // The node keeps its role, and a promotion has been checked when it was requested.
+            roles::check_release(REPLACEMENT_FAILED, &snapshot, &params.build, NodeRole::Worker)?;
             match id_replacement::next_step(&snapshot, settings(&snapshot)?.cluster_id, &replacement)? {
                 // The next iteration finds out whether the transaction was stale.
                 Step::Commit(txn) => {

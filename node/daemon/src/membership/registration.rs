@@ -11,16 +11,18 @@ use quorate_mesh::join::errors;
 use quorate_objects::{
     accessors::POD_CIDR_PREFIX_LEN,
     daemon_ports::api_port,
+    feature_gate::ClusterRelease,
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
     node_role::{self, NodeRole},
     object::Object,
     pod::priority,
+    record::Record,
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
-    error::{ApiError, Reason},
+    error::{ApiError, Reason, chain},
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
     random::Random,
@@ -150,7 +152,7 @@ pub fn register(
     Ok(registration)
 }
 
-/// Registers the first machine and creates the built-in objects: the `Cluster` object, the
+/// Registers the first machine and creates the built-in objects: the `Cluster` object, its release, the
 /// namespaces, and the priority and storage classes.
 ///
 /// # Errors
@@ -174,7 +176,8 @@ pub fn bootstrap(
     for (kind, value) in namespaces.chain(builtin_classes()).chain([(&CLUSTERS, cluster.into_value())]) {
         txn = create(txn, kind, value, context)?;
     }
-    registration.txn = txn;
+    let release = ClusterRelease::current(settings.cluster_id);
+    registration.txn = Record::write(&release, &Snapshot::default(), txn).map_err(|error| internal(&chain(&error)))?;
     Ok(registration)
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
+    feature_gate::ClusterRelease,
     kinds::NODES,
     node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
@@ -20,6 +21,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::NodeId,
     kv::txn::Txn,
+    release::{Release, StepTooLong},
 };
 use serde_json::json;
 
@@ -96,6 +98,30 @@ pub(crate) fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> 
     Ok(())
 }
 
+/// Fails if a machine that runs `version` may not take `role`. `what` is the operation that the error names.
+pub(crate) fn check_release(what: &str, snapshot: &Snapshot, version: &str, role: NodeRole) -> Result<(), ApiError> {
+    let refuse = |because: String| {
+        let hint = format!("install {} on the machine, which keeps its data", Release::CURRENT);
+        Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
+    };
+    let Some(release) = Release::parse(version) else { return Ok(()) };
+    if let Some(step) = StepTooLong::from_version(version) {
+        return refuse(format!("the machine runs {release}: {step}"));
+    }
+    // A replica would stop at the first log command that its release does not know.
+    match ClusterRelease::read(snapshot)? {
+        Some(stored) if release < stored && role != NodeRole::Worker => {
+            refuse(format!("the machine runs {release}, and a {role} of this cluster needs {stored}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Fails if a worker's release keeps it from becoming a member.
+fn check_promotable(what: &str, snapshot: &Snapshot, worker: &Object) -> Result<(), ApiError> {
+    check_release(what, snapshot, node_role::version(worker).unwrap_or_default(), NodeRole::Member)
+}
+
 /// Decides the role of a machine that joins with `token`.
 pub(crate) fn admit(snapshot: &Snapshot, token: &Object, requested: NodeRole) -> Result<Privileges, ApiError> {
     let workers_only = token.text(&["spec", "role"]).is_some();
@@ -125,13 +151,14 @@ fn find<'a>(what: &str, snapshot: &'a Snapshot, name: &str) -> Result<&'a Stored
 /// Plans the promotion of a worker. The transaction is empty for a member.
 ///
 /// # Errors
-/// Fails if the node does not exist, or is a witness.
+/// Fails if the node does not exist, is a witness, or has an older release than the cluster.
 pub fn promote(snapshot: &Snapshot, name: &str) -> Result<Txn, ApiError> {
     let what = format!("failed to promote node {name}");
     let node = find(&what, snapshot, name)?;
     if node_role::role(&node.object) == NodeRole::Member {
         return Ok(Txn::new());
     }
+    check_promotable(&what, snapshot, &node.object)?;
     Ok(request_promotion(node))
 }
 
@@ -178,13 +205,16 @@ pub(crate) fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Optio
     if members + with(PROMOTION_REQUESTED).count() >= MAX_MEMBERS {
         return None;
     }
-    let candidate = with(PROMOTION_ALLOWED).find(|node| !node_role::is_metered(&node.object))?;
+    let is_suitable =
+        |node: &Object| !node_role::is_metered(node) && check_promotable(JOIN_FAILED, snapshot, node).is_ok();
+    let candidate = with(PROMOTION_ALLOWED).find(|node| is_suitable(&node.object))?;
     Some((candidate.key.name(), request_promotion(candidate)))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::clock::rfc3339;
+    use quorate_objects::{kinds::CLUSTERS, record::Record};
+    use quorate_proto::{clock::rfc3339, ids::ClusterId};
 
     use super::*;
     use crate::keys::testing::{KeyedCluster, at};
@@ -210,6 +240,31 @@ mod tests {
         set_ready(cluster, name, "True");
         let txn = edit(cluster.snapshot.find(&NODES, None, name).unwrap(), |node| privileges.record(node));
         cluster.snapshot.commit(&txn).unwrap();
+    }
+
+    #[test]
+    fn last_release_joins_only_as_a_worker_once_the_release_is_stored() {
+        let mut cluster = with_members(MAX_MEMBERS);
+        let current = Release::CURRENT.to_string();
+        let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
+        let [last, older] = [1, 2].map(|steps| format!("0.{}.0", minor - steps));
+        let admitted = |cluster: &KeyedCluster, version: &str| {
+            [NodeRole::Member, NodeRole::Witness, NodeRole::Worker]
+                .map(|role| check_release(JOIN_FAILED, &cluster.snapshot, version, role).is_ok())
+        };
+        assert_eq!([&older, &last].map(|version| admitted(&cluster, version)), [[false; 3], [true; 3]]);
+
+        cluster.patch(&CLUSTERS, "cluster", &json!({"spec": {"clusterId": ClusterId(1)}}));
+        let stored = Record::write(&ClusterRelease::current(ClusterId(1)), &cluster.snapshot, Txn::new());
+        cluster.snapshot.commit(&stored.unwrap()).unwrap();
+        assert_eq!([&last, &current].map(|version| admitted(&cluster, version)), [[false, false, true], [true; 3]]);
+
+        let privileges = join(&cluster, None, NodeRole::Member).unwrap();
+        add(&mut cluster, "w", &privileges);
+        cluster.patch_node("w", &json!({"status": {"nodeInfo": {"kubeletVersion": format!("v{last}")}}}));
+        assert!(promote(&cluster.snapshot, "w").unwrap_err().because.contains("a member of this cluster needs"));
+        set_ready(&mut cluster, "n1", "Unknown");
+        assert_eq!(replace_lost_member(&cluster.snapshot, at(300)), None);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use quorate_peer::{
     self as peer, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority,
     Upstream, Writer,
 };
-use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision};
+use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, release::StepTooLong};
 use quorate_raft::Status;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::{
@@ -101,6 +101,12 @@ impl PeerTransport for MeshTransport {
             .filter(|(_, peer)| !peer.is_up)
             .filter_map(|(node, peer)| Some((*node, peer.foreign_address?)))
             .collect()
+    }
+
+    fn refused_releases(&self) -> Vec<(NodeId, StepTooLong)> {
+        let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
+        let peers = Arc::clone(&mesh.peers().borrow());
+        peers.iter().filter_map(|(node, peer)| Some((*node, StepTooLong::from_version(&peer.build)?))).collect()
     }
 }
 

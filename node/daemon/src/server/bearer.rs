@@ -10,12 +10,12 @@ use quorate_mesh::Stream;
 use quorate_peer::{self as peer, LinkError};
 use quorate_proto::{
     codec::cap,
-    error::{ApiError, Reason, chain},
+    error::chain,
     rpc::login::{BearerHeader, LoginResponse},
 };
 use tokio::time::timeout;
 
-use super::{Services, reject, respond, until_cancelled};
+use super::{Services, memory_limit::decode_error, reject, respond, until_cancelled};
 
 /// Timeout for receiving the header, which holds memory for a client that is not authenticated.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -32,8 +32,7 @@ async fn serve_stream(services: &Services, address: SocketAddr, mut stream: Stre
     let received = timeout(HEADER_TIMEOUT, peer::receive::<BearerHeader>(&mut stream.receive, cap::CONTROL)).await;
     let header = match received.map_err(|late| LinkError::Broken(late.into()))? {
         Err(LinkError::Malformed(error)) => {
-            let error = ApiError::new(Reason::BadRequest, "failed to decode the request", error.to_string())
-                .hint("the client and the node may be running different versions");
+            let error = decode_error(&error);
             // An error has the same encoding in both types of response.
             return reject(Box::new(stream.send), Box::new(stream.receive), error).await;
         }

@@ -16,6 +16,7 @@ use quorate_peer::{self as peer, LinkError, Reader};
 use quorate_proto::{
     codec::{self, WireError, cap},
     error::{ApiError, Reason},
+    release::Release,
     rpc::Request,
 };
 use tokio::time::timeout;
@@ -57,13 +58,13 @@ pub(crate) async fn receive(
     })
 }
 
-fn decode_error(error: &WireError) -> ApiError {
+pub(super) fn decode_error(error: &WireError) -> ApiError {
     if let WireError::TooLarge { .. } = error {
         return ApiError::new(Reason::TooLarge, "request rejected", error.to_string())
             .hint("reduce its size or split it");
     }
     ApiError::new(Reason::BadRequest, "failed to decode the request", error.to_string())
-        .hint("the client and the node may be running different versions")
+        .hint(format!("this node runs Quorate {}: install that version of the client", Release::CURRENT))
 }
 
 #[cfg(test)]

@@ -122,6 +122,7 @@ pub(super) fn cluster(cluster: &Object) -> Object {
             &["spec", "rotation", "previousCertificate"],
             &["spec", "rotation", "notBefore"],
             &["spec", "upgrade"],
+            &["spec", "release"],
         ],
     )
 }

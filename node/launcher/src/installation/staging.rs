@@ -86,8 +86,18 @@ fn extract(package: &Path, program: &Path) -> Result<(), InstallError> {
 }
 
 /// Checks that the program runs, which needs a suitable C library and a mount without `noexec`.
-#[expect(clippy::disallowed_methods, reason = "this blocking code has no event to wait for")]
 fn check_version(program: &Path, version: &str) -> Result<(), InstallError> {
+    let printed = printed_version(program)?;
+    if printed != format!("quorate {version}") {
+        let because = format!("its package has version {version}, but `--version` prints {printed:?}");
+        return Err(InstallError::Unrunnable(because));
+    }
+    Ok(())
+}
+
+/// Returns the line that a program prints for `--version`.
+#[expect(clippy::disallowed_methods, reason = "this blocking code has no event to wait for")]
+pub(super) fn printed_version(program: &Path) -> Result<String, InstallError> {
     let mut retries = 0;
     let printed = loop {
         let call = Program::new(program).arg("--version").timeout(VERSION_TIMEOUT).max_output(MAX_VERSION_OUTPUT);
@@ -105,11 +115,7 @@ fn check_version(program: &Path, version: &str) -> Result<(), InstallError> {
             result => break result.map_err(|error| InstallError::Unrunnable(error.plain_message()))?.stdout,
         }
     };
-    if printed.trim() != format!("quorate {version}") {
-        let because = format!("its package has version {version}, but `--version` prints {:?}", printed.trim());
-        return Err(InstallError::Unrunnable(because));
-    }
-    Ok(())
+    Ok(printed.trim().to_owned())
 }
 
 #[cfg(test)]

@@ -20,10 +20,10 @@ const MAX_CRASHES: u32 = 3;
 #[serde(rename_all = "camelCase")]
 pub(super) struct State {
     /// The version of the installed program. Any other means that an operator has replaced it.
-    installed_version: String,
+    pub(super) installed_version: String,
     /// The program of a finalised upgrade that could not be installed. It runs instead of the
     /// installed one.
-    retained: Option<String>,
+    pub(super) retained: Option<String>,
     pub(super) upgrade: Option<Upgrade>,
 }
 

@@ -45,12 +45,6 @@ pub enum ClientError {
         /// The failed connection attempts.
         tried: Vec<FailedAttempt>,
     },
-    /// An endpoint runs a release that accepts only clients with a certificate.
-    #[error("the node runs a release without single sign-on ({})", list(tried))]
-    OldRelease {
-        /// The failed connection attempts.
-        tried: Vec<FailedAttempt>,
-    },
     /// An endpoint's certificate has expired by this machine's clock.
     #[error("the node's certificate is not valid at this machine's time ({})", list(tried))]
     ServerCertificateExpired {
@@ -109,7 +103,7 @@ impl Client {
     /// [`quorate_proto::rpc::login::BearerHeader`].
     ///
     /// # Errors
-    /// Same as [`Self::connect`], and fails if the node's release is too old.
+    /// Same as [`Self::connect`].
     pub fn connect_as_bearer<'a>(
         endpoints: &'a [String],
         trust: &'a ClusterTrust,
@@ -137,7 +131,7 @@ impl Client {
             return Err(ClientError::NoEndpoint);
         }
         let alpn = if credentials.is_some() { Alpn::Client } else { Alpn::Bearer };
-        let (mut tried, mut other, mut is_old) = (Vec::new(), false, false);
+        let (mut tried, mut other) = (Vec::new(), false);
         let mut is_expired = false;
         for host in endpoints {
             let resolved = match resolve(host).await {
@@ -160,15 +154,11 @@ impl Client {
                     Ok(outbound) => return Ok(Self { outbound, address }),
                     Err(failure) => {
                         other |= failure.is_other_cluster();
-                        is_old |= alpn == Alpn::Bearer && failure.is_unknown_protocol();
                         is_expired |= failure.is_expired_certificate();
                         tried.push(failure.to_attempt(address));
                     }
                 }
             }
-        }
-        if is_old {
-            return Err(ClientError::OldRelease { tried });
         }
         if is_expired {
             return Err(ClientError::ServerCertificateExpired { tried });

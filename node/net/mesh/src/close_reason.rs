@@ -28,6 +28,7 @@ pub(crate) enum CloseReason {
     DuplicateIdentity,
     StaleIncarnation,
     Distrusted,
+    StepTooLong,
 }
 
 impl CloseReason {
@@ -46,6 +47,7 @@ impl CloseReason {
             Self::DuplicateIdentity => 0x112,
             Self::StaleIncarnation => 0x113,
             Self::Distrusted => 0x114,
+            Self::StepTooLong => 0x115,
         })
     }
 
@@ -66,6 +68,7 @@ impl CloseReason {
             Self::DuplicateIdentity => "a newer incarnation of this node is connected",
             Self::StaleIncarnation => "a newer incarnation of this node was seen",
             Self::Distrusted => "the CA of the certificate has been replaced",
+            Self::StepTooLong => "the nodes are more than one release apart: run `quorate problems` on the newer one",
         }
     }
 

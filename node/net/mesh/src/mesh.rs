@@ -102,7 +102,7 @@ pub struct PeerState {
     pub is_up: bool,
     /// The peer's last seen incarnation.
     pub incarnation: u64,
-    /// The version of its binary.
+    /// The version of its binary in its last hello, which may have been refused for that version.
     pub build: String,
     /// The peer's candidate addresses, most recently working first.
     pub addresses: Vec<SocketAddr>,
@@ -113,7 +113,7 @@ pub struct PeerState {
     pub clock_skew_secs: Option<i64>,
     /// An address of the peer at which another cluster has answered the last dial, which has failed.
     pub foreign_address: Option<SocketAddr>,
-    /// The peer's clock in the latest handshake. Peers of every release state it.
+    /// The peer's clock in the latest handshake.
     pub clock: Option<HandshakeTime>,
 }
 

@@ -103,6 +103,7 @@ pub(crate) struct TestNodeBuilder {
     pub(crate) packets: Option<Arc<dyn crate::PacketSink>>,
     pub(crate) clock: Arc<FakeClock>,
     pub(crate) listen: SocketAddr,
+    pub(crate) build: &'static str,
 }
 
 impl TestNodeBuilder {
@@ -117,6 +118,7 @@ impl TestNodeBuilder {
             packets: None,
             clock: Arc::default(),
             listen: ([127, 0, 0, 1], 0).into(),
+            build: "test",
         }
     }
 
@@ -129,7 +131,7 @@ impl TestNodeBuilder {
             identity: self.identity,
             incarnation: self.incarnation,
             epoch: self.epoch,
-            build: "test".to_owned(),
+            build: self.build.to_owned(),
             link: LinkClass::Lan,
             segmentation_offload: true,
             task_registry: TaskRegistry::default(),

@@ -127,6 +127,11 @@ pub trait PeerTransport: Send + Sync + 'static {
     fn foreign_addresses(&self) -> Vec<(NodeId, std::net::SocketAddr)> {
         Vec::new()
     }
+
+    /// Returns the nodes that were refused because of their release.
+    fn refused_releases(&self) -> Vec<(NodeId, quorate_proto::release::StepTooLong)> {
+        Vec::new()
+    }
 }
 
 /// A peer stream error.

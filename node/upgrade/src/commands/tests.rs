@@ -1,8 +1,5 @@
-use quorate_objects::{kinds::CLUSTERS, object::Object};
-use serde_json::json;
-
 use super::*;
-use crate::testing::{OLD, nodes, package, upgrade};
+use crate::testing::{OLD, nodes, package, set_cluster, upgrade};
 
 fn request(packages: Vec<PackageInfo>) -> StartUpgrade {
     StartUpgrade { packages, ready_timeout_seconds: 60, batch_size: 3, dry_run: true }
@@ -25,13 +22,6 @@ fn start_with(current: Option<&Upgrade>, description: &str, request: &StartUpgra
     outcome(current, description, |context| start(context, request, "v".to_owned()))
 }
 
-fn set_cluster(snapshot: &mut Snapshot, id: ClusterId) {
-    let cluster = json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
-        "spec": {"clusterId": id}});
-    let document = Object::from_value(cluster).unwrap().to_document();
-    snapshot.commit(&Txn::new().put(CLUSTERS.key(None, "cluster").unwrap(), document)).unwrap();
-}
-
 fn stopped() -> Upgrade {
     let mut record = upgrade(Phase::Upgrading);
     record.stop("aborted".to_owned());
@@ -40,13 +30,15 @@ fn stopped() -> Upgrade {
 
 #[test]
 fn packages_must_suit_the_nodes() {
+    let too_long = "0.4.0 does not work beside 0.2.0, because nodes may be only one release apart";
     for (description, expected) in [
         ("m1:old w2:old", "v-1 Upgrading"),
         ("m1:old w2:arm", "node w2 needs a package for arm64"),
         ("m1:old w2:arm,offline", "node w2 needs a package for arm64"),
         ("m1:old m2:newer", "node m2 runs release 0.5.0, so 0.4.0 would be a downgrade"),
-        ("m1:old x2:0.2", "node x2 runs release 0.2.0, which cannot upgrade itself"),
-        ("m1:old w2:newer w3:0.2 w4:opted-out", "v-1 Upgrading"),
+        ("m1:old x2:0.2", &format!("node x2 runs 0.2.0: {too_long}")),
+        ("m1:old w2:0.2", &format!("node w2 runs 0.2.0: {too_long}")),
+        ("m1:old w2:newer w3:0.2,offline w4:opted-out", "v-1 Upgrading"),
     ] {
         assert_eq!(start_with(None, description, &request(vec![package("amd64")])), expected, "{description}");
     }
@@ -95,7 +87,7 @@ fn same_packages_resume_and_others_need_the_last_upgrade_decided() {
 
 #[test]
 fn new_upgrade_records_what_came_before() {
-    let facts = nodes("m1:old m2:old w3:0.2");
+    let facts = nodes("m1:old m2:old w3:0.2,offline");
     let other = request(vec![PackageInfo { sha256: "c".repeat(64), ..package("amd64") }]);
     for (phase, is_abandoned) in [(Phase::RolledBack, true), (Phase::Finalized, false)] {
         let current = upgrade(phase);
@@ -126,6 +118,18 @@ fn abort_rollback_and_finalize_apply_to_these_phases() {
         assert_eq!(outcomes, expected, "{:?}", current.phase);
     }
     assert_eq!(outcome(None, "m1:old", rollback), "the cluster has had no upgrade");
+}
+
+#[test]
+fn finalizing_waits_for_every_replica_with_the_old_release() {
+    for (description, expected) in [
+        ("m1:confirmed m2:old,offline", "node m2 still has release 0.3.0"),
+        ("m1:confirmed m2:opted-out", "node m2 still has release 0.3.0"),
+        ("m1:confirmed x2:old,offline", "node x2 still has release 0.3.0"),
+        ("m1:confirmed m2:confirmed,offline w3:opted-out", "u-2 Finalizing"),
+    ] {
+        assert_eq!(outcome(Some(&upgrade(Phase::Upgraded)), description, finalize), expected, "{description}");
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use quorate_proto::kv::{
     query::{MAX_PAGE_BYTES, Query, Select},
     range::KeyRange,
     txn::MAX_OPERATIONS,
-    watch::{WatchFrom, WatchSpec},
 };
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Fuzz target for a sequence of wire frames of any message type.
 
-use std::{fs, path::Path};
+use std::fs;
 
 use quorate_proto::{
     codec::{self, HEADER, cap},
@@ -14,8 +14,8 @@ use quorate_proto::{
 use super::check_round_trip;
 use crate::transport::rpc;
 
-/// Directory of the golden encodings of all wire messages.
-const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/0.1");
+/// Directory of the golden encodings of all messages.
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden");
 
 pub(super) fn read(mut bytes: &[u8]) {
     while let Some((header, rest)) = bytes.split_first_chunk::<HEADER>() {
@@ -40,8 +40,11 @@ pub(super) fn read(mut bytes: &[u8]) {
 /// Returns a seed for each line of the golden files, and one for each whole file.
 pub(super) fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
-    for file in ["answer", "branch", "connect", "hello", "log", "query", "request"] {
-        let text = fs::read_to_string(Path::new(GOLDEN).join(file).with_extension("txt")).expect("a golden file");
+    let files = fs::read_dir(GOLDEN).expect("the releases").flatten().flat_map(|release| fs::read_dir(release.path()));
+    let mut files: Vec<_> = files.flatten().flatten().map(|file| file.path()).collect();
+    files.sort();
+    for file in files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "txt")) {
+        let text = fs::read_to_string(file).expect("a golden file");
         let frames: Vec<Vec<u8>> = text.lines().filter_map(frame).collect();
         seeds.push(frames.concat());
         seeds.extend(frames);

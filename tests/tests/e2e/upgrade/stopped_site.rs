@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::release::Release;
+use quorate_proto::release::Release;
 use quorate_tests::{
     e2e::{
         cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},

@@ -30,13 +30,7 @@ pub(super) async fn run(session: &mut Session<'_>, files: &[PathBuf], accepts_an
         return Err(CliError::usage(TRUST_FAILED, because, "leave out the keys that sign no more releases"));
     }
     let request = if keys.is_empty() && !accepts_any { UpgradeRequest::Status } else { UpgradeRequest::Trust(keys) };
-    let status = status_after(&session.client, request).await.map_err(|error| match error.reason {
-        Reason::BadRequest => {
-            ApiError::new(Reason::BadRequest, TRUST_FAILED, "the node's release cannot check signatures")
-                .hint("upgrade all members first")
-        }
-        _ => error,
-    })?;
+    let status = status_after(&session.client, request).await?;
     if status.stale {
         session.warn(&["the responding member has no quorum, so this may be out of date".to_owned()])?;
     }

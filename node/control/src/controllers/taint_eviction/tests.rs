@@ -1,9 +1,7 @@
 //! Taint eviction tests.
 
-use quorate_objects::{
-    kinds::{NODES, PODS},
-    release::Release,
-};
+use quorate_objects::kinds::{NODES, PODS};
+use quorate_proto::release::Release;
 use quorate_proto::{
     clock::rfc3339,
     ids::{ClusterId, NodeId},

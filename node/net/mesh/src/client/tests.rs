@@ -90,17 +90,6 @@ async fn idle_clients_without_certificate_do_not_lock_out_their_address() {
 }
 
 #[tokio::test]
-async fn protocol_that_the_node_does_not_offer_is_recognised() {
-    let ca = authority(1);
-    // A node without an admission handler lacks the join protocol, as an old node lacks the bearer one.
-    let n1 = TestNodeBuilder::new(identity(&ca, 1)).run();
-    let clock: Arc<dyn Clock> = Arc::new(FakeClock::default());
-    let introducer = AnyNodeVerifier::pinned(ca.pin().unwrap());
-    let error = with_timeout(Outbound::dial(n1.address(), Alpn::Join, None, &introducer, &clock)).await.unwrap_err();
-    assert!(error.is_unknown_protocol(), "{error:?}");
-}
-
-#[tokio::test]
 async fn unreachable_error_lists_all_attempts() {
     let ada = UserIdentity::issue(&authority(1), "ada", wall(), &SeededRandom::new(1)).unwrap();
     let error = connect(&[DEAD_ENDPOINT, "nowhere.invalid:7443"], &ada).await.unwrap_err();

@@ -1,8 +1,7 @@
 //! Clock skew reporting in the close reason for an expired certificate.
 //!
-//! The rejecting side's time is the last word of the QUIC close reason. Releases 0.1 and 0.2 reject
-//! every node whose certificate has expired by their clock. Later ones reject only clients, and
-//! nodes that they do not know to be registered.
+//! The rejecting side's time is the last word of the QUIC close reason. A node rejects only clients,
+//! and nodes that it does not know to be registered.
 
 use quinn::ConnectionError;
 use quorate_proto::clock::{Timestamp, rfc3339};

@@ -74,8 +74,7 @@ pub struct RejoinAttempt {
 /// generated locally and never sent.
 ///
 /// # Errors
-/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same request ID. A
-/// member of a release before 0.4 rejects any `copy` with `Reason::BadRequest`.
+/// Errors with `Reason::Unavailable` or `Reason::Timeout` can be retried with the same request ID.
 pub fn replace<'a>(
     old: &'a Identity,
     request: RequestId,

@@ -16,6 +16,7 @@ use quorate_proto::{
     ids::NodeId,
     kv::txn::Revision,
     limits::backoff::Backoff,
+    release::StepTooLong,
     rpc::{
         cluster::NodeRole,
         handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
@@ -64,6 +65,9 @@ enum HelloError {
     /// The peer belongs to a different epoch.
     #[error("the peer belongs to a different cluster epoch ({0})")]
     OtherEpoch(Epoch),
+    /// The peer's release does not work beside this one.
+    #[error(transparent)]
+    StepTooLong(StepTooLong),
     /// A newer incarnation of the peer is known.
     #[error("the peer responded with a stale incarnation")]
     StaleIncarnation(NewerIncarnation),
@@ -124,6 +128,7 @@ impl Inner {
         match timeout(HELLO_TIMEOUT, self.accept_hello(&connection, node, alpn)).await {
             Ok(Ok(link)) => self.install_link(link),
             Ok(Err(HelloError::OtherEpoch(theirs))) => self.reject_epoch(&connection, node, theirs),
+            Ok(Err(HelloError::StepTooLong(_))) => CloseReason::StepTooLong.close(&connection),
             Ok(Err(HelloError::StaleIncarnation(later))) => {
                 tracing::debug!(%node, %alpn, ?later, "rejected stale peer incarnation");
                 later.close(&connection);
@@ -244,6 +249,7 @@ impl Inner {
                         match &failed {
                             Ok(Err(HelloError::OtherEpoch(theirs))) => self.reject_epoch(&connection, to, *theirs),
                             Ok(Err(HelloError::StaleIncarnation(later))) => later.close(&connection),
+                            Ok(Err(HelloError::StepTooLong(_))) => CloseReason::StepTooLong.close(&connection),
                             _ => CloseReason::Protocol.close(&connection),
                         }
                         if let Some(reason) = &reason {
@@ -281,7 +287,7 @@ impl Inner {
             self.record_newer_incarnation(by, later);
         }
         let Some(there) = clock_skew::parse_peer_time(reason) else { return };
-        // An earlier release sends no hello to a node whose certificate has expired. That node must
+        // A node that is rejected for its expired certificate gets no hello. It must
         // still learn the time, or it could not renew the certificate.
         let stated = HandshakeTime { wall: there, received: self.clock.now() };
         self.publish_peer(by, |state| state.clock = Some(stated));
@@ -359,13 +365,33 @@ impl Inner {
             .then(|| NewerIncarnation { is_connected: self.links(peer).iter().any(lives), incarnation: latest })
     }
 
-    /// Verifies a hello against the peer's certificate, then against the local epoch.
+    /// Verifies a hello against the peer's certificate, then against the local epoch and release.
     fn verify_hello(&self, peer: NodeId, hello: Hello) -> Result<PeerInfo, HelloError> {
         let (epoch, introduction) = hello.into_parts();
         if introduction.cluster != self.cluster || introduction.node != peer {
             return Err(FrameError::Stream(std::io::Error::other(CloseReason::Protocol.reason())).into());
         }
-        if epoch == self.epoch { Ok(introduction) } else { Err(HelloError::OtherEpoch(epoch)) }
+        // The epoch comes first, because a node that was left behind must learn that in any release.
+        if epoch != self.epoch {
+            return Err(HelloError::OtherEpoch(epoch));
+        }
+        self.check_release(peer, &introduction.build)?;
+        Ok(introduction)
+    }
+
+    /// Records the peer's version, and fails if it does not work beside this node's.
+    fn check_release(&self, peer: NodeId, build: &str) -> Result<(), HelloError> {
+        let build: String = build.chars().take(MAX_BUILD_LEN).collect();
+        let step = StepTooLong::between(&build, &self.build);
+        let is_news = self.peers.borrow().get(&peer).is_none_or(|known| known.build != build);
+        if is_news {
+            self.publish_peer(peer, |state| state.build.clone_from(&build));
+        }
+        let Some(step) = step else { return Ok(()) };
+        if is_news {
+            tracing::error!(%peer, because = %step, hint = step.ways_forward(), "refusing a node of another release");
+        }
+        Err(HelloError::StepTooLong(step))
     }
 
     /// Closes a connection from a different epoch. The close reason identifies which side is stale.
@@ -418,7 +444,6 @@ impl Inner {
             Timestamp::from_second(theirs.wall).ok().map(|wall| HandshakeTime { wall, received: self.clock.now() });
         self.publish_peer(peer, |state| {
             state.incarnation = theirs.incarnation.max(state.incarnation);
-            state.build = theirs.build.chars().take(MAX_BUILD_LEN).collect();
             state.observed_address = Some(canonical(theirs.seen)).filter(|seen| *seen != RELAYED);
             state.clock_skew_secs = None;
             state.foreign_address = None;

@@ -582,6 +582,23 @@ async fn registered_nodes_connect_and_state_their_time_whatever_their_clocks_sho
 }
 
 #[tokio::test]
+async fn only_peers_within_one_release_are_connected() {
+    let ca = authority(1);
+    let start = |node, build| TestNodeBuilder { build, ..TestNodeBuilder::new(identity(&ca, node)) }.run();
+    let (new, last, old) = (start(1, "0.6.0"), start(2, "0.5.1"), start(3, "0.4.0"));
+    for peer in [&last, &old] {
+        peer.mesh.set_recorded_addresses(new.id(), vec![new.address()]);
+    }
+    assert!(round_trip(&last, new.id(), Alpn::Peer).await.starts_with("peer heard"));
+    for alpn in [Alpn::Peer, Alpn::Data] {
+        let error = with_timeout(old.mesh.open(new.id(), alpn)).await.unwrap_err().to_string();
+        assert!(error.contains("more than one release apart"), "{error}");
+    }
+    let refused = new.mesh.peers().borrow()[&old.id()].clone();
+    assert_eq!((refused.is_up, refused.build.as_str()), (false, "0.4.0"));
+}
+
+#[tokio::test]
 async fn clock_skew_is_reported_until_corrected() {
     let ca = authority(1);
     let day = Duration::from_secs(86_400);

@@ -6,7 +6,7 @@
 //!
 //! A DNS SAN states a node's role. Only members have [`ANY_NODE`], so that no client, of any release,
 //! mistakes another node for an API server. Another one states a revision at which the node was
-//! registered. Earlier releases ignore it.
+//! registered.
 //!
 //! Invariant: a certificate has exactly one URI SAN, which is matched exactly. The common name and
 //! other names are never used for identity.

@@ -12,9 +12,6 @@ use crate::{
     pki::identity::IdentityError,
 };
 
-/// The TLS alert `no_application_protocol` (RFC 7301).
-const NO_APPLICATION_PROTOCOL: u8 = 120;
-
 /// The TLS alert `unknown_ca` (RFC 8446).
 const UNKNOWN_CA: u8 = 48;
 
@@ -80,12 +77,6 @@ impl DialError {
                 CertificateError::Expired | CertificateError::ExpiredContext { .. }
             ))
         )
-    }
-
-    /// Returns whether the server does not offer the protocol, as with a node of an earlier release.
-    pub(crate) fn is_unknown_protocol(&self) -> bool {
-        let alert = quinn::TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL);
-        matches!(self, Self::Closed(quinn::ConnectionError::ConnectionClosed(close)) if close.error_code == alert)
     }
 
     /// Returns the entry for the list of attempts that users see.
