@@ -69,9 +69,9 @@ pub enum BackupError {
     /// The file format version is not supported.
     #[error("the file has format version {0}, but this binary reads only version {VERSION}")]
     Version(u8),
-    /// The rows use the data format of a newer release.
-    #[error("the file was written by a newer version: {0}")]
-    NewerFormat(String),
+    /// The rows use the data format of a newer release, or of a development build.
+    #[error("the file was written by another version: {0}")]
+    OtherFormat(String),
     /// The file is truncated.
     #[error("the file is truncated: it ends after {0} bytes")]
     Truncated(u64),

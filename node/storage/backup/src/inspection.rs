@@ -20,7 +20,7 @@ pub fn backup_error(error: &BackupError, name: &str, what: &str) -> ApiError {
     let hint = match error {
         BackupError::Io(_) => "check the file and its disk",
         BackupError::NotABackup => "create a backup with `quorate backup save FILE`",
-        BackupError::Version(_) | BackupError::NewerFormat(_) => {
+        BackupError::Version(_) | BackupError::OtherFormat(_) => {
             "use a version of quorate that supports this format; see `quorate --version`"
         }
         _ => "use another copy, or an older backup",

@@ -53,7 +53,7 @@ impl<R: Read> Backup<R> {
         let blocks = BackupBlockReader::begin(source)?;
         let (Header::V1(origin, meta), rows) = rows::read(blocks).map_err(classify_error)?;
         version::check_snapshot(&meta).map_err(|error| match error.kind() {
-            io::ErrorKind::Unsupported => BackupError::NewerFormat(error.to_string()),
+            io::ErrorKind::Unsupported => BackupError::OtherFormat(error.to_string()),
             _ => classify_error(error),
         })?;
         let revision = meta.iter().find(|(name, _)| name == b"rev").map(|(_, row)| record::decode::<Revision>(row));

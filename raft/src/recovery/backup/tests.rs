@@ -122,7 +122,7 @@ fn unknown_record_version_is_not_reported_as_corruption() {
 }
 
 #[test]
-fn backup_records_its_format_and_newer_is_rejected() {
+fn backup_records_its_format_and_another_is_rejected() {
     // The last release reads rows of this format and must be able to restore this backup.
     let row = (format::ROW.to_vec(), record::encode(&3_u32).unwrap());
     assert!(Backup::open(small_backup().as_slice()).is_ok_and(|backup| backup.meta.contains(&row)));
@@ -134,11 +134,12 @@ fn backup_records_its_format_and_newer_is_rejected() {
         let file = wrap_as_backup(&[&(header.len() as u32).to_be_bytes()[..], &header].concat());
         Backup::open(file.as_slice()).err().map(|error| error.to_string())
     };
-    assert_eq!([1, format::STATE].map(error_of), [None, None]);
+    assert_eq!(error_of(format::STATE), None);
+    assert!(error_of(1).is_some_and(|error| error.ends_with("data format 1 predates release 0.1.0")));
     let newer = format::STATE + 1;
     let because =
         format!("data format {newer} is not supported: this version of quorate reads formats up to {}", format::STATE);
-    assert_eq!(error_of(newer), Some(format!("the file was written by a newer version: {because}")));
+    assert_eq!(error_of(newer), Some(format!("the file was written by another version: {because}")));
 }
 
 /// A reader that records the largest single read request.
