@@ -93,13 +93,24 @@ impl StepTooLong {
             self.newer
         )
     }
+
+    /// Returns the remedy for a node of the older release, which may be the only one or stand for its cluster.
+    #[must_use]
+    pub fn remedy(self) -> String {
+        format!(
+            "if only this node is behind, install the other nodes' version on it, which keeps its data, or delete \
+             it; otherwise {}",
+            self.ways_forward()
+        )
+    }
 }
 
 /// Reads a number of Cargo's version while the program is compiled.
 const fn number(digits: &str) -> u32 {
     match u32::from_str_radix(digits, 10) {
         Ok(number) => number,
-        Err(_) => panic!("Cargo's version consists of numbers"),
+        // Cargo accepts only numbers there. A constant function cannot format a message.
+        Err(_) => unreachable!(),
     }
 }
 

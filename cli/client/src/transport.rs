@@ -439,7 +439,8 @@ fn read_responses(
             Err(error) => Some((Err(describe(error)), None)),
         }
     });
-    responses.boxed()
+    // A node of an older release can end the stream early, and callers may then poll it again.
+    responses.fuse().boxed()
 }
 
 /// Adds the likely cause and its remedy if the node could not decode the request.

@@ -131,8 +131,11 @@ fn check_quorum(health: &ClusterHealth) -> Option<Finding> {
         None if is_deserted_leader => "the leader cannot reach a majority of the voters",
         None => return None,
     };
+    let refuses_a_release = health.node_alarms.iter().any(|alarm| alarm.reason == UNSUPPORTED_RELEASE);
     let remedy = match disk_failure(health, &health.answered) {
         Some(_) => "repair its disk, or ask another member",
+        // The other members are alive, so a recovery would split the cluster.
+        None if refuses_a_release => "give the members the same release, as the problem UnsupportedRelease says",
         None => "start or reconnect the other members; if they are lost for good, run `quorate cluster recover`",
     };
     let hint = format!("{} cannot confirm the cluster's state: {remedy}", health.answered);
@@ -209,6 +212,16 @@ mod tests {
                 "lastError": "this node knows no leader"}],
         });
         assert_eq!(reasons(&fields), ["Node DiskFailed"]);
+    }
+
+    #[test]
+    fn member_that_refuses_the_release_of_the_others_is_not_told_to_recover() {
+        let health = json!({"cluster": ClusterId(7), "answered": "n1", "standing": "member", "term": 1,
+            "revision": 1, "simulated": false, "members": [], "problem": "no leader",
+            "nodeAlarms": [{"node": "n2", "reason": UNSUPPORTED_RELEASE, "message": "n2 runs 0.4.0"}]});
+        let found = current(&Snapshot::default(), &serde_json::from_value(health).unwrap(), Timestamp::UNIX_EPOCH);
+        let text = serde_json::to_string(&found).unwrap();
+        assert!(text.contains("give the members the same release") && !text.contains("cluster recover"), "{text}");
     }
 
     #[test]

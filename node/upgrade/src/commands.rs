@@ -216,7 +216,7 @@ fn check_request(request: &StartUpgrade) -> Result<Release, ApiError> {
 fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Release) -> Result<Release, ApiError> {
     let refuse = |because: String| ApiError::new(Reason::Conflict, START_FAILED, because);
     if let Some((node, step)) = progress::stranded_by(nodes, release) {
-        return Err(refuse(format!("node {} runs {}: {step}", node.name, step.older)).hint(step.ways_forward()));
+        return Err(refuse(format!("node {} runs {}: {step}", node.name, step.older)).hint(step.remedy()));
     }
     let mut oldest = release;
     for node in nodes.iter().filter(|node| node.is_replica()) {

@@ -141,7 +141,7 @@ impl Installer {
             Step::Confirm(id) => {
                 if let Some((node, step)) = progress::stranded_by(&NodeFacts::list(snapshot), Release::CURRENT) {
                     let name = &node.name;
-                    let reason = format!("node {name} runs {}: {step}. To go on, {}", step.older, step.ways_forward());
+                    let reason = format!("node {name} runs {}: {step}. To go on: {}", step.older, step.remedy());
                     return self.revert(id, reason).await.map(|()| STEP_DELAY);
                 }
             }

@@ -97,7 +97,8 @@ impl NodeFacts {
         let runs_new_version = upgrade.is_new_version(&self.recorded_version);
         let is_newer = Release::parse(&self.recorded_version) > upgrade.release();
         let is_behind = if upgrade.is_rollback() { runs_new_version } else { !runs_new_version && !is_newer };
-        is_behind && self.can_report()
+        let is_cut_off = upgrade.release().and_then(|release| self.step_to(release)).is_some();
+        is_behind && !is_cut_off && self.can_report()
     }
 
     /// Returns the node's progress.

@@ -64,9 +64,9 @@ pub enum ClusterRequest {
     RotateDataKey,
     /// Unseals the keys of a locked node. Only its Unix socket accepts it. Response: `Done`.
     Unlock(Passphrase),
-    /// The request of `quorate ca decrypt` in release 0.5. It is always refused.
+    /// The request of `ca decrypt` in release 0.5. It is always refused.
     DecryptSecrets,
-    /// The request of `quorate ca encrypt` in release 0.5. It is always refused.
+    /// The request of `ca encrypt` in release 0.5. It is always refused.
     EncryptSecrets,
     /// A request of `quorate upgrade`. Response: see [`UpgradeRequest`].
     Upgrade(UpgradeRequest),

@@ -20,7 +20,7 @@ pub struct NodeSummary {
     /// Whether one of them runs its pods on a Docker Engine. `None` until they have reported their runtimes.
     #[serde(default)]
     pub has_docker_node: Option<bool>,
-    /// False only from a node of release 0.5 whose cluster still has an older node.
+    /// Always true. The CLI of release 0.5 reads it.
     pub supports_releases: bool,
     /// The name of the user who asks, as the author of what it deploys.
     pub user: String,

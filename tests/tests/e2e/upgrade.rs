@@ -112,13 +112,18 @@ fn wait_for_phase(cluster: &DevCluster, phase: &str) -> Value {
 /// Checks that a machine with `binary` is refused as a member, and that nothing remains of its attempt.
 fn assert_join_is_refused(cluster: &mut DevCluster, binary: &Path, causes: &[&str]) {
     let token = cluster.run_ok("token create --uses 1");
-    let before = (cluster.run_ok("get nodes -o name"), cluster.json("token list").unwrap());
+    let nodes_and_tokens = |cluster: &DevCluster| {
+        let tokens = cluster.run_ok("token list");
+        let ids: Vec<_> = tokens.lines().filter_map(|line| line.split_whitespace().next().map(str::to_owned)).collect();
+        (cluster.run_ok("get nodes -o name"), ids)
+    };
+    let before = nodes_and_tokens(cluster);
     cluster.use_binary(binary);
     let flags = "--simulated --name late --data-dir late --listen 0.0.0.0:7500";
     let output = cluster.start_expecting_failure(None, &format!("join {} {flags}", token.trim()));
     assert!(output.code == Some(1) && causes.iter().all(|cause| output.stderr.contains(cause)), "{output}");
     cluster.use_binary(&quorate_tests::launch::binary().unwrap());
-    assert_eq!((cluster.run_ok("get nodes -o name"), cluster.json("token list").unwrap()), before);
+    assert_eq!(nodes_and_tokens(cluster), before);
 }
 
 fn wait_for_stored_release(cluster: &DevCluster) {

@@ -10,7 +10,6 @@ use quorate_args::socket_url::DAEMON_SOCKET;
 use quorate_client::{
     administration,
     client::unexpected,
-    error::VERSION_SKEW_HINT,
     local_node::{self, PROBE_TIMEOUT},
     output::decode_json,
     session::Session,
@@ -93,16 +92,10 @@ pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Sit
 /// Requests the facts about the nodes that every user may know.
 pub(crate) async fn node_summary(session: &Session<'_>) -> Result<NodeSummary, ApiError> {
     let request = Request::NodeSummary;
-    let summary: NodeSummary = match session.client.request(request.clone()).await? {
-        Response::Overview(document) => decode_json(&document)?,
-        response => return Err(unexpected(&request, &response)),
-    };
-    // Such a node would silently ignore a part of the project.
-    if !summary.supports_releases {
-        let because = "a node is more than one release older than this client, or may return to such a release";
-        return Err(ApiError::new(Reason::Conflict, "failed to read the project", because).hint(VERSION_SKEW_HINT));
+    match session.client.request(request.clone()).await? {
+        Response::Overview(document) => decode_json(&document),
+        response => Err(unexpected(&request, &response)),
     }
-    Ok(summary)
 }
 
 /// Returns the node that runs pods on this machine, in whatever cluster.

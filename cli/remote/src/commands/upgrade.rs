@@ -117,7 +117,7 @@ fn check_step(planned: &UpgradeStatus) -> Result<(), ApiError> {
     for node in planned.nodes.iter().filter(|node| !matches!(node.state, NodeState::Offline | NodeState::Skipped)) {
         if let Some(step) = StepTooLong::between(&node.version, version) {
             let because = format!("node {} runs {}: {step}", node.name, step.older);
-            return Err(ApiError::new(Reason::Conflict, UPGRADE_FAILED, because).hint(step.ways_forward()));
+            return Err(ApiError::new(Reason::Conflict, UPGRADE_FAILED, because).hint(step.remedy()));
         }
     }
     Ok(())
@@ -189,13 +189,17 @@ async fn show_status(session: &mut Session<'_>, output_format: StatusOutput) -> 
 }
 
 fn print_plan(planned: &UpgradeStatus, out: &mut dyn io::Write) -> io::Result<()> {
+    let version = planned.version.as_deref().unwrap_or_default();
     let mut rows = Vec::new();
     for node in &planned.nodes {
         let reason = node.reason.as_deref().unwrap_or_default();
         let action = match node.state {
             NodeState::Upgraded | NodeState::Finalized => "none".to_owned(),
             NodeState::Skipped => format!("skip: {reason}"),
-            NodeState::Offline | NodeState::Postponed => format!("upgrade later: {reason}"),
+            NodeState::Offline | NodeState::Postponed => match StepTooLong::between(&node.version, version) {
+                Some(step) => format!("upgrade by hand: {step}"),
+                None => format!("upgrade later: {reason}"),
+            },
             _ => "upgrade".to_owned(),
         };
         rows.push(vec![node.name.clone(), node.version.clone(), action]);

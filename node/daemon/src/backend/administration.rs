@@ -43,8 +43,7 @@ impl NodeClusterBackend {
             }
             ClusterRequest::Unlock(_) => Ok(Response::Done),
             ClusterRequest::DecryptSecrets | ClusterRequest::EncryptSecrets => {
-                let because =
-                    "`quorate ca decrypt` and `quorate ca encrypt` have been removed, and Secrets are always encrypted";
+                let because = "`ca decrypt` and `ca encrypt` have been removed, and Secrets are always encrypted";
                 Err(ApiError::new(Reason::Invalid, "failed to change the encryption of Secrets", because)
                     .hint("`quorate ca status` shows the state of the encryption"))
             }

@@ -101,7 +101,7 @@ pub(crate) fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> 
 /// Fails if a machine that runs `version` may not take `role`. `what` is the operation that the error names.
 pub(crate) fn check_release(what: &str, snapshot: &Snapshot, version: &str, role: NodeRole) -> Result<(), ApiError> {
     let refuse = |because: String| {
-        let hint = format!("install {} on the machine, which keeps its data", Release::CURRENT);
+        let hint = format!("install {} on the machine, and try again", Release::CURRENT);
         Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
     };
     let Some(release) = Release::parse(version) else { return Ok(()) };

@@ -35,7 +35,9 @@ fn longer_step_is_refused_unharmed() {
         cluster.use_binary(&new);
         cluster.run(&format!("{upgrade} --dry-run")).assert_error(1, &[&cause, &ways_forward]);
         cluster.use_binary(&old);
-        cluster.run(&upgrade).assert_error(1, &["went back to its previous version", &cause, &ways_forward]);
+        let output = cluster.run(&upgrade);
+        let expected = ["went back to its previous version", &cause, &ways_forward];
+        assert!(output.code == Some(1) && expected.iter().all(|text| output.stderr.contains(text)), "{output}");
         cluster.wait_for_voters();
         assert_eq!(pods::containers(&cluster), containers);
         assert_cli_works(&cluster, 1, "refused");

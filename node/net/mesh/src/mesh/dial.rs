@@ -385,6 +385,8 @@ impl Inner {
         let step = StepTooLong::between(&build, &self.build);
         let is_news = self.peers.borrow().get(&peer).is_none_or(|known| known.build != build);
         if is_news {
+            // Only a peer with an address book is published.
+            self.table.lock().addresses.entry(peer).or_default();
             self.publish_peer(peer, |state| state.build.clone_from(&build));
         }
         let Some(step) = step else { return Ok(()) };
