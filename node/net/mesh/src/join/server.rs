@@ -70,8 +70,9 @@ impl Acceptor {
         if let JoinResponse::Rejected(api_error) = &response {
             tracing::info!(%source, because = api_error.because, "rejected join request");
             // Count only failures that the client caused, not an outage or an overload of the cluster. A
-            // removed node guesses nothing, and must not block the others behind its NAT.
-            let exempt = [Reason::Unavailable, Reason::Timeout, Reason::TooManyRequests, Reason::NotFound];
+            // removed or outdated node guesses nothing, and must not block the others behind its NAT.
+            let exempt =
+                [Reason::Unavailable, Reason::Timeout, Reason::TooManyRequests, Reason::NotFound, Reason::Conflict];
             if !exempt.contains(&api_error.reason) {
                 self.failures.lock().record_failure(source.ip(), self.clock.now());
             }
