@@ -20,14 +20,15 @@ use quorate_client::{
     output,
     session::Session,
 };
+use quorate_objects::{kinds::NODES, node_role};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    release::StepTooLong,
+    release::{Release, StepTooLong},
     rpc::{
         Request, Response,
-        cluster::ClusterRequest,
-        upgrade::{NodeState, StartUpgrade, UpgradeRequest, UpgradeStatus},
+        cluster::{ClusterRequest, NodeRole},
+        upgrade::{NodeState, Phase, StartUpgrade, UpgradeRequest, UpgradeStatus},
     },
 };
 use serde_json::json;
@@ -53,7 +54,10 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Upgrade) -> Result
             return Ok(());
         }
         UpgradeCommand::Rollback { detach } => (UpgradeRequest::Rollback, Goal::RolledBack, detach),
-        UpgradeCommand::Finalize { detach } => (UpgradeRequest::Finalize, Goal::Finalized, detach),
+        UpgradeCommand::Finalize { detach } => {
+            check_replicas(session).await?;
+            (UpgradeRequest::Finalize, Goal::Finalized, detach)
+        }
     };
     status_after(&session.client, request).await?;
     if detach || arguments.detach {
@@ -118,6 +122,28 @@ fn check_step(planned: &UpgradeStatus) -> Result<(), ApiError> {
         if let Some(step) = StepTooLong::between(&node.version, version) {
             let because = format!("node {} runs {}: {step}", node.name, step.older);
             return Err(ApiError::new(Reason::Conflict, UPGRADE_FAILED, because).hint(step.remedy()));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a member or witness still has the old release. A node of release 0.5 would finalize regardless.
+async fn check_replicas(session: &Session<'_>) -> Result<(), ApiError> {
+    let status = status_after(&session.client, UpgradeRequest::Status).await?;
+    if status.phase != Some(Phase::Upgraded) {
+        return Ok(());
+    }
+    let new_release = status.version.as_deref().and_then(Release::parse).map(Release::without_patch);
+    for node in &status.nodes {
+        let Some(release) = Release::parse(&node.version).filter(|release| Some(*release) < new_release) else {
+            continue;
+        };
+        let object = session.get(&NODES, &node.name, ReadConsistency::Linearizable).await?;
+        if node_role::role(&object) != NodeRole::Worker {
+            let name = &node.name;
+            let because = format!("node {name} still has release {release}");
+            let hint = format!("repair or upgrade it; if it is gone for good, run `quorate delete node {name}`");
+            return Err(ApiError::new(Reason::Conflict, "failed to finalize the upgrade", because).hint(hint));
         }
     }
     Ok(())
