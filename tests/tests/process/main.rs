@@ -12,6 +12,7 @@ mod claims;
 mod clocks;
 mod corruption;
 mod dev_simulated;
+mod dns;
 mod fair_shares;
 mod floating;
 mod image_failover;

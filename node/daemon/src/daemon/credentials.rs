@@ -126,7 +126,9 @@ impl Task for Renewal {
         let is_cut_off = self.cut_off_since.is_some_and(|since| since.elapsed() >= CUT_OFF_AFTER);
         let mut result = manager.update_locally(&snapshot).await;
         let is_outdated = matches!(result, Ok(false));
-        let must_ask = is_outdated || is_cut_off;
+        // A member signs its own certificate. Members of release 0.5 grant no subject, which is no failure.
+        let wants_subject = !matches!(manager.keys, Keys::Member(..)) && !manager.mesh.identity().has_subject_name();
+        let must_ask = is_outdated || is_cut_off || wants_subject;
         if !must_ask {
             self.backoff.reset();
             self.ask_at = Instant::now();
@@ -209,11 +211,11 @@ impl CredentialManager {
         if offload(|| self.data_dir.cluster_keys())? != sealer.keys() {
             offload(|| self.data_dir.save_cluster_keys(&sealer.keys()))?;
         }
-        let lacks_registration = should_state_registration(&identity, wall);
+        let is_incomplete = should_complete(&identity, wall);
         let key = identity.credentials.key;
         // Only a new CA cannot wait for the time. Peers accept an expired certificate meanwhile.
         let can_date = !may_be_ahead || !has_issuer;
-        if can_date && (needs_certificate || lacks_registration) {
+        if can_date && (needs_certificate || is_incomplete) {
             let leaf = sealer.authority(snapshot)?.issue_registered_node(
                 &key.signing_request()?,
                 (identity.node, identity.role),
@@ -254,6 +256,7 @@ impl CredentialManager {
             || granted.len() < held.len()
             || is_due(old.credentials.not_after, self.clock.wall())
             || old.registered_at().is_none() && grant.identity.registered_at().is_some()
+            || !old.has_subject_name() && grant.identity.has_subject_name()
         {
             if let Keys::Worker(files) = &self.keys {
                 offload(|| files.replace_key(&grant.cluster_key))?;
@@ -281,12 +284,14 @@ impl CredentialManager {
     }
 }
 
-/// Returns whether a member should replace a certificate that does not state when it was registered.
-/// Without that, a peer that has missed its join admits it only if another member confirms the join.
-fn should_state_registration(identity: &Identity, wall: Timestamp) -> bool {
+/// Returns whether a member should replace a certificate that lacks a subject, or does not state when
+/// it was registered. Without the former, kdig rejects it. Without the latter, a peer that has missed
+/// its join admits it only if another member confirms the join.
+fn should_complete(identity: &Identity, wall: Timestamp) -> bool {
+    let is_complete = identity.has_subject_name() && identity.registered_at().is_some();
     let left = identity.credentials.not_after.as_second().saturating_sub(wall.as_second());
     // With a clock that is behind, as after a boot without a battery, the new one would expire earlier.
-    identity.registered_at().is_none() && left <= LIFETIME.as_secs().cast_signed()
+    !is_complete && left <= LIFETIME.as_secs().cast_signed()
 }
 
 /// Returns whether a 30-day certificate should be renewed.
@@ -308,7 +313,18 @@ mod tests {
     fn certificate_without_a_registration_is_not_replaced_by_a_shorter_one() {
         let authority = ClusterAuthority::generate(CLUSTER, at(0), &SystemRandom).unwrap();
         let identity = Identity::issue(&authority, NodeId(1), at(0), &SystemRandom).unwrap();
-        assert_eq!([-1, 0, 1].map(|second| should_state_registration(&identity, at(second))), [false, true, true]);
+        assert_eq!([-1, 0, 1].map(|second| should_complete(&identity, at(second))), [false, true, true]);
+    }
+
+    #[test]
+    fn registered_certificate_with_a_subject_is_kept() {
+        let authority = ClusterAuthority::generate(CLUSTER, at(0), &SystemRandom).unwrap();
+        let key = quorate_mesh::PrivateKey::generate().unwrap();
+        let (request, node) = (key.signing_request().unwrap(), (NodeId(1), NodeRole::Member));
+        let registered_at = RegisteredAt { epoch: 0, revision: Revision(1) };
+        let leaf = authority.issue_registered_node(&request, node, registered_at, at(0), &SystemRandom).unwrap();
+        let identity = Identity::assemble(key, leaf, vec![authority.certificate().clone()], at(0)).unwrap();
+        assert!(!should_complete(&identity, at(1)));
     }
 
     #[test]

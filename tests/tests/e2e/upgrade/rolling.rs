@@ -72,6 +72,12 @@ fn rolling_upgrade_keeps_containers_and_objects() {
         println!("upgraded {host}, leader {:?}: {} containers untouched", cluster.leader(), containers_before.len());
     }
     wait_for_stored_release(&cluster);
+    for host in HOSTS {
+        wait_for(&format!("{host} to have a certificate with a subject"), WAIT_TIMEOUT, || {
+            let identity = quorate_mesh::Identity::load(&cluster.data_dir(host)).map_err(|error| error.to_string())?;
+            ensure(identity.has_subject_name(), "the subject is empty")
+        });
+    }
 }
 
 #[test]

@@ -182,7 +182,7 @@ impl ClusterAuthority {
             names.push(dns_name(registered_at.to_dns_name())?);
         }
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(request, names, usages, NODE_LIFETIME, wall, random)
+        self.issue(request, &format!("quorate node {node}"), names, usages, wall, random)
     }
 
     /// Signs an administrator's certificate (a year, client only) for the public key of a signing request. Returns the leaf, in DER.
@@ -244,7 +244,7 @@ impl ClusterAuthority {
     ) -> Result<Credentials, IdentityError> {
         let names = names.iter().map(String::as_str).chain([ANY_NODE]).map(serving_name).collect::<Result<_, _>>()?;
         let (key, usages) = (PrivateKey::generate()?, vec![ExtendedKeyUsagePurpose::ServerAuth]);
-        let leaf = self.issue(&key.signing_request()?, names, usages, NODE_LIFETIME, wall, random)?;
+        let leaf = self.issue(&key.signing_request()?, "quorate server", names, usages, wall, random)?;
         let not_after = wall.checked_add(NODE_LIFETIME.unsigned_abs()).map_err(|_| IdentityError::Time)?;
         Ok(Credentials { key, leaf, authorities: vec![self.certificate.clone()], not_after })
     }
@@ -275,16 +275,22 @@ impl ClusterAuthority {
         key.map(TokenSigner).map_err(|_| IdentityError::Algorithm)
     }
 
+    /// Signs a server's certificate (30 days), whose subject is the organizational unit `unit`.
+    ///
+    /// Some clients, such as kdig, reject an empty subject. The subject has no common name, because an
+    /// aggregated API server would accept that as the name of a user.
     fn issue(
         &self,
         request: &[u8],
+        unit: &str,
         names: Vec<SanType>,
         usages: Vec<ExtendedKeyUsagePurpose>,
-        lifetime: Duration,
         wall: Timestamp,
         random: &dyn Random,
     ) -> Result<Bytes, IdentityError> {
-        self.sign(&p256_key(request)?, params(names, wall, lifetime, random)?, usages)
+        let mut params = params(names, wall, NODE_LIFETIME, random)?;
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+        self.sign(&p256_key(request)?, params, usages)
     }
 
     /// Signs a client certificate. Nodes ignore its common name, but other programs read it.

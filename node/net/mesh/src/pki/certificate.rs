@@ -186,6 +186,11 @@ pub(crate) fn is_bridge(der: &[u8]) -> bool {
     parse(der).is_ok_and(|certificate| certificate.issuer().as_raw() != certificate.subject().as_raw())
 }
 
+/// Returns whether a certificate's subject field is not empty.
+pub(crate) fn has_subject_name(der: &[u8]) -> bool {
+    parse(der).is_ok_and(|certificate| certificate.subject().iter().next().is_some())
+}
+
 /// Validates a user name. It may contain letters, digits and `-._@`, which need no URI escaping and
 /// cannot form a path.
 pub(crate) fn is_user_name(name: &str) -> bool {

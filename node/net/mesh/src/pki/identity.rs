@@ -29,7 +29,7 @@ use zeroize::Zeroizing;
 
 use crate::pki::{
     ca::ClusterAuthority,
-    certificate::{Leaf, RegisteredAt, Subject, pin, read_authority, read_leaf},
+    certificate::{Leaf, RegisteredAt, Subject, has_subject_name, pin, read_authority, read_leaf},
     verify,
 };
 
@@ -323,6 +323,12 @@ impl Identity {
     pub fn registered_at(&self) -> Option<RegisteredAt> {
         // The certificate was parsed when this identity was assembled, so it is not malformed.
         read_leaf(&self.credentials.leaf).ok()?.registered_at
+    }
+
+    /// Returns whether the certificate's subject field is not empty. Release 0.5 leaves it empty.
+    #[must_use]
+    pub fn has_subject_name(&self) -> bool {
+        has_subject_name(&self.credentials.leaf)
     }
 
     /// Returns the SHA-256 of each trusted CA's public key, as pinned by join tokens.

@@ -163,3 +163,15 @@ fn bridge_lets_the_old_ca_verify_the_new_one_but_not_the_reverse() {
     let (newest, second_bridge) = new.successor(wall(), &random).unwrap();
     assert!(!is_trusted(&new, &[newest.certificate().clone(), second_bridge, bridge.clone()]), "a bridge is no root");
 }
+
+#[test]
+fn server_certificates_have_a_subject_but_no_common_name() {
+    let (authority, random) = (authority(1), SeededRandom::new(1));
+    let request = PrivateKey::generate().unwrap().signing_request().unwrap();
+    let of_node = authority.issue_node(&request, (NODE, NodeRole::Worker), wall(), &random).unwrap();
+    let serving = authority.issue_serving(&["example.org".to_owned()], wall(), &random).unwrap().leaf;
+    for (leaf, expected) in [(of_node, format!("OU=quorate node {NODE}")), (serving, "OU=quorate server".to_owned())] {
+        let (_, certificate) = X509Certificate::from_der(&leaf).unwrap();
+        assert_eq!(certificate.subject().to_string(), expected);
+    }
+}
