@@ -118,7 +118,8 @@ pub enum SettingsError {
 
 impl Settings {
     /// Creates the settings for one node from the zone (`cluster.local`), the two ranges, the DNS
-    /// server address and the node's name. That node's pods are listed first in responses.
+    /// server address and the node's name. That node's pods are listed first for a Service with a
+    /// `trafficDistribution`.
     ///
     /// # Errors
     /// Fails if the zone is not a domain name or a range is too large.

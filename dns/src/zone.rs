@@ -29,7 +29,7 @@ use quorate_objects::{
 use quorate_objects::{dual_stack::Family, ports::Protocol};
 use quorate_routing::{
     dns_client::DnsClient,
-    endpoints::{Endpoint, ServiceAddress, ServiceEndpoints},
+    endpoints::{Endpoint, Preference, ServiceAddress, ServiceEndpoints},
 };
 
 pub use self::pod_addresses::PodAddresses;
@@ -252,9 +252,11 @@ impl Zone {
     fn add_headless(&mut self, service: &ServiceEndpoints) {
         let Some(own) = &service_name(&self.settings, service) else { return };
         let named = |endpoint: &&Endpoint| endpoint.ready || service.publish_not_ready;
+        // Most clients take the first address, so listing local pods first would leave the others idle.
+        let prefers_local = service.routing.preference != Preference::None;
         let mut listed = BTreeSet::new();
         for endpoint in service.pods.iter().filter(named) {
-            let is_local = endpoint.node == self.settings.node;
+            let is_local = prefers_local && endpoint.node == self.settings.node;
             let Some(pod) = pod_name(own, endpoint) else { continue };
             for address in addresses(service, endpoint) {
                 if listed.insert((address, is_local)) {
@@ -276,7 +278,7 @@ impl Zone {
             for target in port.endpoints.iter().filter(|target| named(&&target.endpoint)) {
                 let endpoint = &target.endpoint;
                 let Some(pod) = pod_name(own, endpoint) else { continue };
-                let is_local = endpoint.node == self.settings.node;
+                let is_local = prefers_local && endpoint.node == self.settings.node;
                 let host = endpoint.hostname.as_deref().ok_or(endpoint.address);
                 let record = DnsRecord { data: RData::SRV(SRV::new(0, 100, target.port, pod)), ttl: POD_TTL, is_local };
                 if of_service.insert((target.port, host, is_local)) {

@@ -4,7 +4,7 @@ use hickory_proto::rr::RecordType::{self, A, AAAA, ANY, AXFR, CNAME, NS, PTR, SO
 use ipnet::Ipv4Net;
 use quorate_objects::ports::Protocol;
 use quorate_routing::endpoints::{
-    Endpoint, LoadBalancer, PodPort, PortEndpoints, Routing, ServiceAddress, ServiceEndpoints,
+    Endpoint, LoadBalancer, PodPort, PortEndpoints, Preference, Routing, ServiceAddress, ServiceEndpoints,
 };
 
 use super::*;
@@ -366,10 +366,27 @@ fn cluster_names_get_servfail_before_first_zone() {
 }
 
 #[test]
-fn local_pods_come_first_and_both_groups_are_shuffled() {
+fn every_pod_of_a_headless_service_is_sometimes_first() {
+    let zone = zone();
+    let numbers = crate::shuffle::ShuffleRng::new(7);
+    for kind in [A, SRV] {
+        let question = Query::query(Name::from_ascii("db.shop.svc.cluster.local.").unwrap(), kind);
+        let mut firsts = std::collections::BTreeSet::new();
+        for _ in 0..200 {
+            let resolution = resolve_query(&settings(), Some(&zone), &question, SOURCE, || numbers.next_u64());
+            let Resolution::Complete(found) = resolution else { panic!("{resolution:?}") };
+            firsts.insert(found.answers[0].data.to_string());
+        }
+        assert_eq!(firsts.len(), if kind == A { 3 } else { 9 }, "three pods with three ports: {firsts:?}");
+    }
+}
+
+#[test]
+fn traffic_distribution_puts_local_pods_first_and_shuffles_both_groups() {
     let far: Vec<Endpoint> = (1..=8).map(|last| pod("n2", [10, 214, 2, last], true, None)).collect();
     let near = [pod("n1", [10, 214, 1, 1], true, None), pod("n1", [10, 214, 1, 2], true, None)];
-    let services = [service("db", ServiceAddress::Headless, &[far, near.to_vec()].concat())];
+    let mut services = [service("db", ServiceAddress::Headless, &[far, near.to_vec()].concat())];
+    services[0].routing.preference = Preference::SameNode;
     let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
     let numbers = crate::shuffle::ShuffleRng::new(7);
     let question = Query::query(Name::from_ascii("db.shop.svc.cluster.local.").unwrap(), A);
