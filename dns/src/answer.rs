@@ -4,7 +4,8 @@
 //! because musl treats a single NXDOMAIN as final. Until the first zone is loaded, cluster names
 //! get SERVFAIL, never NXDOMAIN.
 //!
-//! Names outside the cluster's zones resolve to `External`. Nothing in this module blocks.
+//! Names outside the cluster's zones resolve to `External`, except for the PTR records of pods in the
+//! host network. Nothing in this module blocks.
 
 use std::{borrow::Cow, net::IpAddr};
 
@@ -61,6 +62,14 @@ pub fn resolve_query(
     for _ in 0..MAX_ALIASES {
         let lower = qualify_for_client(zone, client, &name, kind).unwrap_or_else(|| qualify(settings, zone, &name));
         let Some(apex) = settings.apex(&lower) else {
+            if kind == RecordType::PTR
+                && let Some(pointers) = zone.and_then(|zone| zone.host_pointers(&lower))
+            {
+                for pointer in pointers {
+                    response.answers.push(Record::from_rdata(Name::clone(&name), pointer.ttl, pointer.data.clone()));
+                }
+                return Resolution::Complete(response);
+            }
             return if response.answers.is_empty() {
                 Resolution::External
             } else {

@@ -74,6 +74,8 @@ pub struct Zone {
     settings: Arc<Settings>,
     serial: u32,
     names: Names,
+    /// The PTR records of pods in the host network. Their names are outside the authoritative zones.
+    host_pointers: Names,
     /// The Services that the zone was built from.
     services: Vec<Arc<ServiceEndpoints>>,
     /// Successive zones share this, because it does not change with the pods.
@@ -128,9 +130,10 @@ impl Zone {
             None => Arc::new(Aliases::new(sources.services)),
         };
         let clients = Clients::new(previous.map(|zone| &zone.clients), sources.clients, settings);
-        let (names, pods) = (Names::new(), sources.pods.clone());
+        let (names, host_pointers, pods) = (Names::new(), Names::new(), sources.pods.clone());
         let (settings, serial, services) = (Arc::clone(settings), revision as u32, sources.services.to_vec());
-        let mut zone = Self { settings, serial, names, services, cluster_ips, nodes, pods, aliases, clients };
+        let mut zone =
+            Self { settings, serial, names, host_pointers, services, cluster_ips, nodes, pods, aliases, clients };
         let server = RData::A(zone.settings.server.into());
         zone.add(zone.name_server(), server.clone(), SERVICE_TTL, false);
         // The conversion fails only for a text of more than 255 bytes.
@@ -263,7 +266,7 @@ impl Zone {
                     self.add_distinct(Some(own.clone()), DnsRecord { data: address.into(), ttl: POD_TTL, is_local });
                 }
                 self.add(Some(pod.clone()), address.into(), POD_TTL, is_local);
-                self.add(Some(address.into()), RData::PTR(PTR(pod.clone())), POD_TTL, false);
+                self.add_pointer(address, endpoint, pod.clone());
             }
             // Peer discovery needs only the targets, so a Service without ports lists them with port 0.
             if service.ports.is_empty() {
@@ -289,6 +292,29 @@ impl Zone {
                 }
             }
         }
+    }
+
+    /// Adds the PTR record from an endpoint's address to its name.
+    fn add_pointer(&mut self, address: IpAddr, endpoint: &Endpoint, target: Name) {
+        let (name, data) = (Name::from(address), RData::PTR(PTR(target)));
+        let lower = LowerName::new(&name);
+        if self.settings.apex(&lower).is_some() {
+            return self.add(Some(name), data, POD_TTL, false);
+        }
+        // An EndpointSlice can list any address, so its author could rename any host for all pods.
+        if endpoint.pod.is_empty() {
+            return;
+        }
+        let record = DnsRecord { data, ttl: POD_TTL, is_local: false };
+        let records = self.host_pointers.entry(lower).or_default();
+        if !records.contains(&record) {
+            records.push(record);
+        }
+    }
+
+    /// Returns the PTR records of the pods in the host network whose address has this reverse name.
+    pub(crate) fn host_pointers(&self, name: &LowerName) -> Option<&[DnsRecord]> {
+        self.host_pointers.get(name).map(Vec::as_slice)
     }
 
     /// Builds a name in the cluster zone from labels in written order.

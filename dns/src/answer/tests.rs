@@ -267,6 +267,18 @@ fn ready_stateful_pod_has_a_name_behind_a_cluster_ip() {
 }
 
 #[test]
+fn host_network_pod_has_a_ptr_record_but_a_slice_endpoint_has_none() {
+    let of_slice = Endpoint { pod: String::new(), ..pod("", [192, 168, 7, 9], true, Some("nas")) };
+    let pods = [pod("n2", [192, 168, 7, 2], true, Some("db-0")), of_slice];
+    let services = [service("db", ServiceAddress::Headless, &pods)];
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
+    let (host, other) = ("2.7.168.192.in-addr.arpa.", "9.7.168.192.in-addr.arpa.");
+    let expected =
+        format!("{host} PTR: NoError db-0.db.shop.svc.cluster.local.(5)\n{host} TXT: outside\n{other} PTR: outside\n");
+    assert_eq!(table(&zone, &[(host, PTR), (host, TXT), (other, PTR)]), expected);
+}
+
+#[test]
 fn external_name_with_ip_address_yields_a_record() {
     let services = [service("db", ServiceAddress::Name("192.168.1.20".into()), &[])];
     let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
