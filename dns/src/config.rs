@@ -30,6 +30,9 @@ pub struct Config {
     /// Addresses to listen on over UDP and TCP. Do not use the wildcard address, or responses may
     /// leave from a different address than the one queried. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
+    /// The address to which the Services that publish cluster DNS lead. It answers any client over UDP
+    /// and TCP, but only with the cluster's names.
+    pub published: Option<SocketAddr>,
     /// The host's upstream servers for external names. This server's own addresses are ignored.
     pub upstreams: Vec<SocketAddr>,
     /// Public networks that may query the server. Private networks are always allowed.

@@ -40,6 +40,8 @@ const CGNAT_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 1
 #[derive(Clone)]
 pub struct Responder {
     inner: Arc<Inner>,
+    /// Whether this handle serves [`Config::published`], and so resolves no external name.
+    is_published: bool,
 }
 
 struct Inner {
@@ -52,11 +54,17 @@ struct Inner {
     limits: Limits,
     shuffle: ShuffleRng,
     listening: Vec<SocketAddr>,
+    published: Option<SocketAddr>,
 }
 
 impl Responder {
-    /// Creates a responder without a zone for a server that listens on `listening`.
-    pub(crate) fn new(config: Config, listening: Vec<SocketAddr>, random: &dyn Random) -> Self {
+    /// Creates a responder without a zone for a server that listens on `listening` and `published`.
+    pub(crate) fn new(
+        config: Config,
+        listening: Vec<SocketAddr>,
+        published: Option<SocketAddr>,
+        random: &dyn Random,
+    ) -> Self {
         let responder = Self {
             inner: Arc::new(Inner {
                 settings: config.settings,
@@ -68,7 +76,9 @@ impl Responder {
                 limits: config.limits,
                 shuffle: ShuffleRng::new(random.number()),
                 listening,
+                published,
             }),
+            is_published: false,
         };
         responder.set_upstreams(&config.upstreams);
         responder
@@ -127,6 +137,17 @@ impl Responder {
         &self.inner.listening
     }
 
+    /// Returns the address that was bound for [`Config::published`].
+    #[must_use]
+    pub fn published_address(&self) -> Option<SocketAddr> {
+        self.inner.published
+    }
+
+    /// Returns the handle for the queries that arrive at [`Config::published`].
+    pub(crate) fn for_published_address(&self) -> Self {
+        Self { inner: Arc::clone(&self.inner), is_published: true }
+    }
+
     /// Handles a message. Returns `None` if it must be dropped. Cluster names resolve immediately,
     /// and external names may take seconds.
     pub async fn handle_message(&self, message: &[u8], transport: Transport, source: SocketAddr) -> Option<Bytes> {
@@ -155,7 +176,7 @@ impl Responder {
         let recursion = upstream.load().is_some()
             || !overrides.load().settings.dns_stub_domains.is_empty()
             || self.pod_forwarder(request.src().ip()).is_some();
-        Response::new(request, response, recursion, transport)
+        Response::new(request, response, recursion && !self.is_published, transport)
     }
 
     /// Resolves a query from the zone, or by forwarding it upstream.
@@ -186,7 +207,7 @@ impl Responder {
 
     /// Resolves a name outside the cluster's zones from the first source that has it: static hosts,
     /// node names, the hosts file, the pod's own servers, a stub domain, the upstream servers. Returns
-    /// `None` if there is no server to forward to.
+    /// `None` if there is no server to forward to, and at the published address.
     async fn resolve_external(
         &self,
         name: &Name,
@@ -194,6 +215,9 @@ impl Responder {
         flags: DnssecFlags,
         source: IpAddr,
     ) -> Option<ResponseSections> {
+        if self.is_published {
+            return None;
+        }
         let Inner { settings, zone, upstream, overrides, hosts_file, .. } = &*self.inner;
         let overrides = overrides.load_full();
         let local = overrides
@@ -227,6 +251,10 @@ impl Responder {
 
     /// Applies the configured client list to DNS over QUIC, and the default rule otherwise.
     fn is_allowed(&self, source: IpAddr, transport: Transport) -> bool {
+        // The published address is no open resolver, and its Service decides who reaches it.
+        if self.is_published {
+            return true;
+        }
         if transport == Transport::Quic
             && let Some(clients) = &self.inner.overrides.load().settings.dns_over_quic_clients
         {

@@ -65,19 +65,25 @@ pub fn start(
 ) -> Result<Responder, BindError> {
     let sockets: Vec<Sockets> =
         config.listen.iter().copied().map(|address| bind(address, bind_tcp)).collect::<Result<_, _>>()?;
+    let published = config.published.map(|address| bind(address, bind_tcp)).transpose()?;
     let limits = config.limits;
     let runner = Runner::new(tasks, &config.task_registry, shutdown);
-    let responder = Responder::new(config, sockets.iter().map(|socket| socket.address).collect(), random);
-    for Sockets { address, udp, tcp } in sockets {
-        // Each socket has its own server, so that the exit of any one is detected.
+    let listening = sockets.iter().map(|socket| socket.address).collect();
+    let responder = Responder::new(config, listening, published.as_ref().map(|socket| socket.address), random);
+    // Each socket has its own server, so that the exit of any one is detected. Each listener has its own
+    // budget, so that outside clients cannot use up the connections of pods.
+    let serve = |Sockets { address, udp, tcp }, responder: Responder, [udp_task, tcp_task]: [&'static str; 2]| {
         let mut over_udp = Server::new(Handler(responder.clone()));
         over_udp.register_socket(udp);
-        runner.spawn("dns_udp", UdpServer { server: over_udp, address });
+        runner.spawn(udp_task, UdpServer { server: over_udp, address });
         let budget = limits.connection_budget();
-        runner.spawn(
-            "dns_tcp",
-            tcp::TcpServer { responder: responder.clone(), listener: tcp, budget, runner: runner.clone() },
-        );
+        runner.spawn(tcp_task, tcp::TcpServer { responder, listener: tcp, budget, runner: runner.clone() });
+    };
+    for sockets in sockets {
+        serve(sockets, responder.clone(), ["dns_udp", "dns_tcp"]);
+    }
+    if let Some(sockets) = published {
+        serve(sockets, responder.for_published_address(), ["dns_published_udp", "dns_published_tcp"]);
     }
     Ok(responder)
 }

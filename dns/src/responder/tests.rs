@@ -35,6 +35,7 @@ fn config(settings: Arc<Settings>, upstreams: &[SocketAddr]) -> Config {
     Config {
         settings,
         listen: vec!["127.53.0.1:0".parse().unwrap()],
+        published: None,
         upstreams: upstreams.to_vec(),
         clients: vec![],
         limits: Limits::default(),
@@ -501,4 +502,36 @@ async fn shutdown_stops_all_tasks() {
     tasks.close();
     timeout(TEST_TIMEOUT, tasks.wait()).await.unwrap();
     drop(idle);
+}
+
+#[tokio::test]
+async fn published_address_resolves_only_cluster_names() {
+    let (upstream, _upstream_guard) = start_upstream();
+    let published = Some("127.53.0.1:0".parse().unwrap());
+    let (responder, _guard) = start(Config { published, ..config(settings(), upstream.addresses()) });
+    responder.publish(build_zone(&settings(), [10, 213, 0, 20]));
+    responder.set_hosts_file("192.168.1.20 nas");
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket.connect(responder.published_address().unwrap()).await.unwrap();
+    let outsider = SocketAddr::from(([203, 0, 113, 7], 4000));
+
+    for (name, code, answers) in [
+        ("web.shop.svc.cluster.local.", ResponseCode::NoError, 1),
+        // Only the CNAME, without the address that it leads to.
+        ("out.shop.svc.cluster.local.", ResponseCode::NoError, 1),
+        ("web.shop.svc.example.com.", ResponseCode::Refused, 0),
+        ("nas.", ResponseCode::Refused, 0),
+    ] {
+        assert_eq!(addresses(&over_udp(&responder, &build_query(name)).await).len(), 1, "pods resolve {name}");
+        let query = build_query(name).to_vec().unwrap();
+        socket.send(&query).await.unwrap();
+        let mut datagram = vec![0; 4096];
+        let length = timeout(TEST_TIMEOUT, socket.recv(&mut datagram)).await.unwrap().unwrap();
+        let handled = responder.for_published_address().handle_message(&query, Transport::Tcp, outsider).await.unwrap();
+        for bytes in [&datagram[..length], &handled[..]] {
+            let response = Message::from_vec(bytes).unwrap();
+            assert_eq!((response.metadata.response_code, response.answers.len()), (code, answers), "{name}");
+            assert!(!response.metadata.recursion_available, "{name}");
+        }
+    }
 }

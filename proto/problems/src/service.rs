@@ -10,6 +10,7 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_routing::{
+    cluster_dns::selects_cluster_dns,
     endpoints::{
         self, floating_addresses, is_builtin_load_balancer, pending_on_metallb, sctp_limitation, service_port_conflict,
     },
@@ -142,7 +143,7 @@ pub fn selected_workload<'a>(inspector: Inspector<'a>, service: &Object) -> Opti
 /// then scaled to zero or has a problem of its own.
 #[must_use]
 pub fn check_selector(inspector: Inspector<'_>, service: &Object) -> Option<Finding> {
-    if is_from_compose(service) {
+    if is_from_compose(service) || selects_cluster_dns(service) {
         return None;
     }
     let labels = selector(service);

@@ -335,6 +335,14 @@ fn broken_link_is_reported_once_with_a_near_match() {
 }
 
 #[test]
+fn service_that_publishes_cluster_dns_needs_no_pods() {
+    let spec = json!({"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53, "protocol": "UDP"}]});
+    let service = |namespace| object("service", "dns", &json!({"metadata": {"namespace": namespace}, "spec": spec}));
+    assert_eq!(summary(&[service("kube-system")]), "");
+    assert_eq!(summary(&[service("shop")]), "Warning Service NoPodsSelected");
+}
+
+#[test]
 fn stored_setting_that_cannot_be_read_is_a_problem() {
     for name in ["quorate-network", "quorate-security"] {
         let fields = json!({"metadata": {"namespace": "kube-system"}, "binaryData": {"dns-hosts": "/A=="}});

@@ -11,6 +11,7 @@ pub mod address_conflict;
 pub mod addresses;
 pub mod claim_admission;
 pub mod claims;
+pub mod cluster_dns;
 pub mod dns_client;
 pub mod endpoints;
 pub mod ingress;

@@ -28,9 +28,7 @@ use quorate_objects::{
 };
 use serde_json::{Value, json};
 
-use crate::{endpoints::pod_ports, namespace_limits::Limit};
-
-const DNS_NAMESPACE: &str = "kube-system";
+use crate::{cluster_dns::DNS_NAMESPACE, endpoints::pod_ports, namespace_limits::Limit};
 
 /// The direction of a connection, as seen from the pod that a policy selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

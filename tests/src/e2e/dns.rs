@@ -52,14 +52,31 @@ pub struct DnsResponse {
 /// # Panics
 /// If the host does not exist or the response is malformed.
 pub fn resolve(host: &str, transport: Transport, name: &str, kind: RecordType) -> io::Result<DnsResponse> {
+    resolve_at(host, SERVER, transport, name, kind)
+}
+
+/// Like [`resolve`], but asks `server`.
+///
+/// # Errors
+/// If no response arrives.
+///
+/// # Panics
+/// If the host does not exist or the response is malformed.
+pub fn resolve_at(
+    host: &str,
+    server: &str,
+    transport: Transport,
+    name: &str,
+    kind: RecordType,
+) -> io::Result<DnsResponse> {
     let mut query = Message::query();
     query.metadata.id = 4711;
     query.metadata.recursion_desired = true;
     query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
     let query = query.to_vec().unwrap();
     let bytes = in_host_netns(host, || match transport {
-        Transport::Udp => over_udp(&query),
-        Transport::Tcp => over_tcp(&query),
+        Transport::Udp => over_udp(server, &query),
+        Transport::Tcp => over_tcp(server, &query),
     })?;
     let response = Message::from_vec(&bytes).unwrap();
     assert_eq!(response.metadata.id, 4711, "response ID does not match the query");
@@ -85,10 +102,10 @@ pub fn in_host_netns<T: Send>(host: &str, act: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-fn over_udp(query: &[u8]) -> io::Result<Vec<u8>> {
+fn over_udp(server: &str, query: &[u8]) -> io::Result<Vec<u8>> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.set_read_timeout(Some(QUERY_TIMEOUT))?;
-    socket.connect(SERVER)?;
+    socket.connect(server)?;
     socket.send(query)?;
     let mut response = vec![0; 65536];
     let length = socket.recv(&mut response)?;
@@ -96,8 +113,8 @@ fn over_udp(query: &[u8]) -> io::Result<Vec<u8>> {
     Ok(response)
 }
 
-fn over_tcp(query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(SERVER)?;
+fn over_tcp(server: &str, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server)?;
     stream.set_read_timeout(Some(QUERY_TIMEOUT))?;
     stream.write_all(&u16::try_from(query.len()).unwrap().to_be_bytes())?;
     stream.write_all(query)?;

@@ -118,3 +118,30 @@ fn pod_reports_missing_config_map_and_starts_when_created() {
     assert_eq!(pods[0].name, pod.name);
     assert_eq!(cluster.run_ok(&format!("exec {} -- cat /etc/later/greeting", pod.name)), "hello");
 }
+
+#[test]
+fn service_publishes_only_cluster_names_to_the_lan() {
+    let cluster = DevCluster::up();
+    let manifest = "{apiVersion: v1, kind: Service, metadata: {name: lan-dns, namespace: kube-system}, spec: {
+        type: LoadBalancer, selector: {k8s-app: kube-dns},
+        ports: [{name: dns, port: 53, protocol: UDP}, {name: dns-tcp, port: 53, protocol: TCP}]}}";
+    let _ = cluster.run_with_stdin("apply -n kube-system -f -", manifest).expect_success();
+    let address = cluster_ip(&cluster, "kubernetes");
+    let server = wait_for("an address of the load balancer", WAIT_TIMEOUT, || {
+        let service = cluster.json("get service lan-dns -n kube-system")?;
+        let first = service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str();
+        first.map(|ip| format!("{ip}:53")).ok_or_else(|| service.to_string())
+    });
+
+    // One host has that address, and the others reach it over the LAN.
+    for host in HOSTS {
+        for transport in [Transport::Udp, Transport::Tcp] {
+            let lookup = |name: &str| dns::resolve_at(host, &server, transport, name, A);
+            wait_for(&format!("{server} to answer {host} over {transport:?}"), WAIT_TIMEOUT, || {
+                let response = lookup("kubernetes.default.svc.cluster.local.").map_err(|error| error.to_string())?;
+                ensure(response.records == [address.clone()], format!("{response:?}"))
+            });
+            assert_eq!(lookup("www.example.com.").unwrap().code, "Refused");
+        }
+    }
+}

@@ -22,6 +22,7 @@ use quorate_objects::{
 use quorate_proto::kv::txn::Txn;
 use quorate_routing::{
     address_conflict::{AddressConflict, ConflictCheck, reported_by},
+    cluster_dns::selects_cluster_dns,
     endpoints::{
         PortHolder, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports,
         pending_on_metallb, requested_api_port, service_port_conflict,
@@ -190,6 +191,8 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
             .filter_map(|pod| pod.as_pod().node_name())
             .collect()
     });
+    // Every node is an endpoint of cluster DNS.
+    let endpoint_nodes = endpoint_nodes.filter(|nodes| !nodes.is_empty() || !selects_cluster_dns(service));
     let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
     node_addresses(objects, &Family::of_service(service), |node| is_free(node) && has_pod(node))
 }

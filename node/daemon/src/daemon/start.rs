@@ -467,6 +467,7 @@ fn start_dns(
     let config = quorate_dns::Config {
         settings: Arc::clone(&settings),
         listen: listen.into_iter().collect(),
+        published: listen.map(|address| SocketAddr::new(address.ip(), 0)),
         upstreams: upstreams.clone(),
         clients: Vec::new(),
         limits: quorate_dns::Limits::default(),

@@ -168,6 +168,7 @@ mod tests {
         let config = Config {
             settings: Arc::new(settings),
             listen: Vec::new(),
+            published: None,
             upstreams: read_nameservers(&file),
             clients: Vec::new(),
             limits: Limits::default(),

@@ -7,7 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     future::pending,
     mem,
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::Arc,
     time::Duration,
 };
@@ -17,7 +17,7 @@ use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
 use quorate_network::{DataPlane, Desired, NodeInfo};
 use quorate_objects::{
     backstop::{self, Component},
-    kinds::{NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES},
+    kinds::{NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES, SERVICES},
     node_fault::NodeFault,
     snapshot::{DependencyTracker, Difference, Snapshot, Stored},
 };
@@ -29,6 +29,7 @@ use quorate_proto::{
 };
 use quorate_routing::{
     address_conflict::cluster_address,
+    cluster_dns::{DNS_NAMESPACE, with_cluster_dns},
     dns_client::DnsClient,
     endpoints::{self, Endpoints, ServiceEndpoints, UnreachableNodes, has_builtin_ingress},
     network_policy::PolicyTable,
@@ -101,6 +102,8 @@ struct DerivedState {
     unreachable: UnreachableNodes,
     /// The Services before `unreachable` is applied.
     stored_services: Arc<[Arc<ServiceEndpoints>]>,
+    /// The listener for the Services that publish cluster DNS. `None` on a node with simulated pods.
+    published_dns: Option<SocketAddrV4>,
 }
 
 struct SyncTask {
@@ -152,7 +155,7 @@ impl Task for SyncTask {
             has_drifted = data_plane.detect_drift() | refresh_addresses(&mut derived.desired.addresses);
             self.poll_at = sync.clock.now() + HOST_POLL_INTERVAL;
         }
-        self.must_publish |= derived.set_disconnected(sync.disconnected.borrow_and_update().clone());
+        self.must_publish |= derived.set_disconnected(sync.disconnected.borrow_and_update().clone(), &sync.node);
         let blocked_ports = sync.blocked_ingress_ports.borrow_and_update().clone();
         has_drifted |= replace(&mut derived.desired.blocked_ingress_ports, blocked_ports);
         let begun = sync.clock.now();
@@ -199,11 +202,13 @@ impl ServiceSync {
     /// reports that the cluster knows this node, because earlier negative responses could be wrong.
     pub(crate) fn into_task(self, state: LocalOverlay, known: BoxFuture<'static, bool>) -> impl Task {
         let now = self.clock.now();
+        let published_dns =
+            self.responder.published_address().map(|address| SocketAddrV4::new(self.dns_address, address.port()));
         SyncTask {
             sync: self,
             state,
             known: Some(known),
-            derived: DerivedState::default(),
+            derived: DerivedState { published_dns, ..DerivedState::default() },
             duty: DutyCycle::with_max_delay(MAX_SYNC_DELAY),
             resume_at: now,
             poll_at: now,
@@ -302,6 +307,8 @@ impl DerivedState {
         let mut has_replication_changed = false;
         for Difference { key, before, after } in snapshot.changes_since(&self.snapshot) {
             has_replication_changed |= REPLICATEDVOLUMES.matches_key(key);
+            // A Service without pods can begin to select cluster DNS while its endpoints stay the same.
+            have_endpoints_changed |= SERVICES.matches_key(key) && key.namespace() == Some(DNS_NAMESPACE);
             if NODES.matches_key(key) {
                 // Read a copy, so that the snapshot does not keep the parsed form of every node.
                 let info = after.and_then(|node| node_info(&node.object.unparsed()));
@@ -339,18 +346,27 @@ impl DerivedState {
         if has_replication_changed {
             changed |= replace(&mut desired.replication_peers, replication_peers(&snapshot, node));
         }
-        if have_endpoints_changed {
-            desired.services = self.unreachable.leave_out(&services);
-        }
         (self.stored_services, self.snapshot) = (services, snapshot);
+        if have_endpoints_changed {
+            self.localize_services(node);
+        }
         changed || have_endpoints_changed
     }
 
+    /// Derives the endpoints that this node uses from those that are the same on all nodes.
+    fn localize_services(&mut self, node: &str) {
+        let reachable = self.unreachable.leave_out(&self.stored_services);
+        self.desired.services = match self.published_dns {
+            Some(listener) => with_cluster_dns(reachable, &self.snapshot, node, listener),
+            None => reachable,
+        };
+    }
+
     /// Returns whether the set has changed.
-    fn set_disconnected(&mut self, nodes: BTreeSet<String>) -> bool {
+    fn set_disconnected(&mut self, nodes: BTreeSet<String>, node: &str) -> bool {
         let has_changed = replace(&mut self.unreachable.disconnected, nodes);
         if has_changed {
-            self.desired.services = self.unreachable.leave_out(&self.stored_services);
+            self.localize_services(node);
         }
         has_changed
     }

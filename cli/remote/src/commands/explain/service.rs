@@ -4,6 +4,7 @@ use quorate_client::output::object_name;
 use quorate_objects::{kinds::PODS, object::Object};
 use quorate_problems::{pod as pod_checks, service};
 use quorate_proto::rpc::problem::Severity;
+use quorate_routing::cluster_dns::selects_cluster_dns;
 
 use super::{
     context::{ExplainContext, Explanation, termination_summary},
@@ -87,6 +88,8 @@ fn summary(context: &ExplainContext, object: &Object, pods: &[&Object]) -> Strin
         format!("{name} is an alias for {other}")
     } else if selector.is_empty() {
         format!("{name} has no selector, so only its EndpointSlices give it endpoints")
+    } else if pods.is_empty() && selects_cluster_dns(object) {
+        format!("{name} leads to cluster DNS, which every node serves")
     } else if !context.inspector().knows(&PODS) {
         format!("{name} selects the pods with {selector}")
     } else if pods.is_empty() {

@@ -98,7 +98,14 @@ impl Planner {
     }
 
     fn build_ruleset(&self, desired: &Desired, translations: &Translations, guard: &HostGuard) -> Vec<Ruleset> {
-        let builtin: Vec<_> = self.listeners.builtin.keys().copied().collect();
+        let mut builtin: BTreeSet<_> = self.listeners.builtin.keys().copied().collect();
+        // A Service that publishes cluster DNS also leads to the daemon, and would bypass egress policies.
+        for (listen, frontend) in &translations.frontends {
+            if frontend.endpoints.first().is_some_and(|target| target.ip() == self.network.redirect_address) {
+                builtin.insert(*listen);
+            }
+        }
+        let builtin = Vec::from_iter(builtin);
         ruleset::build(&Inputs {
             network: &self.network,
             nodes: &desired.nodes,

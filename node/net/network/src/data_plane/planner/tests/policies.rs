@@ -139,6 +139,20 @@ fn egress_policy_covers_dns_and_the_host() {
 }
 
 #[test]
+fn published_dns_serves_outsiders_but_not_isolated_pods() {
+    let listener = "10.213.0.10:8080";
+    let mut published = load_balancer("a");
+    published.ports[0].endpoints[0].endpoint.address = "10.213.0.10".parse().unwrap();
+    let mut node = TestNode::new([published]);
+    assert_eq!(node.tcp(CLIENT, CLUSTER_IP), listener);
+    isolate(&mut node, CLIENT, Direction::Egress, Vec::new());
+    assert_eq!(node.tcp(OUTSIDER, BALANCER), listener);
+    for address in [CLUSTER_IP, BALANCER] {
+        assert_eq!(node.tcp(CLIENT, address), "dropped", "{address}");
+    }
+}
+
+#[test]
 fn pod_address_on_the_wrong_interface_is_dropped() {
     let node = TestNode::new([]);
     for (source, destination, input) in [
