@@ -353,7 +353,7 @@ pub enum Token {
     List,
     /// Revoke a token
     Revoke {
-        /// ID of the token, as shown by `quorate token list`
+        /// The whole token, or its ID as shown by `quorate token list`
         id: String,
     },
 }

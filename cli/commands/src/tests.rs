@@ -392,6 +392,24 @@ async fn tokens_are_shown_once() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn whole_token_is_revoked_by_its_id_and_never_printed() {
+    use quorate_proto::join_token::{Secret, Token, TokenId, TokenKind};
+
+    let (id, addresses) = (TokenId([1, 2, 3, 4, 5]), vec!["10.0.0.1:7443".to_owned()]);
+    let text = Token { kind: TokenKind::Node, pin: [7; 32], id, secret: Secret([9; 16]), addresses }.reveal();
+    let secret = text.split('.').nth(4).unwrap();
+    let without_checksum = &text[..text.find(secret).unwrap() + secret.len()];
+    for (argument, responses, expected) in [
+        (text.as_str(), vec![Ok(vec![Response::Done])], format!("token/{id} revoked")),
+        (without_checksum, Vec::new(), "was it copied completely?".to_owned()),
+    ] {
+        let printed = run_command(&format!("quorate token revoke {argument}"), "", responses).await;
+        let (_command_line, output) = printed.split_once('\n').unwrap();
+        assert!(output.contains(&expected) && !output.contains(secret), "{printed}");
+    }
+}
+
 #[test]
 fn help_and_usage_errors_match_snapshot() {
     // Fix the width at 100 columns, regardless of the terminal.

@@ -14,6 +14,7 @@ use quorate_client::{
 };
 use quorate_proto::{
     error::ApiError,
+    join_token::{self, TokenError},
     rpc::{Request, Response, cluster::ClusterRequest},
 };
 
@@ -30,6 +31,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(
         }
         Token::List => list(session).await,
         Token::Revoke { id } => {
+            let id = token_id(id)?;
             let request = Request::RevokeToken { request: session.client.request_id(), id: id.clone() };
             match session.client.request(request.clone()).await? {
                 Response::Done => writeln!(session.console.out, "token/{id} revoked")?,
@@ -38,6 +40,18 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Token) -> Result<(
             Ok(())
         }
     }
+}
+
+/// Returns the ID in an argument that is an ID or a whole token. The secret is neither sent nor printed.
+fn token_id(argument: String) -> Result<String, CliError> {
+    if !argument.contains('.') {
+        return Ok(argument);
+    }
+    let token: join_token::Token = argument.parse().map_err(|error: TokenError| {
+        let hint = "pass the whole token, or its ID from `quorate token list`";
+        CliError::usage("failed to revoke the token", error.to_string(), hint)
+    })?;
+    Ok(token.id.to_string())
 }
 
 async fn create_for_workers(client: &Client, lifetime: Duration, uses: u32) -> Result<String, ApiError> {
