@@ -132,7 +132,7 @@ pub struct Scale {
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Pod as NAME or pod/NAME, or one pod of deploy/NAME, rs/NAME or svc/NAME
+    /// Pod as NAME or pod/NAME, or one pod of deploy/NAME, cronjob/NAME or svc/NAME
     #[arg(value_name = "POD", required_unless_present = "selector", conflicts_with = "selector")]
     pub pod: Option<String>,
     /// Container name; same as -c

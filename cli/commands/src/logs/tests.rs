@@ -126,6 +126,32 @@ async fn all_pods_flag_reads_every_pod_of_a_deployment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cron_job_shows_the_log_of_its_latest_run() {
+    let cron_job = json!({"apiVersion": "batch/v1", "kind": "CronJob",
+        "metadata": {"name": "upload", "namespace": "default", "uid": "own"}});
+    let job = |name: &str, owner: &str, minute: u8| {
+        let reference =
+            json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": "upload", "uid": owner, "controller": true});
+        json!({"apiVersion": "batch/v1", "kind": "Job", "spec": {"selector": {"matchLabels": {"job-name": name}}},
+            "metadata": {"name": name, "namespace": "default", "ownerReferences": [reference],
+                "creationTimestamp": format!("2027-01-15T08:0{minute}:00Z")}})
+    };
+    let transport = MockTransport::new(vec![
+        Ok(vec![objects(&[cron_job])]),
+        list(&[job("earlier", "own", 1), job("foreign", "other", 3), job("latest", "own", 2)]),
+        list(&[pod("latest-a", "Succeeded", &["main"])]),
+        list(&[pod("earlier-a", "Running", &["main"])]),
+        log_responses(&["uploaded\n"]),
+    ]);
+    let printed = run_with_transport(&transport, "quorate logs cronjob/upload").await;
+    assert!(printed.contains("using pod/latest-a") && printed.contains("uploaded"), "{printed}");
+    let requests = format!("{:?}", transport.requests());
+    let position = |job: &str| requests.find(&format!("job-name={job}"));
+    assert!(position("latest").unwrap() < position("earlier").unwrap(), "{requests}");
+    assert_eq!(position("foreign"), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn selector_defaults_to_ten_lines_per_pod() {
     for (line, tail) in [
         ("quorate logs -l app=web", Some(10)),

@@ -2,7 +2,7 @@
 //!
 //! Among several pods, running and ready ones are preferred. The choice is reported on stderr.
 
-use std::io;
+use std::{cmp::Reverse, io};
 
 use quorate_client::{
     error::CliError,
@@ -12,7 +12,7 @@ use quorate_client::{
 use quorate_objects::{
     accessors::Container,
     k8s::apimachinery::pkg::apis::meta::v1::LabelSelector,
-    kinds::{PODS, SERVICES},
+    kinds::{CRONJOBS, JOBS, PODS, SERVICES},
     meta::selector::Selector,
     object::Object,
     pod::default_container,
@@ -104,6 +104,7 @@ pub(crate) async fn select_pod(
 }
 
 /// Lists the pods of a workload or service, with `kubectl`'s choice first. Fails if there are none.
+/// The pods of a CronJob are those of its Jobs, with the latest run first.
 pub(crate) async fn list_pods(
     session: &Session<'_>,
     target: &Target,
@@ -111,19 +112,29 @@ pub(crate) async fn list_pods(
 ) -> Result<Vec<Object>, CliError> {
     let name = target.name.as_deref().unwrap_or_default();
     let owner = session.get(target.kind, name, ReadConsistency::Linearizable).await?;
-    let mut pods = match selector(target, &owner) {
-        Some(labels) => session.list(&PODS, &Filter::labelled(labels)).await?,
-        None => Vec::new(),
-    };
-    pods.sort_by_key(|pod| {
-        let is_running = pod.as_pod().status().phase() == Some("Running");
-        (!is_running, !pod.as_pod().is_ready(), pod.name().to_owned())
-    });
+    let owners = if target.kind == &CRONJOBS { jobs_of(session, &owner).await? } else { vec![owner] };
+    let mut pods = Vec::new();
+    for labels in owners.iter().filter_map(|owner| selector(target, owner)) {
+        let mut selected = session.list(&PODS, &Filter::labelled(labels)).await?;
+        selected.sort_by_key(|pod| {
+            let is_running = pod.as_pod().status().phase() == Some("Running");
+            (!is_running, !pod.as_pod().is_ready(), pod.name().to_owned())
+        });
+        pods.append(&mut selected);
+    }
     if pods.is_empty() {
         let what = summary(&qualified_name(target.kind, name));
         return Err(ApiError::new(Reason::NotFound, what, "it has no pods").into());
     }
     Ok(pods)
+}
+
+/// Returns the Jobs of a CronJob, the latest first.
+async fn jobs_of(session: &Session<'_>, cron_job: &Object) -> Result<Vec<Object>, ApiError> {
+    let mut jobs = session.list(&JOBS, &Filter::default()).await?;
+    jobs.retain(|job| job.is_controlled_by(cron_job));
+    jobs.sort_by_key(|job| Reverse(job.creation_time()));
+    Ok(jobs)
 }
 
 /// Returns an object's pod selector as text, or `None` if it has none.
