@@ -100,3 +100,17 @@ fn worker_is_promoted_demoted_and_leaves() {
     }
     assert_eq!(machines.run_on("n1", "get nodes -o name").expect_success(), "node/n1\n");
 }
+
+#[test]
+fn join_through_a_worker_asks_for_the_address_of_a_member() {
+    let mut machines = LoopbackCluster::new();
+    machines.start("n1", None);
+    machines.join_worker("n1", "w1");
+    let token = machines.token("n1");
+    let (without_addresses, _) = token.split_once('@').unwrap();
+    let token = format!("{without_addresses}@{}", machines.address("w1"));
+    let data = machines.data_dir("n2").display().to_string();
+    let output = machines.run(&["join", &token, "--simulated", "--data-dir", &data, "--listen", "127.0.0.1:0"]);
+    output.assert_error(1, &["a worker or a witness", "the address of a member"]);
+    assert!(!output.stderr.contains("firewall"), "{output}");
+}

@@ -112,6 +112,7 @@ async fn try_addresses(
     let mut tried = Vec::new();
     let mut found_other_cluster = false;
     let mut found_invalid_time = false;
+    let mut non_members = 0;
     // The last response of a member that could not decide. It explains more than a failed dial.
     let mut undecided = None;
     for host in &token.addresses {
@@ -148,6 +149,7 @@ async fn try_addresses(
                 Err(failure) => {
                     found_other_cluster |= failure.is_other_cluster();
                     found_invalid_time |= matches!(failure, DialError::CertificateValidity(_));
+                    non_members += usize::from(matches!(failure, DialError::NotMember));
                     tried.push(failure.to_attempt(address));
                 }
             }
@@ -157,6 +159,7 @@ async fn try_addresses(
         Some(error) => error,
         None if found_invalid_time => errors::certificate_not_valid_now(&tried),
         None if found_other_cluster => errors::other_cluster(&tried),
+        None if non_members == tried.len() => errors::not_a_member(&tried),
         None => errors::unreachable(&tried),
     })
 }

@@ -79,6 +79,12 @@ pub(super) fn certificate_not_valid_now(tried: &[FailedAttempt]) -> ApiError {
     ApiError::new(Reason::Unauthorized, WHAT, because).hint("check the clocks of both machines with `date -u`")
 }
 
+/// Every address belongs to a worker or a witness.
+pub(super) fn not_a_member(tried: &[FailedAttempt]) -> ApiError {
+    ApiError::new(Reason::BadRequest, WHAT, format!("only a member can admit a machine ({})", list(tried)))
+        .hint("put the address of a member after the `@` of the token; `quorate status` lists the members")
+}
+
 /// No member responded.
 pub(super) fn unreachable(tried: &[FailedAttempt]) -> ApiError {
     ApiError::new(Reason::Unavailable, WHAT, format!("no member answered ({})", list(tried)))

@@ -14,6 +14,14 @@ use crate::{
 
 /// The TLS alert `unknown_ca` (RFC 8446).
 const UNKNOWN_CA: u8 = 48;
+/// The TLS alert `no_application_protocol` (RFC 7301).
+const NO_APPLICATION_PROTOCOL: u8 = 120;
+
+/// Returns whether the server has ended the handshake because it does not offer the requested protocol.
+pub(super) fn lacks_protocol(error: &quinn::ConnectionError) -> bool {
+    let alert = quinn::TransportErrorCode::crypto(NO_APPLICATION_PROTOCOL);
+    matches!(error, quinn::ConnectionError::ConnectionClosed(close) if close.error_code == alert)
+}
 
 /// Failure to establish an outbound connection, or to complete a join request on it.
 #[derive(Debug, Error)]

@@ -22,7 +22,7 @@ use crate::{
     },
     quic::{
         bind,
-        dial_error::DialError,
+        dial_error::{DialError, lacks_protocol},
         stream_socket::{RELAYED, StreamSocket},
         transport_config::{self, HANDSHAKE_TIMEOUT, LinkClass},
         udp_socket::QuicUdpSocket,
@@ -147,6 +147,8 @@ impl Outbound {
                         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
                     )) => DialError::NotMember,
                     Some(error) => DialError::CertificateValidity(error),
+                    // Only members offer the join protocol, so other nodes refuse before they send a certificate.
+                    None if alpn == Alpn::Join && lacks_protocol(&error) => DialError::NotMember,
                     None => DialError::Closed(error),
                 });
             }
