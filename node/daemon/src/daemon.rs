@@ -206,7 +206,7 @@ pub fn up(
 /// is not in one.
 ///
 /// With `fresh`, the machine joins regardless of its previous state, which is discarded once the
-/// join is approved. An interrupted join resumes with the same token.
+/// join is approved. An interrupted or repeated join resumes with the same token.
 ///
 /// # Errors
 /// Returns one error with a summary, a cause and a hint. Nothing has been changed unless the error
@@ -323,6 +323,9 @@ impl Daemon {
             // Check this first, because a node that has left has no identity to compare.
             let record = self.ensure_not_left(record)?;
             check_same_cluster(self.data_dir.path(), token)?;
+            return Ok(record);
+        }
+        if fresh && let Some(record) = self.find_repeated_join(token, shutdown).await {
             return Ok(record);
         }
         if !self.settings.witness {

@@ -121,6 +121,9 @@ pub(crate) struct NodeRecord {
     /// The pending cleanup of former members after a restore or recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<RecoveryKind>,
+    /// The ID of the token with which the node joined, by which a repeated `join --fresh` is recognised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub join_token: Option<String>,
 }
 
 impl NodeRecord {

@@ -114,3 +114,26 @@ fn join_through_a_worker_asks_for_the_address_of_a_member() {
     output.assert_error(1, &["a worker or a witness", "the address of a member"]);
     assert!(!output.stderr.contains("firewall"), "{output}");
 }
+
+#[test]
+fn repeated_fresh_join_resumes_unless_the_node_was_deleted() {
+    let mut machines = LoopbackCluster::new();
+    machines.start("n1", None);
+    let token = machines.wait_for_output("n1", "token create --worker --uses 2", |token| token.starts_with("QRT1"));
+    let join = ["join", token.trim(), "--fresh"];
+    machines.start_with("w1", &join);
+    machines.wait_until_ready("n1", "w1");
+    let first = machines.identity("w1").node;
+
+    machines.stop("w1");
+    machines.start_with("w1", &join);
+    machines.apply("n1", "secret", &SECRET.manifest());
+    machines.run_pod("n1", "web", "w1", &SECRET);
+    assert_eq!(machines.identity("w1").node, first);
+
+    machines.stop("w1");
+    let _ = machines.run_on("n1", "delete node w1 --force --timeout 3m").expect_success();
+    machines.start_with("w1", &join);
+    machines.wait_until_ready("n1", "w1");
+    assert_ne!(machines.identity("w1").node, first, "the second use of the token is still available");
+}

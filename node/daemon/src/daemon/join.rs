@@ -9,7 +9,10 @@
 
 use std::sync::Arc;
 
-use quorate_mesh::join::{self, Joiner};
+use quorate_mesh::{
+    Identity,
+    join::{self, Joiner},
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     join_token::Token,
@@ -33,6 +36,32 @@ impl Daemon {
             loaded => loaded,
         };
         loaded.map_err(|error| error.to_api_error(NOT_STARTED))
+    }
+
+    /// Returns the node that an earlier run of the same `join --fresh` has created, if it is still usable.
+    /// That run has used up the token and the name, so joining again would fail.
+    pub(super) async fn find_repeated_join(&self, token: &Token, shutdown: &CancellationToken) -> Option<NodeRecord> {
+        // Unreadable files are a reason for `--fresh`, and the join replaces them.
+        let record = self.data_dir.load_for_start().ok()??;
+        let identity = Identity::load(self.data_dir.path()).ok()?;
+        let is_same_command = record.join_token == Some(token.id.to_string())
+            && record.name == self.name
+            && (identity.role == NodeRole::Witness) == self.settings.witness;
+        let is_fenced = !matches!(self.data_dir.fence_record(), Ok(None));
+        if !is_same_command || record.left || is_fenced {
+            return None;
+        }
+        // The node may have been deleted while it was stopped. Only a registered node can renew its certificate.
+        let members = record.peer_addresses(identity.node);
+        let renewal = join::renew(&identity, &members, Arc::clone(&self.clock));
+        if let Some(Err(error)) = shutdown.run_until_cancelled(renewal).await
+            && !matches!(error.reason, Reason::Unavailable | Reason::Timeout)
+        {
+            tracing::info!(because = error.because, "the node that joined with this token cannot continue");
+            return None;
+        }
+        tracing::info!("resuming the node that joined with this token; to discard it, use --fresh with a new token");
+        Some(record)
     }
 
     /// Joins the token's cluster and saves this node's identity. With `fresh`, it replaces any
@@ -72,6 +101,7 @@ impl Daemon {
             epoch: join_settings.epoch,
             recovering: None,
             adoption: None,
+            join_token: Some(token.id.to_string()),
         };
         // The role is known only now. If a member lacks a passphrase, the join stays pending, and the
         // same token resumes it.

@@ -107,7 +107,7 @@ pub fn bootstrap(settings: Settings, on_bootstrap: OnBootstrap<'_>) -> LocalBoxF
     })
 }
 
-/// Like [`super::join()`], but returns instead of running the node. Idempotent without `fresh`.
+/// Like [`super::join()`], but returns instead of running the node. Idempotent.
 ///
 /// # Errors
 /// See [`super::join()`].

@@ -27,6 +27,7 @@ fn record() -> NodeRecord {
         epoch: Epoch::default(),
         recovering: None,
         adoption: None,
+        join_token: None,
     }
 }
 

@@ -97,6 +97,7 @@ pub(crate) fn generate(
         epoch: Epoch::default(),
         recovering: None,
         adoption: None,
+        join_token: None,
     };
     Ok(NewCluster { identity, key, record, administrator })
 }
