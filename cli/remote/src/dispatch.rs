@@ -32,6 +32,7 @@ use crate::{
         site_file::SiteFile, sites, upgrade, user, version,
     },
     context_client::context_client,
+    local_outage,
 };
 
 /// Runs any verb of the client. `socket` is where this machine's daemon listens, if it has one.
@@ -124,7 +125,12 @@ async fn run_in_session(
             let _ = CliError::from(api_error).print(&mut console::stderr());
         }
     };
-    Box::pin(discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin()))).await
+    let result =
+        Box::pin(discovery::with_discovery(background, client_command(&mut session, verb, &mut io::stdin()))).await;
+    match result {
+        Ok(()) => Ok(()),
+        Err(error) => Err(Box::pin(local_outage::explain(error, &selected.endpoints, socket)).await),
+    }
 }
 
 /// Selects the endpoints, preferring this machine's node if it is a member of the selected cluster.

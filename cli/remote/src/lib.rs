@@ -10,6 +10,7 @@ mod browser;
 pub mod commands;
 mod context_client;
 mod dispatch;
+mod local_outage;
 mod login;
 mod node_commands;
 mod process;

@@ -159,7 +159,7 @@ async fn local_context(global: &Global, socket: &Path, stored: Option<&Context>)
 }
 
 /// Returns whether an endpoint's IP address belongs to this machine.
-fn is_local_address(endpoint: &str) -> bool {
+pub(crate) fn is_local_address(endpoint: &str) -> bool {
     endpoint.parse::<SocketAddr>().is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok())
 }
 
