@@ -18,7 +18,7 @@ use std::{
     fs::{self, File, OpenOptions},
     hash::{BuildHasher as _, Hasher as _, RandomState},
     io,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -353,6 +353,10 @@ impl Writer {
     fn sync(&mut self) -> io::Result<()> {
         if let Some(segment) = self.segments.back().filter(|_| self.unsynced.is_some()) {
             segment.file.sync_data()?;
+            // Writes to a deleted file succeed, and are gone after the next restart.
+            if segment.file.metadata()?.nlink() == 0 {
+                return Err(record::corruption_error("the Raft log has been deleted from the disk".to_owned()));
+            }
             self.unsynced = None;
         }
         Ok(())
