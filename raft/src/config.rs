@@ -3,15 +3,18 @@
 //! Invariant: in every timing profile, the minimum election timeout is at least 2.5 heartbeat
 //! intervals. Otherwise the leader loses leadership under load.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use openraft::{SnapshotPolicy, StepDownPolicy};
-use quorate_proto::ids::{ClusterId, NodeId};
+use quorate_proto::{
+    clock::Clock,
+    ids::{ClusterId, NodeId},
+};
 use quorate_task::TaskRegistry;
 use serde::{Deserialize, Serialize};
 
 /// Configuration of a store.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Config {
     /// The cluster ID. A directory that belongs to another cluster is rejected.
     pub cluster: ClusterId,
@@ -30,6 +33,8 @@ pub struct Config {
     pub ballast: u64,
     /// Receives the outcomes of the store's background tasks.
     pub task_registry: TaskRegistry,
+    /// The source of the times in the report of a [`Fork`](crate::Fork). Without one they are zero.
+    pub clock: Option<Arc<dyn Clock>>,
 }
 
 impl Config {
@@ -44,6 +49,7 @@ impl Config {
             retention: Retention::default(),
             ballast: 0,
             task_registry: TaskRegistry::default(),
+            clock: None,
         }
     }
 }

@@ -27,6 +27,7 @@
 mod config;
 mod consensus;
 mod fault;
+mod history;
 mod integrity;
 pub mod membership;
 mod metrics;
@@ -44,6 +45,7 @@ mod watch;
 
 pub use config::{Config, LogLimits, Retention, Timing};
 pub use fault::{Fault, is_disk_full};
+pub use history::{Branch, Fork};
 pub use open::{OpenError, Storage, is_store};
 pub use status::{Member, Status};
 pub use storage::disk_space::{BALLAST, DiskSpace, FLOOR, RESERVE, check_free_space};

@@ -183,6 +183,9 @@ impl<'a> ApplyBatch<'a> {
     /// this node needs an upgrade.
     pub(crate) fn apply(&mut self, entry: &record::Entry) -> io::Result<Option<CommandOutcome>> {
         self.meta.applied = Some(entry.id);
+        if self.meta.leaderships.apply(entry)? {
+            return Ok(None);
+        }
         match &entry.body {
             Body::Blank => Ok(None),
             Body::Membership(membership) => {

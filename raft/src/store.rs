@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use quorate_proto::{
+    clock::Clock,
     codec::cap,
     ids::{ClusterId, NodeId},
     kv::txn::Revision,
@@ -68,6 +69,7 @@ mod disk_quota;
 mod erase;
 mod forward;
 mod hash_check;
+mod history_check;
 mod latency_monitor;
 mod lease;
 mod membership;
@@ -147,6 +149,10 @@ pub(crate) struct Inner {
     ack_history: Arc<AckHistory>,
     durable_state: AckedStateReader,
     rollback_check: watch::Sender<rollback_check::RollbackCheck>,
+    history_check: history_check::HistoryCheck,
+    /// See [`Store::enable_new_state`].
+    writes_new_state: AtomicBool,
+    clock: Option<Arc<dyn Clock>>,
     fence: Fence,
     leader_contact: Arc<LeaderContact>,
     disk_space: watch::Receiver<DiskSpace>,
@@ -312,6 +318,9 @@ impl Store {
             ack_history,
             durable_state,
             rollback_check: watch::Sender::default(),
+            history_check: history_check::HistoryCheck::default(),
+            writes_new_state: AtomicBool::new(false),
+            clock: config.clock,
             fence,
             leader_contact,
             disk_space,

@@ -9,6 +9,7 @@ mod erase;
 pub(crate) mod fixture;
 mod formats;
 mod hash_check;
+mod histories;
 mod leases;
 mod limits;
 mod membership;

@@ -10,6 +10,7 @@ use quorate_proto::kv::txn::Revision;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
+    history::{History, Leaderships},
     record::{self, LogId, Membership, StoredMembership},
     storage::{Batch, View, columns::Column},
 };
@@ -17,6 +18,9 @@ use crate::{
 /// Key of the row that holds the key count followed by the state hash. In snapshots and
 /// backups, it holds only the hash.
 const HASH_ROW: &[u8] = b"hash";
+
+/// Name of the row that holds the leaderships. It exists once one has been announced.
+const LEADERSHIPS_ROW: &str = "leaderships";
 
 /// Minimum revision bump in a disaster recovery: eleven days at 1,000 revisions per second. It is
 /// less than half of 2³², because the DNS zone serial is the revision's low 32 bits and a larger
@@ -41,6 +45,8 @@ pub(crate) struct Meta {
     pub(crate) keys: Option<u64>,
     /// Sequence numbers of the retained request outcomes.
     pub(crate) outcomes: Range<u64>,
+    /// The leaderships that identify the applied entries.
+    pub(crate) leaderships: Leaderships,
 }
 
 impl Default for Meta {
@@ -56,6 +62,7 @@ impl Default for Meta {
             hash: 0,
             keys: Some(0),
             outcomes: 0..0,
+            leaderships: Leaderships::default(),
         }
     }
 }
@@ -79,7 +86,13 @@ impl Meta {
             hash,
             keys,
             outcomes: read(view, "answers")?.unwrap_or(default.outcomes),
+            leaderships: read(view, LEADERSHIPS_ROW)?.unwrap_or(default.leaderships),
         })
+    }
+
+    /// Returns what the store has applied.
+    pub(crate) fn history(self) -> History {
+        History { applied: self.applied, revision: self.revision, leaderships: self.leaderships }
     }
 
     /// Reads only the newest revision.
@@ -89,14 +102,18 @@ impl Meta {
 
     /// Returns the rows for a snapshot. They omit the key count, so the receiver counts the keys itself.
     pub(crate) fn rows(&self) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
-        Ok(vec![
+        let mut rows = vec![
             row("applied", &self.applied)?,
             row("membership", &self.membership)?,
             row("rev", &self.revision)?,
             row("compacted_rev", &self.compacted)?,
             row("hash", &self.hash)?,
             row("answers", &self.outcomes)?,
-        ])
+        ];
+        if !self.leaderships.is_empty() {
+            rows.push(row(LEADERSHIPS_ROW, &self.leaderships)?);
+        }
+        Ok(rows)
     }
 
     /// Adds the rows that changed since `before` to a batch.
@@ -110,6 +127,7 @@ impl Meta {
             compacted.then(|| row("compacted_rev", &self.compacted)).transpose()?,
             Some((HASH_ROW.to_vec(), self.encode_hash_row()?)),
             Some(row("answers", &self.outcomes)?),
+            (self.leaderships != before.leaderships).then(|| row(LEADERSHIPS_ROW, &self.leaderships)).transpose()?,
         ];
         for (key, value) in changed.into_iter().flatten() {
             batch.put(Column::StateMeta, key, value);

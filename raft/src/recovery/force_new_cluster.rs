@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The `sm_meta` rows that describe the Raft group instead of the key-value state.
-pub(crate) const MEMBERSHIP_ROWS: [&[u8]; 2] = [b"applied", b"membership"];
+pub(crate) const MEMBERSHIP_ROWS: [&[u8]; 3] = [b"applied", b"membership", b"leaderships"];
 
 /// The `sm_meta` rows that hold the current and the compacted revision.
 const REVISION_ROWS: [&[u8]; 2] = [b"rev", b"compacted_rev"];

@@ -93,6 +93,10 @@ impl Inner {
 
     /// Requests a peer's hash at a revision. Returns `None` if the peer does not provide it.
     async fn request_hash(&self, node: NodeId, revision: Revision) -> Option<u32> {
+        // Another history has other hashes, without either being wrong.
+        if !self.compare_history(node, None).await {
+            return None;
+        }
         let request = rpc::encode(&RpcRequest::Hash(revision)).ok()?;
         match rpc::decode(&self.network.call(node, request, MessagePriority::Normal, REQUEST_TIMEOUT).await.ok()?)
             .ok()?

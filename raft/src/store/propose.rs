@@ -235,6 +235,10 @@ impl Inner {
             drop(timeout(self.timing().heartbeat, wait_until_confirmed(self.metrics.clone(), self.node)).await);
         }
         let count = commands.len();
+        if !self.announce_leadership().await {
+            // None of the commands has been written.
+            return std::iter::repeat_with(|| ProposalAttempt::NotLeader(self.remote_leader())).take(count).collect();
+        }
         let proposals = commands.into_iter().map(Proposal);
         let Ok(written) = self.raft.client_write_many(proposals, WriteOption::default()).await else {
             return std::iter::repeat_with(|| ProposalAttempt::Stopped).take(count).collect();

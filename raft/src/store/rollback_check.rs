@@ -48,7 +48,7 @@ use crate::{
 
 /// Maximum wait for other members at startup, when the node has not yet measured its network
 /// latency.
-const STARTUP_TIMEOUT: Duration = Timing::EDGE.election_min;
+pub(super) const STARTUP_TIMEOUT: Duration = Timing::EDGE.election_min;
 
 /// The peers that this node has queried since it started.
 #[derive(Debug, Default)]
@@ -75,11 +75,12 @@ impl AckBroadcast {
 impl Task for AckBroadcast {
     async fn start(&mut self) -> Next {
         self.inner.query_all_members().await;
+        // A fenced node finishes the check too, so that the requests that wait for it are rejected.
+        self.inner.rollback_check.send_modify(|check| check.finished = true);
         if self.inner.fence.fault().is_some() {
             return Next::Done;
         }
         self.inner.raft.runtime_config().elect(true);
-        self.inner.rollback_check.send_modify(|check| check.finished = true);
         self.progress.mark_unchanged();
         Next::Now
     }
@@ -116,7 +117,10 @@ impl Inner {
             // The store owns the sender, so this cannot fail.
             drop(self.rollback_check.subscribe().wait_for(|check| check.finished).await);
             let known = self.rollback_check.borrow().nodes.contains(&to);
-            known || self.exchange_ack_history(to, self.timing().election_min).await
+            if known {
+                return self.shares_history_with(to).await;
+            }
+            self.exchange_ack_history(to, self.timing().election_min).await
         };
         self.shutdown.run_until_cancelled(checked).await == Some(true) && self.fence.fault().is_none()
     }
@@ -185,6 +189,10 @@ impl Inner {
 
     /// Exchanges acknowledgement histories with a peer. Returns whether the peer responded.
     async fn exchange_ack_history(&self, node: NodeId, rpc_timeout: Duration) -> bool {
+        // What a node has acknowledged in one history says nothing about its state in another.
+        if timeout(rpc_timeout, self.shares_history_with(node)).await != Ok(true) {
+            return false;
+        }
         let Ok(request) = rpc::encode(&RpcRequest::AckHistory(self.ack_history.all())) else { return false };
         let Ok(response) = self.network.call(node, request, MessagePriority::Urgent, rpc_timeout).await else {
             return false;

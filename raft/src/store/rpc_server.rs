@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{FutureExt, SinkExt, StreamExt, future::BoxFuture};
+use futures_util::{FutureExt, SinkExt, StreamExt, future::BoxFuture, stream};
 use openraft::{
     async_runtime::watch::WatchReceiver,
     raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, VoteRequest, VoteResponse},
@@ -72,10 +72,20 @@ impl Store {
     }
 
     async fn serve_pipe(&self, from: NodeId, pipe: Pipe) {
-        let Pipe { mut send, receive } = pipe;
+        let Pipe { mut send, mut receive } = pipe;
         if !self.inner.may_acknowledge(from).await {
             return reject_pipe(send, RpcRejection::Stopped).await;
         }
+        // A pipe belongs to one vote. A leader that resumes its term on an older copy has the same vote, but
+        // opens a new pipe, so an earlier comparison does not count.
+        let Some(Ok(first)) = self.inner.shutdown.run_until_cancelled(receive.next()).await.flatten() else { return };
+        let vote = rpc::decode::<AppendRequest>(&first).map(|append| append.vote);
+        if let Ok(vote) = vote
+            && !self.inner.compare_history(from, Some(vote)).await
+        {
+            return reject_pipe(send, RpcRejection::Stopped).await;
+        }
+        let receive = Box::pin(stream::iter([Ok(first)]).chain(receive));
         tracing::debug!(%from, "replication stream opened");
         let (receive, mut window) = flow_control::with_window(receive);
         let disk_space = self.inner.disk_space.clone();
@@ -139,7 +149,23 @@ impl Store {
         if changes_acked_state && !self.inner.may_acknowledge(from).await {
             return RpcResponse::Rejected(RpcRejection::Stopped);
         }
+        let is_admitted = match &request {
+            RpcRequest::Append(append) | RpcRequest::Heartbeat(append) => {
+                self.inner.may_follow(from, append.vote).await
+            }
+            RpcRequest::Install { vote, .. } => self.inner.compare_history(from, Some(*vote)).await,
+            RpcRequest::AckHistory(_) => self.inner.shares_history_with(from).await,
+            _ => true,
+        };
+        if !is_admitted {
+            return RpcResponse::Rejected(RpcRejection::Stopped);
+        }
         match request {
+            RpcRequest::FindHead(head) => self.inner.find_head(head),
+            RpcRequest::ReportFork(history) => {
+                self.inner.record_fork(from, &history);
+                RpcResponse::ForkRecorded
+            }
             RpcRequest::Append(append) => match self.handle_append(from, append).await {
                 Ok(appended) => RpcResponse::Appended(appended),
                 Err(rejection) => RpcResponse::Rejected(rejection),

@@ -188,6 +188,8 @@ pub(super) struct Cluster {
     pub(super) switch: Arc<Switch>,
     pub(super) limits: crate::LogLimits,
     pub(super) timing: Timing,
+    /// Added to the seed of each store that starts.
+    pub(super) seed: u64,
     requests: AtomicU64,
 }
 
@@ -202,6 +204,7 @@ impl Cluster {
             switch: Arc::default(),
             limits: crate::LogLimits::default(),
             timing: Timing::CAREFUL,
+            seed: 0,
             requests: AtomicU64::new(1),
         }
     }
@@ -240,7 +243,7 @@ impl Cluster {
             config,
             storage,
             Arc::new(port),
-            Arc::new(SeededRandom::new(node)),
+            Arc::new(SeededRandom::new(self.seed + node)),
             tasks.clone(),
             CancellationToken::new(),
         )

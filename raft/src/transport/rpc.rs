@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     config::TimingProfile,
+    history::{Head, History},
     integrity::ack_history::AckedState,
     record::{Entry, LogId, Vote},
     storage::disk_space::DiskSpace,
@@ -61,6 +62,10 @@ pub(crate) enum RpcRequest {
     Heartbeat(AppendRequest),
     /// Exchanges timing reports. The caller also measures the round-trip time. Response: `Timing`.
     Timing(TimingReport),
+    /// Asks whether the peer has the caller's last applied entry. Response: `HeadFound` or `HeadMissing`.
+    FindHead(Head),
+    /// Shows the peer a history that has forked from its own. Response: `ForkRecorded`.
+    ReportFork(History),
 }
 
 /// The response to an [`RpcRequest`].
@@ -93,6 +98,10 @@ pub(crate) enum RpcResponse {
         disk_space: DiskSpace,
     },
     Timing(TimingReport),
+    HeadFound,
+    /// The responding node's history.
+    HeadMissing(History),
+    ForkRecorded,
 }
 
 impl From<Result<CommandOutcome, RpcRejection>> for RpcResponse {
@@ -267,6 +276,10 @@ mod tests {
         [(NodeId(7), AckedState::new(Some(VOTE), Some(ID)))].into()
     }
 
+    fn history() -> History {
+        History { applied: Some(ID), revision: Revision(4), leaderships: Default::default() }
+    }
+
     #[test]
     fn request_encoding_is_stable() {
         let members = || [NodeId(7)].into();
@@ -310,6 +323,8 @@ mod tests {
                 RpcRequest::Timing(TimingReport { sync_micros: Some(9), leader_profile: Some(TimingProfile::Lan) }),
                 &[14, 1, 9, 1, 1],
             ),
+            (RpcRequest::FindHead(Head { entry: ID, leadership: 5 }), &[15, 3, 7, 9, 5]),
+            (RpcRequest::ReportFork(history()), &[16, 1, 3, 7, 9, 4, 0]),
         ]);
     }
 
@@ -337,6 +352,9 @@ mod tests {
                 &[12, 0, 0, 0],
             ),
             (RpcResponse::Timing(TimingReport::default()), &[13, 0, 0]),
+            (RpcResponse::HeadFound, &[14]),
+            (RpcResponse::HeadMissing(history()), &[15, 1, 3, 7, 9, 4, 0]),
+            (RpcResponse::ForkRecorded, &[16]),
         ]);
         assert_encodings(&[
             (TimingProfile::Quick, &[0]),

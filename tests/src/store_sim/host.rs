@@ -103,6 +103,7 @@ impl StoreHost {
             CancellationToken::new(),
         );
         let store = block_on(&runtime, opening).map_err(|error| quorate_proto::error::chain(&error))?;
+        store.enable_new_state();
         self.incarnation += 1;
         self.may_fail = false;
         self.frozen = None;
