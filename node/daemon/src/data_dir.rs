@@ -495,6 +495,26 @@ impl DataDir {
         Ok(Some(aside))
     }
 
+    /// Returns the directory of the newest store that a repair has moved aside, with the record of its cause.
+    pub(crate) fn last_repaired_store(&self) -> Result<Option<(PathBuf, FenceRecord)>, DataDirError> {
+        let unreadable = |source| DataDirError::File { path: self.path.clone(), doing: "read", source };
+        let mut directories = Vec::new();
+        for entry in fs::read_dir(&self.path).map_err(unreadable)? {
+            let entry = entry.map_err(unreadable)?;
+            if entry.file_name().to_string_lossy().starts_with(DAMAGED_PREFIX) && entry.path().is_dir() {
+                directories.push(entry.path());
+            }
+        }
+        directories.sort();
+        for directory in directories.into_iter().rev() {
+            let fenced: Option<FenceRecord> = load_json(&directory.join("fenced.json"))?;
+            if let Some(fenced) = fenced.filter(|fenced| !fenced.role_change) {
+                return Ok(Some((directory, fenced)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Removes the fence record, once the corrupt store has been replaced.
     ///
     /// # Errors

@@ -18,7 +18,9 @@ pub(crate) mod resolv_conf;
 pub(crate) mod revocation;
 pub(crate) mod self_test;
 pub(crate) mod service_sync;
+pub(crate) mod set_aside_stores;
 pub(crate) mod status_reporter;
+pub(crate) mod store_gate;
 pub(crate) mod volume_writes;
 
 use std::net::SocketAddr;

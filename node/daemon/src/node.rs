@@ -49,6 +49,7 @@ use crate::{
         network::NetworkSetup,
         node_status, revocation,
         status_reporter::{AgentlessStatus, ApiReporter},
+        store_gate::StoreGate,
         volume_writes::VolumeWrites,
     },
     membership::member_state,
@@ -314,6 +315,7 @@ impl Node {
             clock: Arc::clone(clock),
         };
         runner.spawn(HEARTBEAT_TASK, sender);
+        runner.spawn("store_gate", StoreGate { store: store.clone(), snapshots: snapshots.clone() });
 
         let pods = PodStreams {
             api: api.clone(),

@@ -29,6 +29,13 @@ use quorate_proto::{
 /// The reason of the problem of a node that is more than one release apart.
 pub(crate) const UNSUPPORTED_RELEASE: &str = "UnsupportedRelease";
 
+/// The reason of the problem of a member whose history has forked from the responding node's.
+pub(crate) const TWO_HISTORIES: &str = "TwoHistories";
+
+const CHOOSE_A_HISTORY: &str = "both are kept until you choose: stop Quorate on all members, run `quorate cluster recover` \
+    on a node with the history to keep, start it, and run `quorate join TOKEN --fresh` on the others; see \
+    docs/reference/recovery.md";
+
 /// The name of the background task that sends a node's heartbeats to the leader.
 pub(crate) const HEARTBEAT_TASK: &str = "heartbeat";
 
@@ -70,6 +77,9 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
 fn hint_for_silent_node(reason: &str) -> Option<&'static str> {
     if reason == UNSUPPORTED_RELEASE {
         return Some("the node's containers keep running; see `Upgrading by hand` in docs/guides/upgrade.md");
+    }
+    if reason == TWO_HISTORIES {
+        return Some(CHOOSE_A_HISTORY);
     }
     (reason == NodeFault::DiskFailed.condition_type()).then(|| NodeFault::DiskFailed.hint())
 }
@@ -131,11 +141,14 @@ fn check_quorum(health: &ClusterHealth) -> Option<Finding> {
         None if is_deserted_leader => "the leader cannot reach a majority of the voters",
         None => return None,
     };
-    let refuses_a_release = health.node_alarms.iter().any(|alarm| alarm.reason == UNSUPPORTED_RELEASE);
+    let has_alarm = |reason: &str| health.node_alarms.iter().any(|alarm| alarm.reason == reason);
     let remedy = match disk_failure(health, &health.answered) {
         Some(_) => "repair its disk, or ask another member",
         // The other members are alive, so a recovery would split the cluster.
-        None if refuses_a_release => "give the members the same release, as the problem UnsupportedRelease says",
+        None if has_alarm(TWO_HISTORIES) => CHOOSE_A_HISTORY,
+        None if has_alarm(UNSUPPORTED_RELEASE) => {
+            "give the members the same release, as the problem UnsupportedRelease says"
+        }
         None => "start or reconnect the other members; if they are lost for good, run `quorate cluster recover`",
     };
     let hint = format!("{} cannot confirm the cluster's state: {remedy}", health.answered);

@@ -10,6 +10,7 @@ pub(crate) mod api_service;
 pub(crate) mod audit_log;
 mod bearer;
 pub(crate) mod delegated;
+pub(crate) mod fenced;
 pub(crate) mod gateway;
 pub(crate) mod https;
 pub(crate) mod limited_api;
@@ -306,6 +307,10 @@ impl Services {
         mut writer: Writer,
         mut reader: Reader,
     ) -> Result<(), LinkError> {
+        // Its state is frozen, and the client must move on to a node that has a leader.
+        if let Some(error) = fenced::check(&self.store) {
+            return Box::pin(reject(writer, reader, error)).await;
+        }
         let budgets = self.api.access().budgets().for_tenant(Tenant::from_caller(&caller));
         let counted = match RequestPermits::acquire(&budgets) {
             Ok(counted) => counted,

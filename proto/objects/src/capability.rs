@@ -9,11 +9,16 @@ use quorate_proto::release::Release;
 
 /// Something that the nodes of the last release cannot do, or stored state that they cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Capability {}
+pub enum Capability {
+    /// Applies the log entries that identify a leadership, and the store's other new commands.
+    StoreRecords,
+}
 
 impl Capability {
     /// Returns the release that introduced the capability.
     pub(crate) const fn first_release(self) -> Release {
-        match self {}
+        match self {
+            Self::StoreRecords => Release::new(0, 6, 0),
+        }
     }
 }

@@ -62,11 +62,13 @@ pub enum NodeFault {
     IngressesFailing,
     /// A restore of some volumes would not fit beside their data. The message lists their claims in the same way.
     RestoreSpaceLacking,
+    /// A repair has moved a store aside, and its directory still exists.
+    StoreSetAside,
 }
 
 impl NodeFault {
     /// All faults.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -90,6 +92,7 @@ impl NodeFault {
         Self::EndpointsUnreachable,
         Self::IngressesFailing,
         Self::RestoreSpaceLacking,
+        Self::StoreSetAside,
     ];
 
     /// The faults for which the scheduler prefers other nodes. Many pods work despite them, and all nodes may
@@ -129,6 +132,7 @@ impl NodeFault {
             Self::EndpointsUnreachable => "EndpointsUnreachable",
             Self::IngressesFailing => "IngressesFailing",
             Self::RestoreSpaceLacking => "RestoreSpaceLacking",
+            Self::StoreSetAside => "StoreSetAside",
         }
     }
 
@@ -171,6 +175,10 @@ impl NodeFault {
                  of its own, or be overloaded"
             }
             Self::IngressesFailing => "see the logs of the backend's pods, and the proxy's lines in the daemon's log",
+            Self::StoreSetAside => {
+                "the node has replicated the store again; check its disk and that no write is missing, and then delete \
+                 that directory"
+            }
             Self::RestoreSpaceLacking => {
                 "free space on that disk, or enlarge it; otherwise a restore works only on another node, or after the \
                  present data has been deleted"

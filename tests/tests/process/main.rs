@@ -15,6 +15,7 @@ mod dev_simulated;
 mod dns;
 mod fair_shares;
 mod floating;
+mod histories;
 mod image_failover;
 mod image_pins;
 mod isolation;

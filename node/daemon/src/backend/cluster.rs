@@ -237,6 +237,9 @@ impl ClusterBackend for NodeClusterBackend {
         for (node, step) in self.links.refused_releases() {
             cluster_status::add_node_alarm(&mut overview, cluster_status::release_alarm(node, step, &snapshot));
         }
+        for fork in self.store.forks() {
+            cluster_status::add_node_alarm(&mut overview, cluster_status::fork_alarm(self.own, &fork, &snapshot));
+        }
         let mut to_ask = Vec::new();
         if !forwarded {
             to_ask.extend(status.members.iter().map(|member| member.id).filter(|member| *member != self.own));
@@ -249,6 +252,7 @@ impl ClusterBackend for NodeClusterBackend {
             {
                 cluster_status::add_node_alarm(&mut overview, alarm.clone());
             }
+            cluster_status::add_reported_forks(&mut overview, &reported);
             overview.tasks.extend(reported.tasks);
         }
         if let Some(message) = self.faults.message(NodeFault::DiskFailed) {

@@ -16,6 +16,7 @@ use quorate_objects::{
 use quorate_peer::PeerTransport;
 use quorate_policy::workload::disruption_budget;
 use quorate_proto::{
+    clock::rfc3339,
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
     release::{Release, StepTooLong},
@@ -25,7 +26,7 @@ use quorate_proto::{
     },
 };
 use quorate_raft::{
-    DiskSpace, Status, Timing,
+    Branch, DiskSpace, Fork, Status, Timing,
     membership::{Health, MembershipView, Plan, Tolerance},
 };
 use quorate_storage::single_writer;
@@ -35,7 +36,7 @@ use crate::{
     leader::voters,
     membership::registration,
     peer::api_call::{self, CallError},
-    problems::UNSUPPORTED_RELEASE,
+    problems::{TWO_HISTORIES, UNSUPPORTED_RELEASE},
 };
 
 /// Timeout for the leader's response.
@@ -215,6 +216,34 @@ pub(crate) fn release_alarm(node: NodeId, step: StepTooLong, snapshot: &Snapshot
         step.ways_forward()
     );
     NodeAlarm { node: peer, reason: UNSUPPORTED_RELEASE.to_owned(), message }
+}
+
+/// Returns the alarm for the peer whose history has forked from that of the node `own`.
+pub(crate) fn fork_alarm(own: NodeId, fork: &Fork, snapshot: &Snapshot) -> NodeAlarm {
+    let describe = |branch: &Branch| {
+        let since = branch.since.map_or_else(String::new, |since| format!(" since {}", rfc3339(since)));
+        format!("has been written{since}, up to revision {}", branch.revision)
+    };
+    let [reverted, original] = [&fork.reverted, &fork.original].map(|branch| name_of(snapshot, branch.node));
+    let message = format!(
+        "{reverted} and {original} have two histories: {reverted} started from an older copy of its disk, whose history \
+         {}; that of {original} {}, and has writes that {reverted} lacks",
+        describe(&fork.reverted),
+        describe(&fork.original)
+    );
+    let peer = if fork.reverted.node == own { original } else { reverted };
+    NodeAlarm { node: peer, reason: TWO_HISTORIES.to_owned(), message }
+}
+
+/// Adds the forks that another member has found, unless the responding node knows of one itself.
+pub(crate) fn add_reported_forks(overview: &mut ClusterHealth, reported: &ClusterHealth) {
+    let is_fork = |alarm: &&NodeAlarm| alarm.reason == TWO_HISTORIES;
+    if overview.node_alarms.iter().any(|alarm| is_fork(&alarm)) {
+        return;
+    }
+    for alarm in reported.node_alarms.iter().filter(is_fork) {
+        add_node_alarm(overview, alarm.clone());
+    }
 }
 
 /// Formats a duration in the largest whole unit.

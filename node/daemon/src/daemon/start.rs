@@ -54,7 +54,10 @@ use crate::{
     cache::Snapshots,
     cluster_time::{ClockSources, ClockSync},
     data_dir::NodeRecord,
-    local::{LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortManager, resolv_conf},
+    local::{
+        LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortManager, resolv_conf,
+        set_aside_stores::SetAsideStores,
+    },
     membership::{
         join_approval::{DeferredJoinApprover, JoinApprover},
         roster::{OwnRegistration, Roster},
@@ -234,6 +237,7 @@ pub(super) async fn start(
             volumes: machine_shutdown,
         }));
     }
+    runner.spawn("set_aside_stores", SetAsideStores { data_dir: Arc::clone(&daemon.data_dir), faults: faults.clone() });
     if backstop::has_notices() {
         runner.spawn(
             "backstop",

@@ -15,11 +15,7 @@ use quorate_mesh::{
     Identity,
     join::{self, DiskCopy},
 };
-use quorate_proto::{
-    clock::rfc3339,
-    error::{ApiError, Reason},
-    rpc::cluster::NodeRole,
-};
+use quorate_proto::{clock::rfc3339, error::ApiError, rpc::cluster::NodeRole};
 use quorate_raft::Fault;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +23,7 @@ use crate::{
     daemon::{Daemon, NOT_STARTED, startup_error},
     data_dir::{DataDirError, FenceRecord, NodeRecord},
     peer::mdns,
+    server::fenced::{NO_REPLICA_HINT, rejection},
 };
 
 /// Delay between requests for a new ID.
@@ -200,10 +197,6 @@ impl Daemon {
     }
 }
 
-/// Hint for the only node of a cluster, whose data has no replica.
-const NO_REPLICA_HINT: &str =
-    "no other node has a copy of its data: restore a backup (see docs/guides/rebuild-site.md)";
-
 /// Logs an error and waits forever, because there is no peer that could grant an ID.
 async fn wait_without_peers(fenced: &FenceRecord) -> join::JoinGrant {
     tracing::error!(
@@ -217,15 +210,7 @@ async fn wait_without_peers(fenced: &FenceRecord) -> join::JoinGrant {
 /// Returns the error with which a fenced node responds to every request. `alone` means that it has
 /// no peers to replicate from.
 pub(crate) fn fenced_error(fenced: &FenceRecord, alone: bool) -> ApiError {
-    let because = format!("this node has been fenced since {}: {}", fenced.since, fenced.because);
-    let hint = match alone {
-        true => format!("its containers continue to run; {NO_REPLICA_HINT}"),
-        false => "its containers continue to run; it rejoins automatically once the other nodes have a quorum (see \
-            `quorate status` on one of them); if it was the only voter, as in a two-node cluster, run \
-            `quorate cluster recover` on another node"
-            .to_owned(),
-    };
-    ApiError::new(Reason::Unavailable, "failed to handle the request", because).hint(hint)
+    rejection(format!("this node has been fenced since {}: {}", fenced.since, fenced.because), alone)
 }
 
 /// Returns the reason for fencing if the node once had a store and it is now missing.

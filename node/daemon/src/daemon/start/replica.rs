@@ -108,6 +108,7 @@ pub(super) async fn start(
     let node = local.node;
     let config = StoreConfig {
         ballast: BALLAST,
+        clock: Some(Arc::clone(&daemon.clock)),
         task_registry: handles.runner.registry.clone(),
         ..StoreConfig::new(record.cluster.cluster_id, node, Timing::QUICK)
     };
