@@ -231,11 +231,8 @@ impl<'a> TaintedNode<'a> {
                 },
             );
         }
-        // Older agents report neither `MemoryPressure` nor whether their containers have stopped.
-        let status = self.node.object.as_node().status();
-        let reports_containers = status.condition("MemoryPressure").is_some();
-        let reason = status.condition("Ready").and_then(|ready| ready.reason());
-        let ended = !reports_containers || matches!(reason, Some(CONTAINERS_ENDED | NODE_SHUTDOWN));
+        let reason = self.node.object.as_node().status().condition("Ready").and_then(|ready| ready.reason());
+        let ended = matches!(reason, Some(CONTAINERS_ENDED | NODE_SHUTDOWN));
         for (key, applies) in [(NOT_READY, !ended), (UNREACHABLE, true)] {
             let taint = self.taints.iter().find(|taint| taint.key == key && applies);
             if taint.is_some_and(|taint| !all.iter().any(|toleration| tolerates(toleration, taint))) {

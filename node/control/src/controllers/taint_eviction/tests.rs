@@ -181,15 +181,9 @@ fn explicit_toleration_seconds_are_honoured() {
     assert_eq!(cluster.show(), ["ever n3 Ready"]);
 }
 
-/// Returns a `MemoryPressure` condition, which identifies an agent that reports whether its
-/// containers have stopped.
-fn memory() -> serde_json::Value {
-    json!({"type": "MemoryPressure", "status": "False"})
-}
-
 #[test]
 fn pods_get_five_minutes_while_runtime_is_down() {
-    let ends_after = |reason: &str, tolerations: &serde_json::Value, others: &[serde_json::Value]| {
+    let ends_after = |reason: &str, tolerations: &serde_json::Value| {
         let mut cluster = Cluster::with_nodes(3);
         let mut job = pod("job");
         job["spec"]["nodeName"] = "n3".into();
@@ -197,8 +191,7 @@ fn pods_get_five_minutes_while_runtime_is_down() {
         cluster.apply(job);
         cluster.run();
         let ready = json!({"type": "Ready", "status": "False", "reason": reason});
-        let conditions = [others, &[ready]].concat();
-        cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": conditions}}));
+        cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [ready]}}));
         (1..400).find(|_| {
             cluster.advance(1);
             cluster.show().is_empty()
@@ -212,14 +205,9 @@ fn pods_get_five_minutes_while_runtime_is_down() {
         ("RuntimeNotReady", tolerant.clone(), 30..40),
         ("ContainersEnded", tolerant, 30..40),
     ] {
-        let after = ends_after(reason, &tolerations, &[memory()]);
+        let after = ends_after(reason, &tolerations);
         assert!(after.is_some_and(|seconds| expected.contains(&seconds)), "{reason} {tolerations}: {after:?}");
     }
-    let after = ends_after("RuntimeNotReady", &json!([]), &[]);
-    assert!(
-        after.is_some_and(|seconds| seconds < 10),
-        "an older agent cannot report that its containers have stopped: {after:?}"
-    );
 }
 
 #[test]
@@ -238,7 +226,7 @@ fn ready_pod_stays_on_a_node_that_only_cannot_start_containers() {
     cluster.patch(&PODS.key(Some("default"), "broken").unwrap(), &unready);
     let failing = json!({"type": "ContainersFailing", "status": "True"});
     let ready = json!({"type": "Ready", "status": "False", "reason": "RuntimeNotReady"});
-    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [memory(), failing, ready]}}));
+    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [failing, ready]}}));
     for _ in 0..40 {
         cluster.advance(10);
     }
@@ -252,7 +240,7 @@ fn new_leader_restarts_runtime_down_toleration_once() {
     cluster.apply(replicaset("web", 6));
     cluster.run();
     let ready = json!({"type": "Ready", "status": "False", "reason": "RuntimeNotReady"});
-    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [memory(), ready]}}));
+    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"status": {"conditions": [ready]}}));
     let there = |cluster: &Cluster| cluster.show().iter().filter(|line| line.contains("n3")).count();
     cluster.advance(100);
     cluster.change_leader();
