@@ -12,7 +12,7 @@
 use quorate_objects::{
     kinds::{JOBS, PODS},
     object::Object,
-    snapshot::{Snapshot, Stored},
+    snapshot::Stored,
 };
 use quorate_policy::workload::job::{external_manager, is_managed_externally};
 use quorate_proto::{
@@ -83,11 +83,6 @@ pub(crate) fn is_tracked_pod(stored: &Stored) -> bool {
     PODS.matches_key(&stored.key) && is_tracked(&stored.object)
 }
 
-/// Returns whether a pod belongs to a Job that another controller manages.
-pub(crate) fn is_external_pod(objects: &Snapshot, pod: &Object) -> bool {
-    objects.controller_of(&JOBS, pod).is_some_and(|job| is_managed_externally(&job.object))
-}
-
 /// Removes the tracking finalizer of a pod that no Job will count.
 pub(crate) fn release_abandoned_pod(
     state: &ClusterState<'_>,
@@ -150,10 +145,11 @@ fn reconcile_job(
 
     let outcome =
         Outcome::recorded(&job.object).or_else(|| Outcome::evaluate(&job.object, &spec, &pods, &tally, context.wall));
-    let unfinished = || [pods.active.as_slice(), &pods.displaced].concat();
     let plan = match &outcome {
-        Some(outcome) => Plan { delete: unfinished(), count_as_failed: !outcome.is_success(), create: Vec::new() },
-        None if spec.suspended => Plan { delete: unfinished(), ..Plan::default() },
+        Some(outcome) => {
+            Plan { delete: pods.active.clone(), count_as_failed: !outcome.is_success(), create: Vec::new() }
+        }
+        None if spec.suspended => Plan { delete: pods.active.clone(), ..Plan::default() },
         None => {
             if let Some(left) = completion::time_left(&job.object, &spec, context.wall) {
                 decision.wake_at(context.now + left);
@@ -215,7 +211,7 @@ fn reconcile_job(
 
     let is_deleted = |pod: &Stored| deleted.iter().any(|deleted| deleted.key == pod.key);
     let remaining = || pods.active.iter().filter(|pod| !is_deleted(pod));
-    // A pod whose node has returned is older than its replacement, which `plan_pods` deletes.
+    // A leader of the last release displaces the pods of Jobs too, and quotas ignore a pod with the mark.
     let returned = remaining().filter(|pod| pod.object.as_pod().is_displaced() && !pod.object.as_pod().is_lost());
     for pod in returned.take(left - created) {
         budget.try_add_step(&mut txn, displacement::reinstate(pod));

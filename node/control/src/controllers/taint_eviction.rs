@@ -11,6 +11,7 @@
 //! replacement starts immediately (see `node/control/src/workload/displacement.rs`). After a cold
 //! start of the cluster, displacement waits for slow nodes to boot. It also waits for a daemon that an
 //! upgrade restarts. A ready pod stays on a node that only cannot start new containers.
+//! The pods of Jobs and those that write to host paths always get the 300 s, and are never displaced.
 //!
 //! An evicted pod remains until its agent confirms termination or the Node is deleted. Pods on an
 //! unreachable node get a `NodeLost` status. They are removed without confirmation if the user
@@ -44,12 +45,9 @@ use quorate_proto::{
 use quorate_storage::csi::OUT_OF_SERVICE;
 
 use crate::{
-    controllers::{
-        job::is_external_pod,
-        node_lifecycle::{
-            lost_pod_status::{self, LostPodOutcome},
-            mass_outage::NodeLiveness,
-        },
+    controllers::node_lifecycle::{
+        lost_pod_status::{self, LostPodOutcome},
+        mass_outage::NodeLiveness,
     },
     decision::{Decision, ReconcileContext},
     object::{
@@ -135,8 +133,6 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
                     decision.wake_at(context.now + left);
                     let deadline = context.wall.checked_add(left).unwrap_or(context.wall);
                     match tainted.time_to_displacement(&pod.object, context.wall) {
-                        // Another Job controller would neither replace nor reinstate a displaced pod.
-                        Some(_) if is_external_pod(state.objects, &pod.object) => LostPodOutcome::EvictedAt(deadline),
                         Some(wait) if wait.is_zero() => LostPodOutcome::DisplacedUntil(deadline),
                         Some(wait) => {
                             decision.wake_at(context.now + wait);
@@ -233,7 +229,8 @@ impl<'a> TaintedNode<'a> {
         }
         let reason = self.node.object.as_node().status().condition("Ready").and_then(|ready| ready.reason());
         let ended = matches!(reason, Some(CONTAINERS_ENDED | NODE_SHUTDOWN));
-        for (key, applies) in [(NOT_READY, !ended), (UNREACHABLE, true)] {
+        let waits_for_runtime = !ended || displacement::keeps_its_place(pod);
+        for (key, applies) in [(NOT_READY, waits_for_runtime), (UNREACHABLE, true)] {
             let taint = self.taints.iter().find(|taint| taint.key == key && applies);
             if taint.is_some_and(|taint| !all.iter().any(|toleration| tolerates(toleration, taint))) {
                 all.push(Toleration {

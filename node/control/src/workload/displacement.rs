@@ -1,9 +1,9 @@
 //! Pod displacement: failover that is undone if the node returns in time.
 //!
 //! Eviction cannot be undone, so a pod on an unreachable node is first only marked as displaced.
-//! Its ReplicaSet or Job stops counting it and creates a replacement. If the pod recovers within
+//! Its ReplicaSet stops counting it and creates a replacement. If the pod recovers within
 //! [`RECOVERY_PERIOD`], its controller reinstates it and deletes the replacement. Otherwise the
-//! pod is evicted.
+//! pod is evicted. This is only for servers without state.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use quorate_proto::{
     clock::{Timestamp, rfc3339},
     kv::txn::Txn,
 };
+use quorate_storage::volume_backup::coverage;
 
 use crate::object::edit::{time, update};
 
@@ -32,8 +33,16 @@ pub(crate) fn is_replaceable(pod: &Object) -> bool {
     pod.as_pod().is_active()
         && pod
             .controller()
-            .is_some_and(|owner| [REPLICASETS, REPLICATIONCONTROLLERS, JOBS].iter().any(|kind| kind.kind == owner.kind))
+            .is_some_and(|owner| [REPLICASETS, REPLICATIONCONTROLLERS].iter().any(|kind| kind.kind == owner.kind))
         && pod.as_pod().named_claims().next().is_none()
+        && !keeps_its_place(pod)
+}
+
+/// Returns whether an early replacement would do harm that the node's return cannot undo: a Job's
+/// work would be done twice, or writes would go to an empty directory on another machine.
+pub(crate) fn keeps_its_place(pod: &Object) -> bool {
+    let is_of_job = pod.controller().is_some_and(|owner| owner.kind == JOBS.kind);
+    is_of_job || pod.at(&["spec"]).and_then(coverage::written_host_path).is_some()
 }
 
 /// Marks a pod as displaced until `deadline`.

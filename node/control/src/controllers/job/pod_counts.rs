@@ -21,11 +21,8 @@ pub(super) const INDEX_FAILURES: &str = "quorate.dev/index-failures";
 /// The pods of one Job, by state.
 #[derive(Debug, Default)]
 pub(super) struct JobPods<'a> {
-    /// Pods that are neither finished nor terminating, except for those in `displaced`.
+    /// Pods that are neither finished nor terminating.
     pub(super) active: Vec<&'a Stored>,
-    /// Displaced pods that are replaced while their node is unreachable. A Job that forbids retries
-    /// or overlapping pods has none.
-    pub(super) displaced: Vec<&'a Stored>,
     /// Number of terminating pods that have not stopped. A pod on an unreachable node is included
     /// only with `podReplacementPolicy: Failed`, because otherwise its replacement does the work.
     pub(super) terminating: usize,
@@ -53,8 +50,7 @@ impl<'a> JobPods<'a> {
         for &stored in pods {
             let pod = &stored.object;
             if pod.as_pod().is_active() {
-                let is_replaced = spec.replaces_lost_pods() && pod.as_pod().is_lost() && pod.as_pod().is_displaced();
-                if is_replaced { &mut sorted.displaced } else { &mut sorted.active }.push(stored);
+                sorted.active.push(stored);
                 continue;
             }
             let is_awaited = spec.replace_only_terminated || !pod.as_pod().is_lost();

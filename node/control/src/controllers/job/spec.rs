@@ -43,11 +43,6 @@ pub(super) struct Spec {
 }
 
 impl Spec {
-    /// Returns whether a lost pod is replaced. Otherwise the Job waits for its end, or fails with it.
-    pub(super) const fn replaces_lost_pods(&self) -> bool {
-        !self.replace_only_terminated && self.backoff_limit > 0
-    }
-
     /// Parses the spec of a Job.
     ///
     /// # Errors

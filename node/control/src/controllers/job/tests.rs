@@ -315,8 +315,10 @@ fn replaces_pods_of_lost_node() {
     cluster.run();
     cluster.partitioned = vec!["n3".into()];
     cluster.advance(8);
-    assert_eq!((cluster.show().len(), status(&cluster, &key)), (4, "3 3 0 0".into()));
-    cluster.advance(300);
+    assert_eq!((cluster.show().len(), status(&cluster, &key)), (3, "3 2 0 0".into()));
+    cluster.advance(290);
+    assert_eq!(cluster.show().len(), 3, "the pod keeps its place for five minutes");
+    cluster.advance(10);
     assert_eq!(status(&cluster, &key), "3 3 0 1");
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Terminating")).count(), 1);
     cluster.remove(&NODES.key(None, "n3").unwrap());
@@ -327,18 +329,18 @@ fn replaces_pods_of_lost_node() {
 
 #[test]
 fn short_outage_keeps_the_original_and_counts_no_failure() {
-    for (spec, pods_during_outage) in [
-        (json!({}), 2),
-        (json!({"completions": 1, "completionMode": "Indexed"}), 2),
-        (json!({"backoffLimit": 0}), 1),
-        (json!({"podReplacementPolicy": "Failed"}), 1),
+    for spec in [
+        json!({}),
+        json!({"completions": 1, "completionMode": "Indexed"}),
+        json!({"backoffLimit": 0}),
+        json!({"podReplacementPolicy": "Failed"}),
     ] {
         let mut cluster = Cluster::with_nodes(3);
         let key = cluster.apply(job("work", &spec));
         cluster.run();
         cluster.partitioned = vec!["n1".into()];
-        cluster.advance(10);
-        assert_eq!(cluster.show().len(), pods_during_outage, "{spec}");
+        cluster.advance(290);
+        assert_eq!(cluster.show(), ["work n1 Running"], "{spec}");
         cluster.partitioned.clear();
         cluster.advance(1);
         assert_eq!(cluster.show(), ["work n1 Ready"], "{spec}");
@@ -366,12 +368,12 @@ fn completion_does_not_wait_for_lost_node() {
     let key = cluster.apply(job("work", &json!({"parallelism": 3, "completions": 3})));
     cluster.run();
     cluster.partitioned = vec!["n3".into()];
-    cluster.advance(8);
+    cluster.advance(308);
     for _ in 0..3 {
         finish(&mut cluster, None, "Succeeded");
     }
     assert_eq!(cluster.show().iter().filter(|line| line.ends_with("Terminating")).count(), 1);
-    assert_eq!(status(&cluster, &key), "0 0 3 0 SuccessCriteriaMet:CompletionsReached Complete:CompletionsReached");
+    assert_eq!(status(&cluster, &key), "0 0 3 1 SuccessCriteriaMet:CompletionsReached Complete:CompletionsReached");
 }
 
 /// Returns a Job with `backoffLimit: 0` that ignores disruptions and fails immediately on exit code

@@ -109,6 +109,45 @@ fn displaced_pod_blocks_neither_quota_nor_rollout() {
     assert_eq!(cluster.deployment("web").at(&["status", "updatedReplicas"]), Some(&3.into()));
 }
 
+/// Returns a cluster whose only pod runs on `n1` and mounts a host path.
+fn with_host_path(path: &str, is_read_only: bool) -> Cluster {
+    let mut cluster = Cluster::with_nodes(3);
+    let mut web = replicaset("web", 1);
+    let spec = &mut web["spec"]["template"]["spec"];
+    spec["volumes"] = json!([{"name": "data", "hostPath": {"path": path}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data", "readOnly": is_read_only}]);
+    cluster.apply(web);
+    cluster.run();
+    assert_eq!(cluster.show(), ["web n1 Ready"]);
+    cluster
+}
+
+#[test]
+fn writer_of_a_host_path_keeps_its_place_for_five_minutes() {
+    for (path, is_read_only, pods) in [("/srv/uploads", false, 1), ("/srv/uploads", true, 2), ("/run/app", false, 2)] {
+        let mut cluster = with_host_path(path, is_read_only);
+        cluster.partitioned = vec!["n1".into()];
+        cluster.advance(300);
+        assert_eq!(cluster.show().len(), pods, "{path}, read-only: {is_read_only}");
+        cluster.advance(10);
+        assert_eq!(cluster.show(), ["web n1 Terminating", "web n2 Ready"]);
+    }
+}
+
+#[test]
+fn writer_of_a_host_path_waits_for_a_reboot_or_an_engine() {
+    for reason in [NODE_SHUTDOWN, CONTAINERS_ENDED] {
+        let mut cluster = with_host_path("/srv/uploads", false);
+        let ready = json!({"type": "Ready", "status": "False", "reason": reason});
+        cluster.patch(&NODES.key(None, "n1").unwrap(), &json!({"status": {"conditions": [ready]}}));
+        let has_moved = |cluster: &Cluster| cluster.show().iter().any(|line| !line.contains("n1"));
+        cluster.advance(290);
+        assert!(!has_moved(&cluster), "{reason}");
+        cluster.advance(30);
+        assert!(has_moved(&cluster), "{reason}");
+    }
+}
+
 #[test]
 fn bare_pod_is_evicted_after_five_minutes() {
     let mut cluster = Cluster::with_nodes(3);
