@@ -110,6 +110,14 @@ pub fn time_between(start: Timestamp, end: Timestamp) -> Duration {
     Duration::try_from(end.duration_since(start)).unwrap_or_default()
 }
 
+/// Returns whether the stored time of a past event lies further in the future than clocks differ. The
+/// clock that wrote it was then wrong, and a comparison with it would give the same result for years.
+#[must_use]
+pub fn is_from_the_future(stored: Timestamp, now: Timestamp) -> bool {
+    const MAX_SKEW: Duration = Duration::from_mins(5);
+    is_set(now) && time_between(now, stored) > MAX_SKEW
+}
+
 /// Returns the distance between two wall times, in either direction.
 #[must_use]
 pub fn distance(first: Timestamp, second: Timestamp) -> Duration {

@@ -4,7 +4,7 @@ use std::{mem, time::Duration};
 
 use imbl::OrdMap;
 use quorate_proto::{
-    clock::{Instant, Timestamp},
+    clock::{Instant, Timestamp, is_from_the_future},
     kv::{
         key::Key,
         txn::{MAX_OPERATIONS, MAX_TXN, Txn},
@@ -28,6 +28,14 @@ pub struct ReconcileContext<'a> {
     pub is_wall_confirmed: bool,
     /// Source of names and UIDs for new objects.
     pub random: &'a dyn Random,
+}
+
+impl ReconcileContext<'_> {
+    /// Returns whether the stored time of a past event comes from a clock that was ahead. While the
+    /// leader's time is unconfirmed, its own clock may be the wrong one.
+    pub(crate) fn is_misdated(&self, stored: Timestamp) -> bool {
+        self.is_wall_confirmed && is_from_the_future(stored, self.wall)
+    }
 }
 
 /// User-facing explanations of why objects are waiting, by object key. Cloning is cheap.

@@ -130,7 +130,7 @@ fn check_claim(
             possible_since: provisioned.max(target.configured),
             running,
         };
-        findings.push(overdue("BackupOverdue", &adherence, now));
+        findings.extend(overdue("BackupOverdue", &adherence, now));
     }
     findings
 }
@@ -152,7 +152,7 @@ fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> V
             possible_since: target.configured,
             running,
         };
-        findings.push(overdue("SiteBackupOverdue", &adherence, now));
+        findings.extend(overdue("SiteBackupOverdue", &adherence, now));
     }
     findings
 }
@@ -207,12 +207,15 @@ fn failed(reason: &'static str, failure: &Failure) -> Finding {
 }
 
 /// Returns a finding that is due once the next backup is late by more than its grace period.
-fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Finding {
+fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Option<Finding> {
     let Adherence { every_seconds, history, possible_since, running } = adherence;
     let mut due = history.last_backup.map_or(*possible_since, |last| last.saturating_add_unsigned(*every_seconds));
     // The schedule may have been added or shortened just now, so a first attempt gets the full grace period.
     if let Some(running) = running.filter(|_| history.failure.is_none()) {
         due = due.max(running.created);
+    }
+    if due > now {
+        return None;
     }
     let interval = duration::format(*every_seconds);
     let state = match history.last_backup {
@@ -222,6 +225,6 @@ fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Finding
     let waiting = running.and_then(|running| running.waiting.as_deref());
     let waiting = waiting.map(|waiting| format!("; the next one waits: {waiting}")).unwrap_or_default();
     let grace = (*every_seconds / 2).clamp(MIN_GRACE, MAX_GRACE);
-    Finding::warning(reason, format!("a backup is due every {interval}, but {state}{waiting}"))
-        .since(Some(Timestamp::from_second(due).unwrap_or(Timestamp::MAX)), grace.cast_signed())
+    let finding = Finding::warning(reason, format!("a backup is due every {interval}, but {state}{waiting}"));
+    Some(finding.since(Timestamp::from_second(due).ok(), grace.cast_signed()))
 }

@@ -28,9 +28,13 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         if kind == &PODS && object.finalizers().is_empty() && unready_node(inspector, &object).is_some() {
             continue;
         }
-        // A pod's timestamp is the end of its grace period.
-        let finding = Finding::warning(DELETION_STUCK, "its deletion does not finish");
-        let mut finding = finding.since(parse_time(object.deletion_timestamp()), START_GRACE);
+        let deleted_at = parse_time(object.deletion_timestamp());
+        // A pod's timestamp is the end of its grace period, and so is rightly in the future.
+        if kind == &PODS && deleted_at > Some(inspector.now) {
+            continue;
+        }
+        let mut finding =
+            Finding::warning(DELETION_STUCK, "its deletion does not finish").since(deleted_at, START_GRACE);
         if !finding.is_due(inspector.now) {
             continue;
         }

@@ -273,7 +273,7 @@ fn probe_delay(container: Container<'_>, has_started: bool) -> i64 {
 /// Finds a recent kill for lack of memory, of a container or of one of its processes.
 #[must_use]
 pub fn check_memory(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Option<Finding> {
-    let is_recent = |time: Timestamp| seconds_between(time, inspector.now) <= OOM_WINDOW;
+    let is_recent = |time: Timestamp| seconds_between(time, inspector.now).abs() <= OOM_WINDOW;
     let killed = pod.as_pod().status().all_container_statuses().find(|container| {
         let ended = container.state().terminated().or(container.last_state().terminated());
         ended.is_some_and(|ended| {

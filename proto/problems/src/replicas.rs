@@ -9,7 +9,10 @@ use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, PODS, REPLICASETS, REPLICATIONCONTROLLERS, STATEFULSETS},
     object::Object,
 };
-use quorate_proto::{clock::Timestamp, rpc::problem::Subject};
+use quorate_proto::{
+    clock::{Timestamp, is_from_the_future},
+    rpc::problem::Subject,
+};
 
 use crate::{
     pod,
@@ -78,6 +81,7 @@ fn failure_time(pod: &Object) -> Option<Timestamp> {
 
 fn check(workload: &Object, mut census: Census<'_>, now: Timestamp) -> Option<Finding> {
     let desired = desired_pods(workload).filter(|desired| *desired > 0)?;
+    census.failed.retain(|(time, _)| !is_from_the_future(*time, now));
     census.failed.sort_by_key(|(time, _)| *time);
     let recent = &census.failed[census.failed.partition_point(|(time, _)| seconds_between(*time, now) > LOSS_WINDOW)..];
     let evidence = census.failed.last().map(|(_, last)| format!("pod {}: {}", last.name(), pod::failure(last)));

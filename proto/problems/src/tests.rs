@@ -259,6 +259,17 @@ fn cron_job_is_judged_by_its_last_run() {
 }
 
 #[test]
+fn times_from_the_future_hide_no_failure() {
+    let future = -3650 * DAY;
+    let status = json!({"lastScheduleTime": ago(0), "lastSuccessfulTime": ago(future)});
+    let cron_job = object("cronjob", "nightly", &json!({"spec": {"schedule": "0 * * * *"}, "status": status}));
+    for age in [60, future] {
+        let job = owned(object("job", "1", &conditions("Failed", "True", "", age)), &cron_job);
+        assert_eq!(summary(&[cron_job.clone(), job]), "Error CronJob JobFailed", "{age}");
+    }
+}
+
+#[test]
 fn hung_job_that_blocks_its_cron_job_is_reported() {
     let spec = json!({"schedule": "* * * * *", "concurrencyPolicy": "Forbid"});
     let cron_job = object("cronjob", "sync", &json!({"spec": spec, "status": {"lastScheduleTime": ago(900)}}));

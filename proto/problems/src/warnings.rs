@@ -33,7 +33,7 @@ impl Warnings {
         let mut warnings = Self::default();
         for stored in snapshot.list(&EVENTS) {
             let Some(times) = stored.object.event_times() else { continue };
-            if seconds_between(times.last_seen, now) > MAX_AGE {
+            if seconds_between(times.last_seen, now).abs() > MAX_AGE {
                 continue;
             }
             let event = stored.object.unparsed();

@@ -16,7 +16,7 @@ use quorate_objects::{
 };
 use quorate_policy::workload::{cron_schedule::Schedule, job::LAST_FAILURE};
 use quorate_proto::{
-    clock::Timestamp,
+    clock::{Timestamp, is_from_the_future},
     rpc::problem::{Severity, Subject},
 };
 
@@ -231,11 +231,12 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
     if cron_job.as_cron_job().suspend() == Some(true) {
         return None;
     }
+    let is_credible = |time: &Timestamp| !is_from_the_future(*time, inspector.now);
     let jobs = inspector.snapshot.controlled_by(&JOBS, cron_job);
     let last_finished = jobs.iter().filter(|job| is_finished(&job.object)).max_by_key(|job| job.created);
     if let Some(job) = last_finished {
         // The history may keep failed Jobs for longer than the successful ones that followed them.
-        let last_success = parse_time(cron_job.as_cron_job().last_successful_time());
+        let last_success = parse_time(cron_job.as_cron_job().last_successful_time()).filter(is_credible);
         let failed_at = condition(&job.object, "Failed").and_then(changed);
         if last_success.is_none_or(|success| Some(success) < failed_at)
             && let Some(finding) = check_job(inspector.snapshot, &job.object)

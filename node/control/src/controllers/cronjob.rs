@@ -120,8 +120,12 @@ fn reconcile_cronjob(
     } else {
         changed.set_active_jobs(active);
     }
-    if let Some(last) = history.last_success(&cron.object) {
-        changed.set_last_successful_time(last);
+    match history.last_success(&cron.object, context) {
+        Some(last) => changed.set_last_successful_time(rfc3339(last)),
+        None if changed.as_cron_job().last_successful_time().is_some() => {
+            changed.unset(&["status", "lastSuccessfulTime"]);
+        }
+        None => {}
     }
     decision.propose(update_as_lock(txn, cron, &changed));
 }

@@ -29,7 +29,7 @@ use self::{
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
-        edit::{delete, update_as_lock},
+        edit::{delete, time, touch_condition, update, update_as_lock},
         event,
     },
     state::ClusterState,
@@ -108,6 +108,11 @@ fn delete_after_ttl(job: &Stored, context: &ReconcileContext<'_>, decision: &mut
     };
     if !context.is_wall_confirmed {
         return decision.wait_for_confirmed_time(&job.key, context);
+    }
+    if let Some(condition) = completion::final_condition(&job.object).filter(|_| context.is_misdated(finished)) {
+        let mut redated = job.object.clone();
+        touch_condition(&mut redated, condition, "lastTransitionTime", context.wall);
+        return decision.propose(update(Txn::new(), job, &redated));
     }
     let elapsed = time_between(finished, context.wall);
     match ttl.checked_sub(elapsed).filter(|left| !left.is_zero()) {
@@ -223,6 +228,10 @@ fn reconcile_job(
         all_counted,
     };
     let mut changed = status::updated(job, &spec, outcome.as_ref(), &counts, &written, context.wall);
+    // `activeDeadlineSeconds` counts from the start.
+    if time(&changed, &["status", "startTime"]).is_some_and(|start| context.is_misdated(start)) {
+        changed.set_start_time(rfc3339(context.wall));
+    }
     if outcome.as_ref().is_some_and(|outcome| !outcome.is_success()) {
         evidence::record(&mut changed, owned);
     }

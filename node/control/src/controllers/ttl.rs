@@ -28,6 +28,10 @@ pub(crate) fn reconcile_join_token(
     if !context.is_wall_confirmed {
         return decision.wait_for_confirmed_time(&token.key, context);
     }
+    // Its lifetime was added to a time from the future, so it would stay valid for as long as the clock was ahead.
+    if token.object.creation_time().is_some_and(|created| context.is_misdated(created)) {
+        return delete_at(context.wall, token, context, decision);
+    }
     if let Some(expires) = time(&token.object, &["spec", "expires"]) {
         delete_at(expires.checked_add(EXPIRED_TOKEN_RETENTION).unwrap_or(expires), token, context, decision);
     }
@@ -63,6 +67,9 @@ pub(crate) fn reconcile_event(
     // nothing about the event's age.
     let created = created.unwrap_or(seen);
     let horizon = context.wall.checked_add(MAX_CLOCK_SKEW).unwrap_or(Timestamp::MAX);
+    if created > horizon && context.is_wall_confirmed {
+        return delete_at(context.wall, event, context, decision);
+    }
     let seen = if seen > horizon { created } else { seen.max(created) };
     // After a cold start, events may come from clocks that were not set yet. Age them from the
     // leader's start.

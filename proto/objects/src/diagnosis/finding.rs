@@ -1,7 +1,7 @@
 //! The result of a check, and its conversion to a [`Problem`].
 
 use quorate_proto::{
-    clock::{Timestamp, rfc3339},
+    clock::{Timestamp, is_from_the_future, rfc3339},
     rpc::problem::{Problem, Severity, Subject},
 };
 
@@ -26,14 +26,20 @@ pub struct Finding {
     pub hint: Option<String>,
     /// The time at which the fault began, if it is known.
     since: Option<Timestamp>,
-    /// The Unix time from which the fault is a problem.
-    due: Option<i64>,
+    /// The period in which the fault is no problem yet.
+    grace: Option<GracePeriod>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct GracePeriod {
+    start: Timestamp,
+    seconds: i64,
 }
 
 impl Finding {
     /// Creates a finding that something does not work.
     pub fn error(reason: &'static str, cause: impl Into<String>) -> Self {
-        Self { reason, severity: Severity::Error, cause: cause.into(), hint: None, since: None, due: None }
+        Self { reason, severity: Severity::Error, cause: cause.into(), hint: None, since: None, grace: None }
     }
 
     /// Creates a finding that something works with less redundancy, or not for long.
@@ -66,13 +72,15 @@ impl Finding {
     /// creation of its object.
     #[must_use]
     pub fn tolerated(self, from: Option<Timestamp>, grace: i64) -> Self {
-        Self { due: from.map(|from| from.as_second().saturating_add(grace)), ..self }
+        Self { grace: from.map(|start| GracePeriod { start, seconds: grace }), ..self }
     }
 
-    /// Returns whether the grace period is over.
+    /// Returns whether the grace period is over. One that a wrong clock has dated in the future is, or
+    /// it would hide the fault until then.
     #[must_use]
     pub fn is_due(&self, now: Timestamp) -> bool {
-        self.due.is_none_or(|due| due <= now.as_second())
+        let Some(GracePeriod { start, seconds }) = self.grace else { return true };
+        start.as_second().saturating_add(seconds) <= now.as_second() || is_from_the_future(start, now)
     }
 
     /// Converts the finding to a problem of `object`, with texts of one line and bounded length.

@@ -3,9 +3,11 @@
 //! The history limits delete only finished Jobs, oldest first.
 
 use quorate_objects::{object::Object, snapshot::Stored};
+use quorate_proto::clock::Timestamp;
 use serde_json::{Value, json};
 
 use super::spec::Spec;
+use crate::decision::ReconcileContext;
 
 /// Maximum number of Jobs that one decision deletes to enforce the history limits.
 const MAX_PRUNED_JOBS: usize = 16;
@@ -64,11 +66,12 @@ impl<'a> JobHistory<'a> {
         jobs.map(reference).collect()
     }
 
-    /// Returns the latest completion time, if it is newer than `status.lastSuccessfulTime`.
-    pub(super) fn last_success(&self, cron: &Object) -> Option<String> {
-        // RFC 3339 timestamps in UTC with whole seconds sort lexicographically.
-        let last = self.successful.iter().filter_map(|job| job.object.as_job().completion_time()).max()?;
-        let known = cron.as_cron_job().last_successful_time().unwrap_or_default();
-        (last > known).then(|| last.to_owned())
+    /// Returns the latest of the completion times and `status.lastSuccessfulTime`. A time from the
+    /// future is left out, because no later success could replace it.
+    pub(super) fn last_success(&self, cron: &Object, context: &ReconcileContext<'_>) -> Option<Timestamp> {
+        let completions = self.successful.iter().filter_map(|job| job.object.as_job().completion_time());
+        let known = cron.as_cron_job().last_successful_time();
+        let times = completions.chain(known).filter_map(|time| time.parse().ok());
+        times.filter(|time| !context.is_misdated(*time)).max()
     }
 }

@@ -191,6 +191,20 @@ fn future_last_schedule_time_does_not_block_runs() {
 }
 
 #[test]
+fn future_last_successful_time_gives_way_to_a_real_one() {
+    let mut cluster = Cluster::with_nodes(1);
+    let key = cluster.apply(cronjob("work", "*/5 * * * *", &json!({})));
+    let misdated = json!({"status": {"lastSuccessfulTime": "2037-01-15T08:20:00Z"}});
+    cluster.patch(&key, &misdated);
+    cluster.advance(210);
+    assert_eq!(text(&cluster, &key, "lastSuccessfulTime"), "-");
+    finish(&mut cluster, "Succeeded");
+    cluster.patch(&key, &misdated);
+    cluster.run();
+    assert_eq!(text(&cluster, &key, "lastSuccessfulTime"), "2027-01-15T08:20:10Z");
+}
+
+#[test]
 fn future_creation_time_counts_no_missed_runs() {
     let mut cluster = Cluster::with_nodes(1);
     let key = cluster.apply(cronjob("work", "*/5 * * * *", &json!({})));

@@ -152,6 +152,10 @@ fn progress(
     context: &ReconcileContext<'_>,
     decision: &mut Decision,
 ) {
+    // The progress deadline counts from this time.
+    if last_progress(deployment).is_some_and(|since| context.is_misdated(since)) {
+        touch_condition(deployment, "Progressing", "lastUpdateTime", context.wall);
+    }
     let reason_before = condition_field(deployment, "Progressing", "reason").unwrap_or_default();
     let set = |name: &str, words: &str| format!("ReplicaSet \"{name}\" {words}");
     let timed_out = || format!("Deployment \"{}\" has timed out progressing.", deployment.name());

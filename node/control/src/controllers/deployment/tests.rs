@@ -166,6 +166,16 @@ fn broken_rollout_stalls_and_exceeds_deadline() {
 }
 
 #[test]
+fn future_progress_time_does_not_suspend_the_deadline() {
+    let (mut cluster, key) = failing_rollout(|_| {});
+    let progressing = json!({"type": "Progressing", "status": "True", "reason": "ReplicaSetUpdated",
+        "lastUpdateTime": "2037-01-15T08:20:00Z"});
+    cluster.patch(&key, &json!({"status": {"conditions": [progressing]}}));
+    cluster.advance(65);
+    assert_eq!(condition(&cluster, "Progressing"), ("False".into(), "ProgressDeadlineExceeded".into()));
+}
+
+#[test]
 fn undo_reuses_set_despite_empty_fields() {
     let mut cluster = Cluster::with_nodes(3);
     let mut web = deployment("web", 3, "web:1");

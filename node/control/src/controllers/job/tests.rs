@@ -309,6 +309,23 @@ fn deleted_pod_fails_and_follows_replacement_policy() {
 }
 
 #[test]
+fn future_times_delay_neither_the_deadline_nor_the_ttl() {
+    const FUTURE: &str = "2037-01-15T08:20:00Z";
+    let mut cluster = Cluster::with_nodes(1);
+    let key = cluster.apply(job("work", &json!({"activeDeadlineSeconds": 60, "ttlSecondsAfterFinished": 60})));
+    cluster.run();
+    cluster.patch(&key, &json!({"status": {"startTime": FUTURE}}));
+    cluster.advance(70);
+    assert!(cluster.get(&key).object.is_true("Failed"));
+    let failed = json!({"type": "Failed", "status": "True", "lastTransitionTime": FUTURE});
+    cluster.patch(&key, &json!({"status": {"conditions": [failed]}}));
+    cluster.advance(50);
+    assert!(cluster.objects.get(&key).is_some());
+    cluster.advance(20);
+    assert!(cluster.objects.get(&key).is_none());
+}
+
+#[test]
 fn replaces_pods_of_lost_node() {
     let mut cluster = Cluster::with_nodes(3);
     let key = cluster.apply(job("work", &json!({"parallelism": 3, "completions": 3})));

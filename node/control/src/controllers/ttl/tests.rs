@@ -59,3 +59,17 @@ fn event_with_implausible_time_ages_from_its_creation() {
     });
     assert_eq!(left, [2, 0]);
 }
+
+#[test]
+fn token_and_event_that_were_created_in_the_future_are_deleted() {
+    let mut cluster = Cluster::with_nodes(0);
+    let token = json!({"apiVersion": "quorate.dev/v1", "kind": "JoinToken", "metadata": {"name": "t"},
+        "spec": {"expires": "2037-01-01T01:00:00Z"}});
+    let event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}});
+    for object in [token, event] {
+        let key = cluster.apply(object);
+        cluster.patch(&key, &json!({"metadata": {"creationTimestamp": "2037-01-01T00:00:00Z"}}));
+        cluster.settle();
+        assert!(cluster.objects.get(&key).is_none(), "{key}");
+    }
+}
