@@ -22,6 +22,8 @@ use thiserror::Error;
 pub(crate) const ISSUED_BY: &str = "quorate.dev/issued-by";
 
 pub(crate) const TLS_TYPE: &str = "kubernetes.io/tls";
+/// The Secret with the Ingress CA. Users may create it to supply their own.
+pub(crate) const AUTHORITY_SECRET: &str = "quorate-ingress-ca";
 
 /// The reason why a certificate cannot be stored.
 #[derive(Debug, Error)]

@@ -110,7 +110,7 @@ fn sealer() -> SecretSealer {
     let key = DataKey { id: DATA_KEY_ID.to_owned(), sealed_key: String::new(), key: Some(BASE64.encode(&[1; 32])) };
     let sealer = SecretSealer::new(ClusterKey::from_bytes([7; 32]), Arc::new(SystemRandom));
     sealer.learn(&KeyState {
-        authority: SealedAuthority { certificate: String::new(), sealed_key: String::new() },
+        authority: SealedAuthority { certificate: String::new(), sealed_key: String::new(), previous_expiry: None },
         bridges: Vec::new(),
         rotation: None,
         encryption: Some(Encryption { keys: vec![key], paused: false, settled: true, erase_before: Revision(0) }),

@@ -1,6 +1,7 @@
 //! The complete list of problems (pure): those of objects and certificates, and those that only the
 //! [`ClusterHealth`] shows.
 
+mod authority_expiry;
 mod tls_settings;
 
 use quorate_mesh::WebCertificateInfo;
@@ -44,7 +45,7 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
     let cluster = Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: health.cluster.to_string() };
     let checked = backstop::run_pass(Component::Problems, || check_objects(snapshot, now));
     let mut found = checked.unwrap_or_else(|| explain_unchecked(snapshot, &cluster, &health.answered));
-    for finding in check_cluster(snapshot, health) {
+    for finding in check_cluster(snapshot, health).into_iter().chain(authority_expiry::find(snapshot, now)) {
         found.push(finding.into_problem(cluster.clone()));
     }
     for (node, alarm) in &health.disk_alarms {

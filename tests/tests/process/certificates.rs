@@ -67,3 +67,34 @@ fn nodes_renew_before_and_after_expiry_but_users_expire() {
         let _ = as_user(node).expect_success();
     }
 }
+
+#[test]
+fn ca_is_renewed_and_the_context_keeps_working() {
+    let mut machines = LoopbackCluster::new();
+    let clock = WallClock::new(machines.directory(), "clock");
+    clock.set(0).unwrap();
+    machines.set_environment(clock.environment());
+    machines.start("n1", None);
+    let token = machines.token("n1");
+    machines.start("n2", Some(&token));
+    machines.join_worker("n1", "w1");
+    machines.apply("n1", "secret", &SECRET.manifest());
+    let start_on = |machines: &mut LoopbackCluster, day: i64| {
+        NODES.into_iter().for_each(|node| machines.kill(node));
+        clock.set(day * DAY).unwrap();
+        NODES.into_iter().for_each(|node| machines.start(node, None));
+        wait_for_renewal(machines, day);
+    };
+
+    // The renewal is due on day 2555.
+    start_on(&mut machines, 2540);
+    let _ = machines.run_on("n1", "context renew").expect_success();
+    let first = machines.identity("n1").credentials.authorities;
+    start_on(&mut machines, 2570);
+    for node in NODES {
+        wait_for(&format!("{node} to get the renewed CA"), WAIT_TIMEOUT, || {
+            ensure(machines.identity(node).credentials.authorities != first, machines.read_log(node))
+        });
+    }
+    let _ = machines.run(&["--endpoint", &machines.address("n1"), "get", "secret", "db"]).expect_success();
+}

@@ -8,12 +8,14 @@
 //!
 //! A node that is offline meanwhile returns by [renewal](crate::membership::renewal).
 //!
+//! The renewal of the CA's certificate keeps all keys, and so invalidates no credential.
+//!
 //! Invariant: every step is derived from the stored state, so any leader can continue.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use data_encoding::BASE64;
-use quorate_mesh::{ClusterKey, MAX_BRIDGES};
+use quorate_mesh::{AUTHORITY_LIFETIME, ClusterKey, MAX_BRIDGES};
 use quorate_objects::{
     kinds::JOINTOKENS,
     node_role::{ISSUER, PUBLIC_KEY},
@@ -21,7 +23,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::{
-    clock::Timestamp,
+    clock::{Timestamp, is_from_the_future, time_between},
     error::{ApiError, Reason},
     kv::txn::{Revision, Txn},
     rpc::cluster_status::{EncryptionState, KeyStatus, RotationProgress},
@@ -35,6 +37,10 @@ use super::{
 /// Number of members that must hold the new cluster key before the stored copy is dropped. With
 /// fewer, the loss of one disk would lose all Secrets.
 const MIN_KEY_HOLDERS: usize = 2;
+
+/// Remaining validity below which the CA's certificate is renewed. Users get the new one with their own
+/// next certificate, which lasts a year, so none of them still has the old one when it expires.
+const RENEW_BEFORE: Duration = Duration::from_hours(3 * 365 * 24);
 
 /// Number of nodes that a progress report names.
 const MAX_NAMED: usize = 5;
@@ -199,7 +205,13 @@ pub(crate) fn next_step(
         encryption.settled = false;
         state.rotation = None;
     } else {
-        return Ok(None);
+        let expiry = quorate_mesh::expiry(&state.certificate()?)?;
+        if time_between(wall, expiry) >= RENEW_BEFORE {
+            return Ok(None);
+        }
+        let renewed = sealer.authority(snapshot)?.renewed_certificate(wall, &**sealer.random())?;
+        state.authority.certificate = BASE64.encode(&renewed);
+        state.authority.previous_expiry = Some(expiry.as_second());
     }
     Ok(Some(Step::Commit(state.update(cluster))))
 }
@@ -262,7 +274,10 @@ fn progress<'a>(
     if state.encryption.as_ref().is_some_and(|encryption| !encryption.settled) {
         progress.waits.push(Wait::Reencryption);
     }
-    if wall.as_second() < rotation.not_before {
+    // The new CA dates the start. If the clock was ahead then, the grace period would last until that time.
+    let started = quorate_mesh::expiry(&state.certificate()?)?.checked_sub(AUTHORITY_LIFETIME.unsigned_abs());
+    let is_misdated = started.is_ok_and(|started| is_from_the_future(started, wall));
+    if wall.as_second() < rotation.not_before && !is_misdated {
         progress.waits.push(Wait::GracePeriod);
     }
     Ok(Some(progress))

@@ -195,7 +195,7 @@ impl SecretSealer {
 
     pub(crate) fn seal_authority(&self, authority: &ClusterAuthority) -> Result<SealedAuthority, SecretError> {
         let sealed_key = self.seal("authority.sealedKey", AUTHORITY_CONTEXT, authority.key().der())?;
-        Ok(SealedAuthority { certificate: BASE64.encode(authority.certificate()), sealed_key })
+        Ok(SealedAuthority { certificate: BASE64.encode(authority.certificate()), sealed_key, previous_expiry: None })
     }
 
     /// Reads the issuing CA from the `Cluster` object and unseals its key.

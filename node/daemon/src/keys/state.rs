@@ -67,6 +67,9 @@ pub(crate) struct SealedAuthority {
     /// Empty in a worker's view.
     #[serde(default)]
     pub sealed_key: String,
+    /// The Unix time at which the certificate from before the last renewal expires. Clients may still have it.
+    #[serde(default)]
+    pub previous_expiry: Option<i64>,
 }
 
 /// The state that exists only during a CA rotation.

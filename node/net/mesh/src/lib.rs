@@ -32,8 +32,10 @@ pub use mesh::duplicate_check::find_duplicate;
 pub use mesh::packets::fuzz;
 pub use mesh::{Config, HandshakeTime, Mesh, PeerState, Peers, WeakMesh};
 pub use pki::ari::renewal_id;
-pub use pki::ca::{ClusterAuthority, MAX_BRIDGES, TokenSigner, check_serving_name, request_fingerprint};
-pub use pki::certificate::{ANY_NODE, RegisteredAt, Subject, fingerprint, public_key};
+pub use pki::ca::{
+    AUTHORITY_LIFETIME, ClusterAuthority, MAX_BRIDGES, TokenSigner, check_serving_name, request_fingerprint,
+};
+pub use pki::certificate::{ANY_NODE, RegisteredAt, Subject, expiry, fingerprint, public_key};
 pub use pki::identity::{Credentials, Identity, IdentityError, PrivateKey, UserIdentity};
 pub use pki::key_pair::{KeyPairError, check_key_pair};
 pub use pki::pem_text::normalize_pem;

@@ -59,6 +59,36 @@ fn old_cluster_key_opens_nothing_once_the_rotation_has_finished() {
 }
 
 #[test]
+fn ca_is_renewed_in_time_and_keeps_its_credentials_valid() {
+    const YEAR: i64 = 365 * 86_400;
+    let random = quorate_host::clock::SystemRandom;
+    let mut cluster = KeyedCluster::new();
+    let first = cluster.sealer.authority(&cluster.snapshot).unwrap();
+    let status = converge(&mut cluster, 7 * YEAR);
+    assert_eq!(KeyState::read(&cluster.snapshot).unwrap().certificate().unwrap(), *first.certificate());
+
+    let wall = at(8 * YEAR);
+    assert_eq!(converge(&mut cluster, 8 * YEAR).authority, status.authority, "the key stays");
+    let renewed = cluster.sealer.authority(&cluster.snapshot).unwrap();
+    assert_eq!(quorate_mesh::expiry(renewed.certificate()).unwrap(), at(18 * YEAR));
+    let previous_expiry = KeyState::read(&cluster.snapshot).unwrap().authority.previous_expiry;
+    assert_eq!(previous_expiry, Some(at(10 * YEAR).as_second()));
+    for (issuer, trusted) in [(&first, &renewed), (&renewed, &first)] {
+        let key = quorate_mesh::PrivateKey::generate().unwrap();
+        let leaf = issuer.issue_user(&key.signing_request().unwrap(), "ada", wall, &random).unwrap();
+        quorate_mesh::UserIdentity::assemble(key, leaf, vec![trusted.certificate().clone()], wall).unwrap();
+    }
+}
+
+#[test]
+fn rotation_that_began_in_the_future_finishes() {
+    let (mut cluster, _) = started(&["n1"]);
+    renew(&mut cluster, "n1");
+    assert!(converge(&mut cluster, 0).rotation.is_some());
+    assert_eq!(converge(&mut cluster, -86_400).rotation, None);
+}
+
+#[test]
 fn rotation_waits_until_two_members_hold_the_new_key() {
     let (mut cluster, _) = started(&["n1", "n2"]);
     renew(&mut cluster, "n1");

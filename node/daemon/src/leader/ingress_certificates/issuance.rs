@@ -32,12 +32,10 @@ use tokio::net::TcpStream;
 
 use super::plan::without_covered;
 use crate::{
-    certificate_secret::{ISSUED_BY, SecretRefusal, TLS_TYPE},
+    certificate_secret::{AUTHORITY_SECRET, ISSUED_BY, SecretRefusal, TLS_TYPE},
     leader::{LeaderTasks, RETRY_DELAY, tenant_writes::TenantWriteError},
 };
 
-/// The Secret with the Ingress CA. Users may create it to supply their own.
-const AUTHORITY_SECRET: &str = "quorate-ingress-ca";
 /// The key of the account's Secret with its credentials.
 const CREDENTIALS: &str = "account.json";
 /// A write is retried, because a discarded ACME certificate still counts against rate limits.

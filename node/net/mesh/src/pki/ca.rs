@@ -31,7 +31,8 @@ use time::{Duration, OffsetDateTime};
 
 use crate::pki::{
     certificate::{
-        ANY_NODE, RegisteredAt, Subject, authority_uri, is_user_name, pin, read_authority, role_name, server_name, uri,
+        ANY_NODE, RegisteredAt, Subject, authority_uri, is_user_name, pin, read_authority, read_common_name, role_name,
+        server_name, uri,
     },
     identity::{Credentials, IdentityError, PrivateKey},
 };
@@ -40,7 +41,7 @@ use crate::pki::{
 const FRONT_PROXY_LIFETIME: Duration = Duration::hours(1);
 
 /// Lifetime of the CA certificate.
-const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
+pub const AUTHORITY_LIFETIME: Duration = Duration::days(3650);
 /// Lifetime of a node certificate. It should be renewed at half its lifetime.
 const NODE_LIFETIME: Duration = Duration::days(30);
 /// Lifetime of a user certificate.
@@ -87,6 +88,16 @@ impl ClusterAuthority {
         params.use_authority_key_identifier_extension = true;
         let bridge = Bytes::copy_from_slice(params.signed_by(next.issuer()?.key(), &self.issuer()?)?.der());
         Ok((next, bridge))
+    }
+
+    /// Returns a new certificate of this CA in DER. It has the same key and name, so either certificate
+    /// verifies what the CA has issued or will issue.
+    ///
+    /// # Errors
+    /// Fails if `wall` is out of range for a certificate.
+    pub fn renewed_certificate(&self, wall: Timestamp, random: &dyn Random) -> Result<Bytes, IdentityError> {
+        let params = authority_params(self.cluster, read_common_name(&self.certificate)?, wall, random)?;
+        Ok(Bytes::copy_from_slice(params.self_signed(self.issuer()?.key())?.der()))
     }
 
     fn self_signed(cluster: ClusterId, params: &CertificateParams) -> Result<Self, IdentityError> {

@@ -181,6 +181,21 @@ pub fn public_key(der: &[u8]) -> Result<Vec<u8>, IdentityError> {
     Ok(parse(der)?.public_key().subject_public_key.data.to_vec())
 }
 
+/// Returns the end of a certificate's lifetime.
+///
+/// # Errors
+/// Fails if the certificate is malformed.
+pub fn expiry(der: &[u8]) -> Result<Timestamp, IdentityError> {
+    not_after(&parse(der)?)
+}
+
+/// Returns the common name of a certificate's subject.
+pub(crate) fn read_common_name(der: &[u8]) -> Result<String, IdentityError> {
+    let certificate = parse(der)?;
+    let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
+    name.map(str::to_owned).ok_or(IdentityError::Malformed("certificate"))
+}
+
 /// Returns whether a CA certificate is a bridge: signed by an earlier CA, and not by itself.
 pub(crate) fn is_bridge(der: &[u8]) -> bool {
     parse(der).is_ok_and(|certificate| certificate.issuer().as_raw() != certificate.subject().as_raw())
