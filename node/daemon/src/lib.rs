@@ -27,6 +27,7 @@ pub mod cluster_config;
 mod cluster_time;
 pub mod daemon;
 mod data_dir;
+mod freshness;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod keys;

@@ -36,6 +36,7 @@ use crate::{
     cache::{self, ObjectCache, SnapshotPublisher, Snapshots, local_overlay::LocalOverlay},
     cluster_config::ClusterSettings,
     data_dir,
+    freshness::{FreshnessCheck, StateSource},
     keys::{sealer::SecretSealer, token_key::ClusterTokenKey},
     leader::{
         LeaderTasks, heartbeats::NodeHeartbeats, notifications::quorum_loss, pending_reasons::PendingReasons,
@@ -316,6 +317,11 @@ impl Node {
         };
         runner.spawn(HEARTBEAT_TASK, sender);
         runner.spawn("store_gate", StoreGate { store: store.clone(), snapshots: snapshots.clone() });
+        let faults = deps.faults.clone();
+        if deps.pod_network.is_some() {
+            let source = StateSource::Replica { store: store.clone(), objects: objects.clone() };
+            runner.spawn("state_freshness", FreshnessCheck::new(source, upstream.clone(), faults.clone()));
+        }
 
         let pods = PodStreams {
             api: api.clone(),
@@ -359,6 +365,7 @@ impl Node {
             volume_calls: (!is_witness).then_some(volume_calls),
             volume_host,
             self_test,
+            faults,
             tunnels: Arc::default(),
             clock,
             watch_limiter: WatchLimiter::default(),

@@ -74,7 +74,7 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
     found
 }
 
-/// Returns the hint for an alarm, if its reason explains why a node sends no heartbeats.
+/// Returns the hint for an alarm, if its reason explains why a node counts as unreachable.
 fn hint_for_silent_node(reason: &str) -> Option<&'static str> {
     if reason == UNSUPPORTED_RELEASE {
         return Some("the node's containers keep running; see `Upgrading by hand` in docs/guides/upgrade.md");
@@ -82,7 +82,8 @@ fn hint_for_silent_node(reason: &str) -> Option<&'static str> {
     if reason == TWO_HISTORIES {
         return Some(CHOOSE_A_HISTORY);
     }
-    (reason == NodeFault::DiskFailed.condition_type()).then(|| NodeFault::DiskFailed.hint())
+    let faults = [NodeFault::DiskFailed, NodeFault::StateOutdated];
+    faults.into_iter().find(|fault| fault.condition_type() == reason).map(NodeFault::hint)
 }
 
 /// Returns the alarm that the disk of `node` has failed, if there is one.

@@ -63,6 +63,7 @@ use crate::{
     leader::heartbeats::NodeHeartbeats,
     local::{
         endpoint_drain::{self, RouteProgress},
+        faults::NodeFaults,
         self_test::SelfTest,
     },
     membership::registration,
@@ -103,6 +104,8 @@ pub struct Services {
     pub(crate) reports: NodeReports,
     /// Serves self-test requests from `quorate doctor` and from other nodes.
     pub(crate) self_test: SelfTest,
+    /// This node's faults.
+    pub(crate) faults: NodeFaults,
     /// Node heartbeats.
     pub(crate) heartbeats: Arc<NodeHeartbeats>,
     /// The store's objects.

@@ -27,6 +27,7 @@ pub use self::local_copy::LocalStorage;
 use self::{local_copy::LocalCopy, member_client::MemberClient, subscription::Subscription, view_store::ViewStore};
 use crate::{
     cache::{Snapshots, local_overlay::LocalOverlay},
+    freshness::{FreshnessCheck, StateSource},
     membership::member_state,
     metrics::reports::NodeReports,
     node::{NodeDeps, StartError, pod_host::PodHost},
@@ -106,6 +107,10 @@ impl Worker {
         }
         if let Some(data_dir) = &deps.data_dir {
             volume_usage::spawn(&reports, data_dir, Arc::clone(&client) as _, &deps.faults, runner);
+        }
+        if deps.pod_network.is_some() {
+            let check = FreshnessCheck::new(StateSource::Subscription, upstream.clone(), deps.faults.clone());
+            runner.spawn("state_freshness", check);
         }
         let volume_host = Arc::clone(&host.volume_host);
         let calls = VolumeCalls::for_worker(Arc::clone(&links), upstream.clone());

@@ -64,10 +64,13 @@ pub enum NodeFault {
     RestoreSpaceLacking,
     /// A repair has moved a store aside, and its directory still exists.
     StoreSetAside,
+    /// The node cannot keep its copy of the cluster's state current. It cannot update its Node either, so this
+    /// fault is no condition.
+    StateOutdated,
 }
 
 impl NodeFault {
-    /// All faults.
+    /// All faults that are conditions.
     pub const ALL: [Self; 24] = [
         Self::ClockSkew,
         Self::HostDegraded,
@@ -133,6 +136,7 @@ impl NodeFault {
             Self::IngressesFailing => "IngressesFailing",
             Self::RestoreSpaceLacking => "RestoreSpaceLacking",
             Self::StoreSetAside => "StoreSetAside",
+            Self::StateOutdated => "StateOutdated",
         }
     }
 
@@ -182,6 +186,9 @@ impl NodeFault {
             Self::RestoreSpaceLacking => {
                 "free space on that disk, or enlarge it; otherwise a restore works only on another node, or after the \
                  present data has been deleted"
+            }
+            Self::StateOutdated => {
+                "the node catches up by itself once the cause is gone; until then, other nodes take its floating addresses"
             }
             Self::HostPathFull => "delete files on that file system, or enlarge it; `df -h` and `df -i` show its usage",
             Self::DiskFailed => {

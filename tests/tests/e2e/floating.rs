@@ -84,6 +84,28 @@ fn addresses_in_use_are_not_announced_and_only_service_ports_answer() {
 }
 
 #[test]
+fn node_with_a_full_disk_gives_up_its_address() {
+    const ADDRESS: &str = "10.99.0.99";
+    let cluster = DevCluster::up();
+    configure(&cluster, &json!({"cluster-address": ADDRESS}));
+    let full = wait_for_holder(&cluster, ADDRESS, "");
+    let disk = cluster.data_dir(full).parent().unwrap().display().to_string();
+    // On a machine without loop devices, a host shares the machine's disk, which must not be filled.
+    assert_eq!(shell(&cluster, full, &format!("stat -c %m {disk}")).trim(), disk);
+    shell(&cluster, full, &format!("fallocate -l $(($(stat -f -c '%a*%S*99/100' {disk}))) {disk}/filler"));
+    let mut writes = 0;
+    wait_for("the address to move", WAIT_TIMEOUT * 3, || {
+        // The node frees space, which a runaway log would take again.
+        shell(&cluster, full, &format!("cat /dev/zero >>{disk}/filler || true"));
+        writes += 1;
+        let written = cluster.run(&format!("create configmap write-{writes} --from-literal key=value"));
+        let all = holders(&cluster, ADDRESS);
+        ensure(all.len() == 1 && all != [full], format!("{all:?}\n{written}"))
+    });
+    wait_for_output(&cluster, "problems", "outdated state, because the disk of its data directory is full");
+}
+
+#[test]
 fn connections_survive_a_restart_and_a_handover() {
     let cluster = DevCluster::up();
     let (_pods, outside) = (start_pods(&cluster, HOSTS), Netns::outside());

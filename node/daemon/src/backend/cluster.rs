@@ -253,10 +253,13 @@ impl ClusterBackend for NodeClusterBackend {
                 cluster_status::add_node_alarm(&mut overview, alarm.clone());
             }
             cluster_status::add_reported_forks(&mut overview, &reported);
+            cluster_status::merge_outdated_state(&mut overview, &reported);
             overview.tasks.extend(reported.tasks);
         }
         if let Some(message) = self.faults.message(NodeFault::DiskFailed) {
             cluster_status::add_own_disk_failure(&mut overview, &message);
+        } else if let Some(message) = self.faults.message(NodeFault::StateOutdated) {
+            cluster_status::add_own_outdated_state(&mut overview, &message, forwarded);
         }
         // If the store is on the same disk, the condition cannot be written.
         let fault = NodeFault::VolumeDiskFailing;

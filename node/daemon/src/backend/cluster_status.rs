@@ -178,6 +178,33 @@ pub(crate) fn add_own_disk_failure(overview: &mut ClusterHealth, message: &str) 
     add_node_alarm(overview, NodeAlarm { node, reason, message });
 }
 
+/// Returns whether a quorum is known to exist. Without one, every node's state is outdated.
+const fn has_quorum(overview: &ClusterHealth) -> bool {
+    let is_deserted_leader = overview.tolerance.is_some() && overview.tolerates.is_none();
+    overview.leader.is_some() && !is_deserted_leader
+}
+
+/// Adds another member's report that its state is outdated, unless that would only repeat a lost quorum.
+pub(crate) fn merge_outdated_state(overview: &mut ClusterHealth, reported: &ClusterHealth) {
+    let reason = NodeFault::StateOutdated.condition_type();
+    let Some(alarm) = reported.node_alarms.iter().find(|alarm| alarm.reason == reason) else { return };
+    // The leader's alarms have been merged already.
+    if has_quorum(overview) && !overview.node_alarms.contains(alarm) {
+        add_node_alarm(overview, alarm.clone());
+    }
+}
+
+/// Adds that the responding node's state is outdated, unless that would only repeat a lost quorum. A member
+/// that has `forwarded` the request may know of a quorum that this node cannot reach.
+pub(crate) fn add_own_outdated_state(overview: &mut ClusterHealth, message: &str, forwarded: bool) {
+    if !forwarded && !has_quorum(overview) {
+        return;
+    }
+    let node = overview.answered.clone();
+    let reason = NodeFault::StateOutdated.condition_type().to_owned();
+    add_node_alarm(overview, NodeAlarm { message: format!("{node}: {message}"), node, reason });
+}
+
 /// Returns an alarm for each peer whose clock skew causes rejected connections. `clocks` holds each
 /// peer's offset from this node in seconds.
 pub(crate) fn clock_skew_alarms(own: &str, clocks: &[(NodeId, i64)], snapshot: &Snapshot) -> Vec<NodeAlarm> {

@@ -307,7 +307,7 @@ fn conditions(node: &Object, own: &LocalStatus<'_>, wall: Timestamp) -> Vec<Valu
 
 fn fault_conditions(node: &Object, faults: &FaultMessages, wall: Timestamp) -> Vec<Value> {
     let mut conditions = Vec::new();
-    for (fault, message) in faults {
+    for (fault, message) in faults.iter().filter(|(fault, _)| NodeFault::ALL.contains(fault)) {
         let kind = fault.condition_type();
         conditions.push(condition(node, [kind, "True", kind, message], wall));
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_apiserver::ObjectStore as _;
+use quorate_objects::node_fault::NodeFault;
 use quorate_peer::{self as peer, LinkError, Reader, Upstream, Writer};
 use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency};
 use quorate_task::Runner;
@@ -31,7 +32,7 @@ impl Services {
         }
     }
 
-    /// Serves a subscription for as long as this member is part of the quorum's side.
+    /// Serves a subscription for as long as this member is part of the quorum's side, and keeps up with it.
     pub(super) async fn serve_subscription(
         &self,
         worker: NodeId,
@@ -45,9 +46,11 @@ impl Services {
         if let Err(error) = self.objects.snapshot(ReadConsistency::Linearizable).await {
             return respond(writer, &MemberMessage::Refused(error)).await;
         }
+        let mut faults = self.faults.subscribe();
         tokio::select! {
             ended = self.workers.serve(worker, writer, reader) => ended,
             () = self.store.wait_until_partitioned() => Ok(()),
+            _ = faults.wait_for(|faults| faults.contains_key(&NodeFault::StateOutdated)) => Ok(()),
         }
     }
 

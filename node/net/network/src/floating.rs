@@ -102,6 +102,8 @@ pub(crate) struct Announcer {
     previous_holders: BTreeMap<IpAddr, NodeId>,
     /// A node that is excluded after it held an address still finishes connections, so it keeps advertising.
     has_held: bool,
+    /// The time since which this node has had [`NodeFault::StateOutdated`].
+    outdated_since: Option<Instant>,
     announce_until: Instant,
     next_recheck: Instant,
 }
@@ -150,6 +152,7 @@ impl Announcer {
             phases: BTreeMap::new(),
             previous_holders: BTreeMap::new(),
             has_held: false,
+            outdated_since: None,
             announce_until: Instant::now(),
             next_recheck: Instant::now(),
         }
@@ -179,6 +182,8 @@ impl Announcer {
         let netlink = Netlink::connect()?;
         self.lan.refresh(&netlink, self.node_address, now).await?;
         self.receive_advertisements(state, now);
+        let is_outdated = self.faults.borrow().contains_key(&NodeFault::StateOutdated);
+        self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(now));
         let (claims, mut result) = self.listeners.drain();
 
         // An address that another machine has stays under watch, so that it is not assigned again.
@@ -230,7 +235,8 @@ impl Announcer {
         let has_fault = |fault: NodeFault| self.faults.borrow().contains_key(&fault);
         // A member with a failed disk no longer learns of new endpoints, but it is better than no holder.
         let must_yield = has_fault(NodeFault::DiskFailed) && state.nodes.len() > 1;
-        let is_fit = !has_fault(NodeFault::HostUnfit) && !must_yield;
+        let is_superseded = self.outdated_since.is_some_and(|since| self.peers.must_yield(address, since, now));
+        let is_fit = !has_fault(NodeFault::HostUnfit) && !must_yield && !is_superseded;
         let assignment = state.addresses.get(&address);
         let fitness = assignment.and_then(|assignment| assignment.fitness);
         let ends_on_node = assignment.is_some_and(|assignment| !assignment.is_forwarded);
@@ -242,6 +248,7 @@ impl Announcer {
             is_on_link,
             is_holding: false,
             is_sticky: ends_on_node && was_held,
+            is_outdated: self.outdated_since.is_some(),
         };
 
         let interface = placement.map(|placement| placement.interface.index());

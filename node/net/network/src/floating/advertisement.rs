@@ -18,6 +18,7 @@ const FITNESS_MASK: u8 = 0b11;
 const ON_LINK: u8 = 1 << 2;
 const HOLDING: u8 = 1 << 3;
 const STICKY: u8 = 1 << 4;
+const OUTDATED: u8 = 1 << 5;
 
 /// How well a node can serve an address, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +41,8 @@ pub(super) struct Offer {
     pub(super) is_holding: bool,
     /// Whether the node holds the address, and a move would cut its connections.
     pub(super) is_sticky: bool,
+    /// Whether the node's copy of the cluster's state is outdated.
+    pub(super) is_outdated: bool,
 }
 
 /// All offers of one node.
@@ -69,8 +72,9 @@ impl Advertisement {
             let on_link = if offer.is_on_link { ON_LINK } else { 0 };
             let holding = if offer.is_holding { HOLDING } else { 0 };
             let sticky = if offer.is_sticky { STICKY } else { 0 };
+            let outdated = if offer.is_outdated { OUTDATED } else { 0 };
             bytes.extend(address.octets());
-            bytes.push(fitness | on_link | holding | sticky);
+            bytes.push(fitness | on_link | holding | sticky | outdated);
         }
         bytes
     }
@@ -97,6 +101,7 @@ impl Advertisement {
                 is_on_link: flags & ON_LINK != 0,
                 is_holding: flags & HOLDING != 0,
                 is_sticky: flags & STICKY != 0,
+                is_outdated: flags & OUTDATED != 0,
             };
             offers.insert(Ipv6Addr::from(octets).to_canonical(), offer);
         }
@@ -113,9 +118,15 @@ mod tests {
 
     #[test]
     fn encoding_is_stable_and_survives_mutations() {
-        let offer = Offer { fitness: Some(Fitness::Draining), is_on_link: true, is_holding: true, is_sticky: true };
+        let offer = Offer {
+            fitness: Some(Fitness::Draining),
+            is_on_link: true,
+            is_holding: true,
+            is_sticky: true,
+            is_outdated: true,
+        };
         let sample = Advertisement { macs: vec![[2; 6]], offers: [(IpAddr::from([192, 0, 2, 1]), offer)].into() };
-        let bytes = [&[1_u8][..], &[2; 6], &[0; 10], &[0xff, 0xff, 192, 0, 2, 1, 0b1_1110]].concat();
+        let bytes = [&[1_u8][..], &[2; 6], &[0; 10], &[0xff, 0xff, 192, 0, 2, 1, 0b11_1110]].concat();
         assert_eq!(sample.encode(), bytes);
         assert_eq!(Advertisement::decode(&bytes), Some(sample));
         run_mutations(decode_advertisement, advertisement_seeds());

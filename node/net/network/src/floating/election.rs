@@ -18,6 +18,10 @@ use crate::{kernel::interfaces::Mac, topology::NodeInfo};
 /// Silence after which a node's addresses move.
 const LOST_AFTER: Duration = Duration::from_secs(2);
 
+/// Time for which a node is outdated before it gives up its addresses. Without a quorum all nodes become
+/// outdated, but not at the same moment, and no address must move to the last of them.
+const YIELD_AFTER: Duration = Duration::from_secs(20);
+
 /// What this node knows about the others.
 pub(super) struct Peers {
     own: NodeId,
@@ -139,6 +143,16 @@ impl Peers {
         self.is_on_link(address) && !self.peers.values().any(has_offered)
     }
 
+    /// Returns whether this node, which is outdated since the given time, must withdraw its offer for an
+    /// address. It does so only for a node with a current state, because old routes are better than none.
+    pub(super) fn must_yield(&self, address: IpAddr, outdated_since: Instant, now: Instant) -> bool {
+        let can_take_over = |peer: &Peer| {
+            let offer = peer.offer(address);
+            peer.announces && peer.is_advertising(now) && offer.fitness.is_some() && !offer.is_outdated
+        };
+        now >= outdated_since + YIELD_AFTER && self.peers.values().any(can_take_over)
+    }
+
     /// Returns another live node that holds an address.
     pub(super) fn holder(&self, address: IpAddr, now: Instant) -> Option<NodeId> {
         let holds = |peer: &Peer| peer.is_advertising(now) && peer.offer(address).is_holding;
@@ -171,7 +185,13 @@ mod tests {
     use super::*;
     use crate::topology::Mode;
 
-    const READY: Offer = Offer { fitness: Some(Fitness::Ready), is_on_link: true, is_holding: false, is_sticky: false };
+    const READY: Offer = Offer {
+        fitness: Some(Fitness::Ready),
+        is_on_link: true,
+        is_holding: false,
+        is_sticky: false,
+        is_outdated: false,
+    };
 
     fn addresses() -> impl Iterator<Item = IpAddr> {
         (0..=255).map(|last| IpAddr::from([192, 168, 1, last]))
@@ -195,6 +215,19 @@ mod tests {
         let offers = addresses().map(|address| (address, offer)).collect();
         peers.record_advertisement(NodeId(2), Advertisement { macs: vec![[2; 6]], offers }, now);
         peers
+    }
+
+    #[test]
+    fn outdated_node_yields_only_to_a_live_and_current_one() {
+        let (since, address) = (Instant::now(), IpAddr::from([192, 168, 1, 7]));
+        let now = since + YIELD_AFTER;
+        let current = peers(READY, false, now);
+        assert!(current.must_yield(address, since, now));
+        assert!(!current.must_yield(address, now, now), "the other node may be about to become outdated too");
+        assert!(!current.must_yield(address, since, now + LOST_AFTER));
+        for offer in [Offer { is_outdated: true, ..READY }, Offer { fitness: None, ..READY }] {
+            assert!(!peers(offer, false, now).must_yield(address, since, now), "{offer:?}");
+        }
     }
 
     #[test]
