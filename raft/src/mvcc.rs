@@ -207,6 +207,7 @@ impl<'a> ApplyBatch<'a> {
             Command::Compact { revision, .. } => Ok(self.compact(*revision)),
             Command::Grant { lease, ttl_seconds, .. } => self.grant(*lease, *ttl_seconds, index),
             Command::Revoke { lease, granted, .. } => self.revoke(*lease, *granted),
+            Command::Checkpoint { term, leases, .. } => self.checkpoint(*term, leases, index),
         }
     }
 

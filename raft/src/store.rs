@@ -337,6 +337,7 @@ impl Store {
             |_| latency_monitor::run(inner)
         });
         runner.spawn("store_lease_expiry", lease::Revoker::new(&inner));
+        runner.spawn("store_lease_checkpoint", lease::Checkpointer::new(&inner));
         runner.spawn("store_hash_check", hash_check::HashCheck::new(&inner));
         runner.spawn("store_memory_release", memory_release::MemoryReleaser::new(&inner));
         runner.spawn("store_compaction", compaction::PhysicalCompaction::new(&inner));

@@ -1,7 +1,8 @@
 //! Leases: grants that expire unless they are renewed.
 //!
 //! Keys attached to a lease are deleted with it in one revision. The lease holder sends keep-alives
-//! to the leader, which tracks them only in memory. Expiry is an ordinary Raft command.
+//! to the leader, which tracks them in memory and records only the remaining time of an overdue
+//! lease. Expiry is an ordinary Raft command.
 //!
 //! Invariant: a TTL is between [`MIN_TTL`] and [`MAX_TTL`], and is never measured with the wall
 //! clock.
@@ -65,6 +66,18 @@ pub struct Lease {
     /// The keys that are attached to it, in order; at most [`MAX_LEASE_KEYS`].
     #[serde(deserialize_with = "bounded_vec::at_most::<20_000, _, _>")]
     pub keys: Vec<Key>,
+}
+
+/// A change of the remaining time that is recorded for a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseCheckpoint {
+    /// The lease.
+    pub lease: LeaseId,
+    /// The log index of the lease's grant or latest checkpoint, as the leader saw it. A remaining
+    /// time is ignored if that has changed, because a renewal may have overtaken it.
+    pub seen: u64,
+    /// The remaining time in milliseconds. `None` restores the full TTL, whatever `seen` is.
+    pub remaining_millis: Option<u64>,
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::{
     kv::{
         conditional_txn::{ConditionalTxn, ConditionalTxnResult, MAX_DELETED, op_limit},
         key::Key,
-        lease::{LeaseId, MAX_LEASE_KEYS},
+        lease::{LeaseCheckpoint, LeaseId, MAX_LEASE_KEYS},
     },
 };
 
@@ -85,6 +85,17 @@ pub enum Command {
         /// reused since.
         granted: Option<u64>,
     },
+    /// Records the remaining time of leases, from which the next leader continues. Only the leader
+    /// proposes it.
+    Checkpoint {
+        /// The idempotency key.
+        request: RequestId,
+        /// The term in which the times were measured. They are ignored in an entry of another term.
+        term: u64,
+        /// The changes.
+        #[serde(deserialize_with = "op_limit::list")]
+        leases: Vec<LeaseCheckpoint>,
+    },
 }
 
 impl Command {
@@ -96,7 +107,8 @@ impl Command {
             | Self::Conditional { request, .. }
             | Self::Compact { request, .. }
             | Self::Grant { request, .. }
-            | Self::Revoke { request, .. } => *request,
+            | Self::Revoke { request, .. }
+            | Self::Checkpoint { request, .. } => *request,
         }
     }
 }

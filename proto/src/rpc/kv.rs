@@ -140,6 +140,9 @@ pub enum KvRequestError {
     /// The watch's progress interval is too short.
     #[error("watch progress interval must be at least {MIN_PROGRESS} ms, got {0} ms")]
     Progress(u64),
+    /// The command is reserved for the leader.
+    #[error("only the leader records the remaining time of leases")]
+    Checkpoint,
 }
 
 impl KvRequest {
@@ -156,6 +159,7 @@ impl KvRequest {
                 Command::Grant { lease: id, .. } | Command::Revoke { lease: id, .. } => check_lease(*id),
                 // Compaction applies to the MVCC history of the whole store and names no key.
                 Command::Compact { .. } => Ok(()),
+                Command::Checkpoint { .. } => Err(KvRequestError::Checkpoint),
             },
             Self::Watch(WatchSpec { progress_millis: Some(millis), .. }) if *millis < MIN_PROGRESS => {
                 Err(KvRequestError::Progress(*millis))
@@ -325,6 +329,12 @@ mod tests {
         assert_eq!(execute(Txn::new().put(cluster_key(), document())), refused);
         assert_eq!(execute(Txn::new().delete(cluster_key())), refused);
         assert_eq!(execute(Txn::new().expect(cluster_key(), None).put(user_key("a"), document())), refused);
+    }
+
+    #[test]
+    fn client_cannot_record_a_remaining_time() {
+        let command = Command::Checkpoint { request: REQUEST, term: 1, leases: Vec::new() };
+        assert_eq!(KvRequest::Execute(command).check(), Err(KvRequestError::Checkpoint));
     }
 
     #[test]

@@ -1,18 +1,18 @@
-//! Leases in the state machine. Only commands grant, attach and revoke them, and the remaining TTL
-//! is not tracked here.
+//! Leases in the state machine. Only commands grant, attach and revoke them. The remaining TTL
+//! is known here only from checkpoints.
 //!
 //! The `lease` column has one row per lease, keyed by ID, and one empty row per attached key, keyed
-//! by ID and key.
+//! by ID and key. A checkpoint is a row of its own, keyed by the unused ID 0 and the lease's ID.
 //!
 //! Invariant: a key is attached to exactly the lease that its current version names, and each
 //! lease's key count is accurate.
 
-use std::{io, ops::ControlFlow};
+use std::{io, ops::ControlFlow, time::Duration};
 
 use bytes::Bytes;
 use quorate_proto::kv::{
     key::Key,
-    lease::{LeaseId, MAX_TTL, MIN_TTL},
+    lease::{LeaseCheckpoint, LeaseId, MAX_TTL, MIN_TTL},
     txn::{CommandOutcome, CommandRejection},
 };
 use serde::{Deserialize, Serialize};
@@ -32,9 +32,33 @@ pub(crate) struct LeaseRow {
     pub(crate) granted: u64,
     /// Number of attached keys.
     pub(crate) keys: u32,
+    /// The latest checkpoint, which is stored in its own row.
+    #[serde(skip)]
+    pub(crate) checkpoint: Option<Checkpoint>,
 }
 
-/// A lease grant, or a revocation if the row is `None`.
+/// The remaining time of a lease, as the log entry at `term` and `index` recorded it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Checkpoint {
+    pub(crate) term: u64,
+    pub(crate) index: u64,
+    /// `None` after a renewal.
+    pub(crate) remaining_millis: Option<u64>,
+}
+
+impl LeaseRow {
+    /// Returns the log index of the latest checkpoint, or else of the grant.
+    pub(crate) fn checkpoint_index(&self) -> u64 {
+        self.checkpoint.map_or(self.granted, |checkpoint| checkpoint.index)
+    }
+
+    /// Returns the remaining time that is recorded, unless the lease has been renewed since.
+    pub(crate) fn recorded_time(&self) -> Option<Duration> {
+        self.checkpoint?.remaining_millis.map(Duration::from_millis)
+    }
+}
+
+/// A lease's grant or checkpoint, or its revocation if the row is `None`.
 pub(crate) type LeaseChange = (LeaseId, Option<LeaseRow>);
 
 impl ApplyBatch<'_> {
@@ -45,7 +69,7 @@ impl ApplyBatch<'_> {
         }
         // The proposer validates the TTL. Clamping makes any other log apply identically on every
         // node.
-        let row = LeaseRow { ttl_seconds: ttl_seconds.clamp(MIN_TTL, MAX_TTL), granted, keys: 0 };
+        let row = LeaseRow { ttl_seconds: ttl_seconds.clamp(MIN_TTL, MAX_TTL), granted, keys: 0, checkpoint: None };
         self.leases.insert(lease, Some(row));
         self.granted.push((lease, Some(row)));
         Ok(CommandOutcome::Granted)
@@ -69,9 +93,33 @@ impl ApplyBatch<'_> {
             write_set.delete(self, key)?;
         }
         let revision = self.commit(write_set)?;
+        self.batch.delete(Column::Lease, checkpoint_key(lease));
         self.leases.insert(lease, None);
         self.granted.push((lease, None));
         Ok(CommandOutcome::Revoked(revision))
+    }
+
+    /// Records or clears the remaining time of leases. Skips those that no longer exist.
+    pub(super) fn checkpoint(
+        &mut self,
+        measured_in: u64,
+        leases: &[LeaseCheckpoint],
+        index: u64,
+    ) -> io::Result<CommandOutcome> {
+        let term = self.meta.applied.map_or(0, |entry| entry.term);
+        for &LeaseCheckpoint { lease, seen, remaining_millis } in leases {
+            let Some(mut row) = self.lease(lease)? else { continue };
+            let is_outdated = measured_in != term || seen != row.checkpoint_index();
+            if remaining_millis.is_some() && is_outdated {
+                continue;
+            }
+            let checkpoint = Checkpoint { term, index, remaining_millis };
+            self.batch.put(Column::Lease, checkpoint_key(lease), record::encode(&checkpoint)?);
+            row.checkpoint = Some(checkpoint);
+            self.leases.insert(lease, Some(row));
+            self.granted.push((lease, Some(row)));
+        }
+        Ok(CommandOutcome::Applied(self.meta.revision))
     }
 
     /// Moves a key from one lease to another.
@@ -94,7 +142,7 @@ impl ApplyBatch<'_> {
             Some(row) => Ok(*row),
             None => {
                 let row = self.view.get(Column::Lease, &lease_key(lease))?;
-                row.map(|row| record::decode(&row)).transpose()
+                row.map(|row| decode_lease(self.view, lease, &row)).transpose()
             }
         }
     }
@@ -124,11 +172,18 @@ pub(crate) fn leases(view: &dyn View) -> io::Result<Vec<(LeaseId, LeaseRow)>> {
         if let Ok(number) = <[u8; 8]>::try_from(key) {
             let lease = LeaseId::new(u64::from_be_bytes(number));
             let lease = lease.ok_or_else(|| record::corruption_error("invalid lease ID 0".to_owned()))?;
-            found.push((lease, record::decode(row)?));
+            found.push((lease, decode_lease(view, lease, row)?));
         }
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(found)
+}
+
+/// Decodes a lease's row and reads its checkpoint.
+fn decode_lease(view: &dyn View, lease: LeaseId, row: &[u8]) -> io::Result<LeaseRow> {
+    let checkpoint = view.get(Column::Lease, &checkpoint_key(lease))?;
+    let checkpoint = checkpoint.map(|row| record::decode(&row)).transpose()?;
+    Ok(LeaseRow { checkpoint, ..record::decode(row)? })
 }
 
 /// Returns the keys attached to a lease, in order.
@@ -147,6 +202,10 @@ pub(crate) fn attached_keys(view: &dyn View, lease: LeaseId) -> io::Result<Vec<K
 
 fn lease_key(lease: LeaseId) -> Vec<u8> {
     lease.0.get().to_be_bytes().to_vec()
+}
+
+fn checkpoint_key(lease: LeaseId) -> Vec<u8> {
+    [0, lease.0.get()].map(u64::to_be_bytes).concat()
 }
 
 fn attached_key(lease: LeaseId, key: &Key) -> Vec<u8> {

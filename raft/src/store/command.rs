@@ -70,7 +70,7 @@ impl Inner {
                     return Err(CommandError::TooManyLeases);
                 }
             }
-            Command::Compact { .. } | Command::Revoke { .. } => {}
+            Command::Compact { .. } | Command::Revoke { .. } | Command::Checkpoint { .. } => {}
         }
         Ok(())
     }

@@ -96,6 +96,8 @@ fn command_puts(command: &[u8]) -> Option<Vec<(Key, usize)>> {
         Ok((_, Command::Apply { txn, .. })) => Some(puts(&txn)),
         Ok((_, Command::Conditional { branch, .. })) => Some(branch_puts(&branch)),
         Ok((_, Command::Grant { .. })) => None,
+        // Without it, an overdue lease could not be renewed.
+        Ok((_, Command::Checkpoint { .. })) => Some(Vec::new()),
         // These commands free space. An undecodable command is rejected elsewhere with a better
         // error.
         Ok((_, Command::Compact { .. } | Command::Revoke { .. })) | Err(_) => Some(Vec::new()),

@@ -1,5 +1,5 @@
-//! Lease keep-alive and expiry. The leader renews leases in memory, without a log entry, and
-//! revokes those that expire.
+//! Lease keep-alive and expiry. The leader renews leases in memory, records the remaining time
+//! of those that are overdue, and revokes those that expire.
 //!
 //! Invariant: a keep-alive counts only if a quorum confirmed this node's leadership after the
 //! request arrived. Expiry needs the same confirmation, and its revoke command names the specific
@@ -8,13 +8,16 @@
 
 pub(crate) mod expiry;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::BoxFuture, stream};
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
-        lease::{Lease, LeaseId},
+        lease::{Lease, LeaseCheckpoint, LeaseId},
         query::ReadConsistency,
         txn::{Command, CommandRejection},
     },
@@ -22,12 +25,13 @@ use quorate_proto::{
 use quorate_task::{Closed, Next, Pass, PassResult, Task, either_changed};
 use tokio::{
     sync::watch,
-    time::{Instant, timeout},
+    time::{Instant, error::Elapsed, sleep, timeout},
 };
 
 use self::expiry::{LeaseExpiry, LeaseLookup};
 use super::{
-    CommandError, Inner, PROPOSE_TIMEOUT, ProposeError, ReadError, Store, propose::background_failure, read_index,
+    CommandError, Inner, PROPOSE_TIMEOUT, ProposalAttempt, ProposeError, ReadError, Store, propose::background_failure,
+    read_index,
 };
 use crate::{
     Status, mvcc, record,
@@ -38,6 +42,9 @@ use crate::{
 
 /// Maximum number of concurrent revocations.
 const MAX_CONCURRENT_REVOKES: usize = 32;
+
+/// Pause after a checkpoint, so that the leases that become due meanwhile share the next entry.
+const CHECKPOINT_PAUSE: Duration = Duration::from_millis(250);
 
 impl Store {
     /// Renews a lease and returns its TTL, which counts from before the call.
@@ -111,17 +118,34 @@ impl Store {
         let queried = Instant::now();
         // This node's own quorum must confirm it, because another leader would not know of the
         // keep-alive.
-        let confirmation = timeout(self.inner.timing().leader_wait_timeout(), self.inner.read_index()).await;
-        let Ok(Ok(id)) = confirmation else { return LeaseLookup::NotLeading };
-        if read_index::wait_until_applied(self, id).await.is_err() {
+        if !self.confirm_leadership().await {
             return LeaseLookup::NotLeading;
         }
-        let lookup = self.inner.lock_lease_expiry().lookup(Instant::now(), lease, keep_alive.then_some(queried));
+        let (lookup, term, checkpoint) = {
+            let mut expiry = self.inner.lock_lease_expiry();
+            let lookup = expiry.lookup(Instant::now(), lease, keep_alive.then_some(queried));
+            (lookup, expiry.term(), expiry.renewal_checkpoint(lease).filter(|_| keep_alive))
+        };
+        // This needs no gate, because an earlier checkpoint has passed it.
+        if let (LeaseLookup::Alive(_), Some(term), Some(checkpoint)) = (lookup, term, checkpoint) {
+            let attempt = Box::pin(self.inner.propose_checkpoints(term, vec![checkpoint])).await;
+            if !matches!(attempt, Ok(ProposalAttempt::Done(_))) || self.inner.lock_lease_expiry().term() != Some(term) {
+                return LeaseLookup::NotLeading;
+            }
+        }
         // A revocation is in flight and may still fail. The caller retries until it is decided.
         if lookup == LeaseLookup::NoLease && self.inner.feed.leases().borrow().contains_key(&lease) {
             return LeaseLookup::NotLeading;
         }
         lookup
+    }
+
+    /// Returns whether a quorum has confirmed this node's leadership, and this node has applied all
+    /// that was committed until then.
+    async fn confirm_leadership(&self) -> bool {
+        let confirmation = timeout(self.inner.timing().leader_wait_timeout(), self.inner.read_index()).await;
+        let Ok(Ok(id)) = confirmation else { return false };
+        read_index::wait_until_applied(self, id).await.is_ok()
     }
 }
 
@@ -137,21 +161,26 @@ impl Inner {
         expiry
     }
 
+    async fn propose_checkpoints(&self, term: u64, leases: Vec<LeaseCheckpoint>) -> Result<ProposalAttempt, Elapsed> {
+        self.propose_once(|request| Command::Checkpoint { request, term, leases }).await
+    }
+
+    /// Proposes a command on this node, without retries.
+    async fn propose_once(&self, command: impl FnOnce(RequestId) -> Command) -> Result<ProposalAttempt, Elapsed> {
+        let request = RequestId(u128::from(self.random.number()) << 64 | u128::from(self.random.number()));
+        match record::encode(&command(request)) {
+            Ok(command) => timeout(PROPOSE_TIMEOUT, self.submit(command)).await,
+            Err(error) => Ok(ProposalAttempt::Rejected { node: self.node, because: error.to_string() }),
+        }
+    }
+
     /// Revokes expired leases. Returns whether the caller can continue without a delay.
     async fn revoke_expired(&self, term: u64, pass: &Pass) -> bool {
-        // Confirm leadership first, so that a deposed leader revokes nothing.
-        if !matches!(timeout(self.timing().leader_wait_timeout(), self.read_index()).await, Ok(Ok(_))) {
-            return false;
-        }
         let expired = self.lock_lease_expiry().begin_revoking(Instant::now(), term);
         let revocations = stream::iter(expired).map(|(lease, granted)| async move {
-            let request = RequestId(u128::from(self.random.number()) << 64 | u128::from(self.random.number()));
-            let Ok(command) = record::encode(&Command::Revoke { request, lease, granted: Some(granted) }) else {
-                return false;
-            };
-            let attempt = timeout(PROPOSE_TIMEOUT, self.submit(command)).await;
+            let attempt = self.propose_once(|request| Command::Revoke { request, lease, granted: Some(granted) }).await;
             tracing::debug!(%lease, "revoking expired lease");
-            let is_done = matches!(attempt, Ok(super::ProposalAttempt::Done(_)));
+            let is_done = matches!(attempt, Ok(ProposalAttempt::Done(_)));
             match background_failure(attempt) {
                 Some(error) => pass.failed(format!("failed to revoke an expired lease: {error}")),
                 None => pass.progressed(),
@@ -194,10 +223,57 @@ impl Task for Revoker {
         if !remaining.is_zero() {
             return Ok(Next::After(remaining));
         }
-        if !self.inner.revoke_expired(term.unwrap_or_default(), pass).await {
+        // A deposed leader must revoke nothing, and a new one must know of the last renewals.
+        let is_confirmed = Store { inner: Arc::clone(&self.inner) }.confirm_leadership().await;
+        if !is_confirmed || !self.inner.revoke_expired(term.unwrap_or_default(), pass).await {
             pass.inconclusive();
             self.inner.wait_before_retry().await;
         }
+        Ok(Next::Now)
+    }
+}
+
+/// Records the remaining time of overdue leases while this node is the leader. It is a task of its
+/// own, so that a slow write delays no revocation.
+pub(super) struct Checkpointer {
+    store: Store,
+    status: watch::Receiver<Status>,
+    leases: watch::Receiver<Leases>,
+}
+
+impl Checkpointer {
+    pub(super) fn new(inner: &Arc<Inner>) -> Self {
+        Self { store: Store { inner: Arc::clone(inner) }, status: inner.status.clone(), leases: inner.feed.leases() }
+    }
+}
+
+impl Task for Checkpointer {
+    const FAILS_ROUTINELY: bool = true;
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        either_changed(&mut self.status, &mut self.leases).await
+    }
+
+    async fn run_once(&mut self, pass: &Pass) -> PassResult {
+        self.status.mark_unchanged();
+        self.leases.mark_unchanged();
+        let inner = &self.store.inner;
+        let Some(due) = inner.lock_lease_expiry().next_checkpoint() else { return Ok(Next::OnWork) };
+        if due > Instant::now() {
+            return Ok(Next::After(due.saturating_duration_since(Instant::now())));
+        }
+        if inner.writes_new_state.load(Ordering::Relaxed) && self.store.confirm_leadership().await {
+            let due = {
+                let mut expiry = inner.lock_lease_expiry();
+                expiry.term().map(|term| (term, expiry.begin_recording(Instant::now())))
+            };
+            if let Some((term, leases)) = due.filter(|(_, leases)| !leases.is_empty())
+                && let Some(error) = background_failure(inner.propose_checkpoints(term, leases).await)
+            {
+                pass.failed(format!("failed to record the remaining time of leases: {error}"));
+            }
+        }
+        sleep(CHECKPOINT_PAUSE).await;
         Ok(Next::Now)
     }
 }

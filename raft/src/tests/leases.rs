@@ -6,10 +6,10 @@ use quorate_proto::{
     ids::RequestId,
     kv::{
         conditional_txn::{ConditionalTxn, Operation},
-        lease::LeaseId,
+        lease::{LeaseCheckpoint, LeaseId},
         query::{Query, ReadConsistency, Select},
         range::KeyRange,
-        txn::{CommandRejection, Revision},
+        txn::{Command, CommandRejection, Revision},
     },
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -31,6 +31,9 @@ fn put_with_lease(name: &str, lease: LeaseId) -> ConditionalTxn {
 /// Starts three stores and grants a lease with two keys.
 async fn cluster_with_lease() -> Cluster {
     let cluster = Cluster::three_nodes(StorageKind::Memory).await;
+    for node in 1..=3 {
+        cluster.store(node).enable_new_state();
+    }
     let store = cluster.store(1);
     store.grant(RequestId(900), lease(1), TTL).await.unwrap();
     store.branch(RequestId(901), put_with_lease("a", lease(1))).await.unwrap();
@@ -82,14 +85,77 @@ async fn keep_alive_through_any_node_renews_without_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_leader_resets_lease_ttls() {
+async fn new_leader_resets_a_lease_that_is_not_overdue() {
+    assert_full_ttl_after_election(&cluster_with_lease().await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn renewal_of_an_overdue_lease_survives_an_election() {
     let cluster = cluster_with_lease().await;
+    sleep(Duration::from_secs(TTL - 3)).await;
+    assert!(recorded_time(&cluster).is_some());
+    cluster.store(cluster.follower().await).keep_alive(lease(1)).await.unwrap();
+    assert_full_ttl_after_election(&cluster).await;
+}
+
+fn recorded_time(cluster: &Cluster) -> Option<Duration> {
+    cluster.store(1).inner.feed.leases().borrow()[&lease(1)].recorded_time()
+}
+
+#[tokio::test(start_paused = true)]
+async fn overdue_lease_keeps_its_remaining_time_across_a_restart() {
+    let mut cluster = cluster_with_lease().await;
+    sleep(Duration::from_secs(TTL - 5)).await;
+    for node in 1..=3 {
+        cluster.stop(node).await;
+    }
+    for node in 1..=3 {
+        cluster.start(node).await;
+    }
+    let leader = cluster.leader().await;
+    let leads = Instant::now();
+    let lived = wait_for_expiry(&cluster, leader).await - leads;
+    assert!(lived >= Duration::from_secs(3) && lived < Duration::from_secs(TTL / 2), "{lived:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_time_is_recorded_while_the_gate_is_closed() {
+    let cluster = Cluster::single_node(StorageKind::Memory, LogLimits::default()).await;
+    let store = cluster.store(1);
+    store.grant(RequestId(900), lease(1), TTL).await.unwrap();
+    sleep(Duration::from_secs(TTL - 5)).await;
+    assert_eq!(recorded_time(&cluster), None);
+    store.enable_new_state();
+    wait_until("the time is recorded", || async { recorded_time(&cluster) }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_is_ignored_after_a_renewal_or_in_another_term() {
+    let cluster = cluster_with_lease().await;
+    let store = cluster.store(1);
+    let term = store.status().borrow().term;
+    let seen = || store.inner.feed.leases().borrow()[&lease(1)].checkpoint_index();
+    let record = async |request, term, seen, remaining_millis| {
+        let leases = vec![LeaseCheckpoint { lease: lease(1), seen, remaining_millis }];
+        store.execute(Command::Checkpoint { request: RequestId(request), term, leases }).await.unwrap();
+        store.read(ReadConsistency::Linearizable).await.unwrap();
+        recorded_time(&cluster)
+    };
+    let before_renewal = seen();
+    assert_eq!(record(910, term, before_renewal, None).await, None);
+    assert_eq!(record(911, term, before_renewal, Some(5000)).await, None);
+    assert_eq!(record(912, term + 1, seen(), Some(5000)).await, None);
+    assert_eq!(record(913, term, seen(), Some(5000)).await, Some(Duration::from_secs(5)));
+}
+
+/// Lets half of the TTL pass and replaces the leader.
+async fn assert_full_ttl_after_election(cluster: &Cluster) {
     let first = cluster.leader().await;
-    sleep(Duration::from_secs(TTL - 2)).await;
+    sleep(Duration::from_secs(TTL / 2)).await;
     cluster.isolate(first);
     let second = cluster.leader().await;
     let leads = Instant::now();
-    let gone = wait_for_expiry(&cluster, second).await;
+    let gone = wait_for_expiry(cluster, second).await;
     // The test learns of the election slightly after the leader does.
     let lived = gone - leads + Timing::CAREFUL.heartbeat;
     assert!(lived >= Duration::from_secs(TTL), "{lived:?}");

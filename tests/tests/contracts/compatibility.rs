@@ -37,7 +37,7 @@ use quorate_proto::{
             Comparison, ConditionalTxn, ConditionalTxnResult, Operation, OperationResult, Operator, Target,
         },
         key::Key,
-        lease::{Lease, LeaseId},
+        lease::{Lease, LeaseCheckpoint, LeaseId},
         query::{Page, Query, ReadConsistency, Row, Select},
         range::KeyRange,
         txn::{
@@ -207,6 +207,7 @@ fn log_entry_encoding_is_stable() {
         .put(key("any"), document("{}"))
         .delete(key("none"));
     let (lease, revision, granted) = (lease(), Revision(300), Some(70_000));
+    let checkpoint = LeaseCheckpoint { lease, seen: 70_000, remaining_millis: Some(300) };
     golden.variants(
         "command",
         &[
@@ -215,6 +216,7 @@ fn log_entry_encoding_is_stable() {
             ("compact", Command::Compact { request: REQUEST, revision }),
             ("grant", Command::Grant { request: REQUEST, lease, ttl_seconds: 300 }),
             ("revoke", Command::Revoke { request: REQUEST, lease, granted }),
+            ("checkpoint", Command::Checkpoint { request: REQUEST, term: 3, leases: vec![checkpoint] }),
         ],
     );
     golden.variants("write", &[("put", Write::Put(key("web"), document("{}"))), ("delete", Write::Delete(key("web")))]);

@@ -79,6 +79,7 @@ impl Model {
                 CommandOutcome::Rejected(CommandRejection::LeaseExists(*lease))
             }
             Command::Grant { .. } => CommandOutcome::Granted,
+            Command::Checkpoint { .. } => CommandOutcome::Applied(Revision(self.revision())),
             Command::Revoke { lease, .. } if !self.leases.remove(lease) => {
                 CommandOutcome::Rejected(CommandRejection::NoSuchLease(*lease))
             }

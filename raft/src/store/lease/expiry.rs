@@ -1,21 +1,37 @@
-//! Lease expiry tracking, held only in the leader's memory.
+//! Lease expiry tracking in the leader's memory.
 //!
-//! Invariant: a lease never expires early. A new leader resets every lease to its full TTL, because
-//! it cannot know which renewals its predecessor granted. A keep-alive counts from the time of the
-//! request, and a quorum confirms leadership after that. Once revocation has started, the lease is
+//! A new leader cannot know which renewals its predecessor granted, so it resets a lease to its full
+//! TTL. An abandoned lease would then outlive every restart. The leader therefore records the
+//! remaining time of an overdue lease in checkpoints, from which its successor continues.
+//!
+//! Invariant: a lease never expires early. A keep-alive counts from the time of the request, and a
+//! quorum confirms leadership after that. It is acknowledged only once no checkpoint from before it
+//! can take effect. Once revocation has started, the lease is
 //! never reported as alive, even by a leader that was partitioned and resumes in the same term,
 //! because its proposal may still commit.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_proto::kv::lease::LeaseId;
+use quorate_proto::kv::lease::{LeaseCheckpoint, LeaseId};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
+    mvcc::LeaseRow,
     testing::mutants::{self, Mutant},
     transport::rpc::LeaseTtl,
     watch::Leases,
 };
+
+/// Even a long lease is overdue after this time, or a site that runs only by day would never record
+/// it.
+const MAX_TIME_UNTIL_OVERDUE: Duration = Duration::from_hours(1);
+
+/// Bounds of the interval between the checkpoints of an overdue lease.
+const MIN_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
+
+/// Maximum number of leases in one checkpoint command.
+const MAX_CHECKPOINTS: usize = 10_000;
 
 /// The leader's table of lease deadlines.
 #[derive(Debug)]
@@ -32,11 +48,53 @@ pub(crate) struct LeaseExpiry {
 
 #[derive(Debug, Clone, Copy)]
 struct LeaseTimer {
-    granted: u64,
-    ttl: Duration,
+    /// The lease as of its grant or latest checkpoint.
+    row: LeaseRow,
     expires_at: Instant,
+    checkpoint_at: Instant,
+    /// Whether a checkpoint that follows `row` was proposed and may still be applied.
+    recording: bool,
     /// Whether revocation has started.
     revoking: bool,
+}
+
+impl LeaseTimer {
+    /// Starts the timer from the recorded remaining time, or else from the full TTL.
+    fn start(row: LeaseRow, now: Instant) -> Self {
+        let mut timer = Self { row, expires_at: now, checkpoint_at: now, recording: false, revoking: false };
+        match row.recorded_time() {
+            Some(remaining) => {
+                timer.expires_at = now + remaining;
+                timer.postpone_checkpoint(now);
+            }
+            None => timer.renew(now),
+        }
+        timer
+    }
+
+    const fn ttl(&self) -> Duration {
+        Duration::from_secs(self.row.ttl_seconds)
+    }
+
+    fn renew(&mut self, from: Instant) {
+        // Holders renew after a third or a half of the TTL.
+        let overdue_after = (self.ttl() * 3 / 5).min(MAX_TIME_UNTIL_OVERDUE);
+        self.expires_at = self.expires_at.max(from + self.ttl());
+        self.checkpoint_at = self.checkpoint_at.max(from + overdue_after);
+    }
+
+    fn postpone_checkpoint(&mut self, now: Instant) {
+        self.checkpoint_at = now + (self.ttl() / 10).clamp(MIN_CHECKPOINT_INTERVAL, MAX_CHECKPOINT_INTERVAL);
+    }
+
+    fn remaining_millis(&self, now: Instant) -> u64 {
+        u64::try_from(self.expires_at.saturating_duration_since(now).as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns whether the next leader may continue from less than the full TTL.
+    fn may_be_recorded(&self) -> bool {
+        self.recording || self.row.recorded_time().is_some()
+    }
 }
 
 /// The result of a lease lookup.
@@ -56,8 +114,8 @@ impl LeaseExpiry {
 
     /// Updates the table with the current leadership term, if any, and the set of granted leases.
     pub(crate) fn refresh(&mut self, now: Instant, term: Option<u64>) {
-        // This runs on every heartbeat and leases may be numerous, so scan them only after a grant
-        // or a revocation.
+        // This runs on every heartbeat and leases may be numerous, so scan them only after a
+        // change.
         if self.term == term && !self.granted.has_changed().unwrap_or_default() {
             return;
         }
@@ -70,16 +128,23 @@ impl LeaseExpiry {
             let same_term = self.last_led_term == term;
             self.last_led_term = term;
             if !mutants::is(Mutant::LeaseRemembered) {
-                self.leases.retain(|_, timer| same_term && timer.revoking);
+                self.leases.retain(|_, timer| same_term && (timer.revoking || timer.recording));
             }
         }
         let granted = self.granted.borrow_and_update();
-        self.leases.retain(|lease, timer| granted.get(lease).is_some_and(|row| row.granted == timer.granted));
+        self.leases.retain(|lease, timer| granted.get(lease).is_some_and(|row| row.granted == timer.row.granted));
         for (lease, row) in &*granted {
-            let ttl = Duration::from_secs(row.ttl_seconds);
-            let left = if term_changed && mutants::is(Mutant::AbsentDeleted) { Duration::ZERO } else { ttl };
-            let timer = LeaseTimer { granted: row.granted, ttl, expires_at: now + left, revoking: false };
-            self.leases.entry(*lease).or_insert(timer);
+            let mut started = LeaseTimer::start(*row, now);
+            if term_changed && mutants::is(Mutant::AbsentDeleted) {
+                started.expires_at = now;
+            }
+            let timer = self.leases.entry(*lease).or_insert(started);
+            if timer.row.checkpoint == row.checkpoint {
+                continue;
+            }
+            // A new leader may apply its predecessor's last entries after it has started its timers.
+            let is_inherited = row.checkpoint.map(|checkpoint| checkpoint.term) != term;
+            *timer = if is_inherited { started } else { LeaseTimer { row: *row, recording: false, ..*timer } };
         }
     }
 
@@ -93,14 +158,45 @@ impl LeaseExpiry {
             Some(timer) if !timer.revoking => {
                 if let Some(requested_at) = requested_at {
                     let from = if mutants::is(Mutant::LeaseProlonged) { timer.expires_at } else { requested_at };
-                    timer.expires_at = timer.expires_at.max(from + timer.ttl);
+                    timer.renew(from);
                 }
-                let remaining = timer.expires_at.saturating_duration_since(now);
-                let remaining_millis = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
-                LeaseLookup::Alive(LeaseTtl { ttl_seconds: timer.ttl.as_secs(), remaining_millis })
+                let remaining_millis = timer.remaining_millis(now);
+                LeaseLookup::Alive(LeaseTtl { ttl_seconds: timer.row.ttl_seconds, remaining_millis })
             }
             _ => LeaseLookup::NoLease,
         }
+    }
+
+    /// Returns the checkpoint that must be committed before a renewal is acknowledged, if any.
+    pub(crate) fn renewal_checkpoint(&self, lease: LeaseId) -> Option<LeaseCheckpoint> {
+        let timer = self.leases.get(&lease).filter(|timer| timer.may_be_recorded())?;
+        Some(LeaseCheckpoint { lease, seen: timer.row.checkpoint_index(), remaining_millis: None })
+    }
+
+    /// Returns the time at which the next checkpoint is due.
+    pub(crate) fn next_checkpoint(&self) -> Option<Instant> {
+        self.term?;
+        self.leases.values().map(|timer| timer.checkpoint_at).min()
+    }
+
+    /// Returns the checkpoints that are due, and marks them as proposed.
+    pub(crate) fn begin_recording(&mut self, now: Instant) -> Vec<LeaseCheckpoint> {
+        let due = self.leases.iter_mut().filter(|(_, timer)| timer.checkpoint_at <= now);
+        let mut checkpoints = Vec::new();
+        for (lease, timer) in due.take(MAX_CHECKPOINTS) {
+            timer.postpone_checkpoint(now);
+            // An expired lease is being revoked.
+            if timer.expires_at > now {
+                timer.recording = true;
+                let remaining_millis = Some(timer.remaining_millis(now));
+                checkpoints.push(LeaseCheckpoint {
+                    lease: *lease,
+                    seen: timer.row.checkpoint_index(),
+                    remaining_millis,
+                });
+            }
+        }
+        checkpoints
     }
 
     /// Returns the earliest lease deadline.
@@ -120,7 +216,7 @@ impl LeaseExpiry {
         expired
             .map(|(lease, timer)| {
                 timer.revoking = true;
-                (*lease, timer.granted)
+                (*lease, timer.row.granted)
             })
             .collect()
     }
@@ -134,7 +230,7 @@ impl LeaseExpiry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::LeaseRow;
+    use crate::mvcc::leases::Checkpoint;
 
     const TTL: Duration = Duration::from_secs(10);
 
@@ -143,7 +239,7 @@ mod tests {
     }
 
     fn granted(granted: u64) -> Leases {
-        [(lease(1), LeaseRow { ttl_seconds: 10, granted, keys: 0 })].into()
+        [(lease(1), LeaseRow { ttl_seconds: 10, granted, keys: 0, checkpoint: None })].into()
     }
 
     /// Returns a table with one granted lease, and the sender that updates its set of leases.
@@ -178,6 +274,47 @@ mod tests {
         expiry.refresh(later, Some(2));
         assert!(expiry.begin_revoking(later, 2).is_empty());
         assert_eq!(expiry.next_deadline(), Some(later + TTL));
+    }
+
+    fn with_checkpoint(term: u64, index: u64, remaining_millis: Option<u64>) -> Leases {
+        let checkpoint = Some(Checkpoint { term, index, remaining_millis });
+        [(lease(1), LeaseRow { ttl_seconds: 10, granted: 7, keys: 0, checkpoint })].into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewal_clears_a_checkpoint_that_is_in_flight() {
+        let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
+        expiry.refresh(start, Some(1));
+        assert_eq!((expiry.begin_recording(start + TTL / 2), expiry.renewal_checkpoint(lease(1))), (Vec::new(), None));
+        let overdue = start + Duration::from_secs(6);
+        let recorded = LeaseCheckpoint { lease: lease(1), seen: 7, remaining_millis: Some(4000) };
+        assert_eq!(expiry.begin_recording(overdue), [recorded]);
+        expiry.refresh(overdue, None);
+        expiry.refresh(overdue, Some(1));
+        assert_eq!(expiry.renewal_checkpoint(lease(1)), Some(LeaseCheckpoint { remaining_millis: None, ..recorded }));
+        sender.send_replace(with_checkpoint(1, 9, None));
+        expiry.refresh(overdue, Some(1));
+        assert_eq!(expiry.renewal_checkpoint(lease(1)), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_leader_follows_checkpoints_that_it_applies_late() {
+        let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
+        sender.send_replace(with_checkpoint(1, 8, Some(2000)));
+        expiry.refresh(start, Some(2));
+        assert_eq!(expiry.next_deadline(), Some(start + Duration::from_secs(2)));
+        sender.send_replace(with_checkpoint(1, 9, None));
+        expiry.refresh(start, Some(2));
+        assert_eq!(expiry.next_deadline(), Some(start + TTL));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_lease_is_overdue_after_an_hour() {
+        let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
+        let week = LeaseRow { ttl_seconds: 7 * 24 * 3600, granted: 7, keys: 0, checkpoint: None };
+        sender.send_replace([(lease(1), week)].into());
+        expiry.refresh(start, Some(1));
+        assert_eq!(expiry.next_checkpoint(), Some(start + Duration::from_hours(1)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -228,7 +365,7 @@ mod tests {
     async fn leases_are_scanned_only_after_change_notification() {
         let ((mut expiry, sender), start) = (new_expiry(), Instant::now());
         expiry.refresh(start, Some(1));
-        let row = LeaseRow { ttl_seconds: 10, granted: 8, keys: 0 };
+        let row = LeaseRow { ttl_seconds: 10, granted: 8, keys: 0, checkpoint: None };
         sender.send_if_modified(|leases| leases.insert(lease(2), row).is_some());
         expiry.refresh(start, Some(1));
         assert_eq!(

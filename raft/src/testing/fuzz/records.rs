@@ -94,7 +94,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         record::encode(&level),
         record::encode(&current),
         record::encode(&Some(current)),
-        record::encode(&LeaseRow { ttl_seconds: 60, granted: 9, keys: 1 }),
+        record::encode(&LeaseRow { ttl_seconds: 60, granted: 9, keys: 1, checkpoint: None }),
         record::encode(&outcomes),
     ];
     rows.extend(entries.iter().map(record::encode));

@@ -6,7 +6,7 @@
 //! - An expired lease is never reported as alive.
 //!
 //! The expiry time is known only from the first observation, which is an upper bound, so a report
-//! of early expiry is certain. Late expiry is allowed after a leader change, which resets every
+//! of early expiry is certain. Late expiry is allowed after a leader change, which may reset a
 //! lease to its full TTL, and during faults, which may prevent the revocation.
 //!
 //! Invariant: the check is pure and has no false positives under 10% clock drift, leader changes or
@@ -171,11 +171,13 @@ fn renewed_at(history: &LeaseHistory, operation: &LeaseOperation) -> Option<u64>
     }
 }
 
-/// Returns the earliest legal expiry. A leader that is elected before the expiry resets the TTL.
+/// Returns the earliest legal expiry. A leader that is elected before the lease is overdue, at three
+/// fifths of its TTL, resets the TTL.
 fn earliest_expiry(renewal: u64, ttl: u64, elections: &[(u64, u64)]) -> u64 {
     let later = elections.iter().skip_while(|(_, seen)| *seen <= renewal);
     later.fold(renewal + ttl, |min_expiry, (since, seen)| {
-        if *seen < min_expiry { min_expiry.max(since.saturating_sub(STATUS_LAG_TICKS) + ttl) } else { min_expiry }
+        let overdue = min_expiry - ttl + ttl * 3 / 5;
+        if *seen < overdue { min_expiry.max(since.saturating_sub(STATUS_LAG_TICKS) + ttl) } else { min_expiry }
     })
 }
 

@@ -132,7 +132,11 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             // Compaction also discards the history of objects.
             KvRequest::Execute(Command::Compact { .. }) => own("create", "compactions"),
             KvRequest::Execute(
-                Command::Apply { .. } | Command::Conditional { .. } | Command::Grant { .. } | Command::Revoke { .. },
+                Command::Apply { .. }
+                | Command::Conditional { .. }
+                | Command::Grant { .. }
+                | Command::Revoke { .. }
+                | Command::Checkpoint { .. },
             )
             | KvRequest::KeepAlive(_) => own("update", "keys"),
         },

@@ -93,7 +93,8 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | Command::Conditional { request, .. }
             | Command::Compact { request, .. }
             | Command::Grant { request, .. }
-            | Command::Revoke { request, .. },
+            | Command::Revoke { request, .. }
+            | Command::Checkpoint { request, .. },
         )) => Some(request),
         Request::Image(ImageRequest::InNamespace { action, .. }) => match action {
             ImageAction::Load { request, .. }
