@@ -81,6 +81,7 @@ mod read;
 mod read_index;
 mod rollback_check;
 mod rpc_server;
+mod snapshot_cleanup;
 
 pub use command::CommandError;
 #[cfg(test)]
@@ -340,6 +341,7 @@ impl Store {
         runner.spawn("store_lease_checkpoint", lease::Checkpointer::new(&inner));
         runner.spawn("store_hash_check", hash_check::HashCheck::new(&inner));
         runner.spawn("store_memory_release", memory_release::MemoryReleaser::new(&inner));
+        runner.spawn("store_snapshot_cleanup", snapshot_cleanup::SnapshotCleanup(Arc::clone(&inner)));
         runner.spawn("store_compaction", compaction::PhysicalCompaction::new(&inner));
         runner.spawn("store_space_reclamation", compaction::SpaceReclamation::new(&inner));
         runner.spawn("store_auto_compaction", compaction::AutoCompaction::new(&inner, config.retention));

@@ -2,8 +2,8 @@
 //! to an entry, so that the log before it can be purged.
 //!
 //! The state is already on disk, and a restarting node resumes from it. A snapshot file is written
-//! only when a follower needs purged entries, and it serves all followers until the log no longer
-//! continues from it. The file is as large as the state. If it does not fit on the disk in addition
+//! only when a follower needs purged entries, and it serves all followers until none needs it
+//! or the log no longer continues from it. The file is as large as the state. If it does not fit on the disk in addition
 //! to the reserve, the follower waits.
 //!
 //! Invariant: a snapshot's file covers at least the announced entry, and the log continues from
@@ -14,7 +14,7 @@ use std::{fmt, io, ops::ControlFlow, sync::Arc, time::Duration};
 use openraft::RaftSnapshotBuilder;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{MutexGuard, watch},
+    sync::{MutexGuard, Notify, watch},
     time::Instant,
 };
 use tokio_util::task::TaskTracker;
@@ -75,6 +75,8 @@ pub(crate) struct SnapshotBuilder {
     /// Number of snapshots installed since the store was opened.
     installed: Arc<tokio::sync::Mutex<u64>>,
     disk_space: watch::Receiver<DiskSpace>,
+    /// Notified when a file has been written or received.
+    pub(crate) saved: Arc<Notify>,
 }
 
 /// The position up to which the state is durable.
@@ -101,7 +103,17 @@ impl SnapshotBuilder {
     ) -> Self {
         let persisted = Arc::new(Mutex::new(PersistedState::from(persisted)));
         let (_, disk_space) = watch::channel(DiskSpace::Enough);
-        Self { engine, files, tasks, purged, persisted, writing: Arc::default(), installed: Arc::default(), disk_space }
+        Self {
+            engine,
+            files,
+            tasks,
+            purged,
+            persisted,
+            writing: Arc::default(),
+            installed: Arc::default(),
+            disk_space,
+            saved: Arc::default(),
+        }
     }
 
     /// Sets the disk space monitor. No file is written while space is low, even if emergency
@@ -144,7 +156,7 @@ impl SnapshotBuilder {
     }
 
     /// Returns the stored file, if the log continues from it.
-    fn usable_file(&self) -> io::Result<Option<(Header, SnapshotFile)>> {
+    pub(crate) fn usable_file(&self) -> io::Result<Option<(Header, SnapshotFile)>> {
         let Some(file) = self.files.current()? else { return Ok(None) };
         let (header, _) = file.read()?;
         Ok(Some((header, file)).filter(|(header, _)| header.last >= (self.purged)()))
@@ -189,6 +201,7 @@ impl SnapshotBuilder {
         *shortfall = None;
         let (engine, files) = (Arc::clone(&self.engine), self.files.clone());
         let written = self.run_blocking(move || write(&*engine, &files)).await;
+        self.saved.notify_one();
         written.inspect_err(|error| {
             if error.kind() == io::ErrorKind::FileTooLarge {
                 tracing::error!(%error, "the state is too large for a Raft snapshot: followers that need one must wait until it shrinks");
@@ -203,6 +216,7 @@ impl SnapshotBuilder {
     pub(crate) async fn save_received(&self, draft: PartialSnapshot) -> io::Result<Snapshot> {
         let files = self.files.clone();
         let file = self.run_blocking(move || files.save(draft)).await?;
+        self.saved.notify_one();
         Ok(Snapshot { meta: snapshot_meta(&file.read()?.0)?, snapshot: LazySnapshot::Written(file) })
     }
 

@@ -201,6 +201,22 @@ async fn corrupt_snapshot_file_is_rebuilt_without_fencing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_file_is_removed_on_both_nodes_after_the_transfer() {
+    let cluster = slow_snapshot_transfer().await;
+    let has_file = |node| cluster.memory(node).stored_snapshot().is_some();
+    let sent = || cluster.switch.snapshot_blocks.load(Ordering::Relaxed);
+    wait_until("part of the snapshot has arrived", || async { (sent() > 10).then_some(()) }).await;
+    cluster.isolate(2);
+    sleep(Duration::from_secs(100)).await;
+    assert!(has_file(1), "the transfer must be able to resume");
+    cluster.heal();
+    wait_until("the snapshot has arrived", || async { has_file(2).then_some(()) }).await;
+    sleep(Duration::from_secs(35)).await;
+    assert_eq!([1, 2].map(has_file), [false, false]);
+    assert_eq!(cluster.names(2), cluster.names(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_snapshot_is_written_for_unreachable_node() {
     let mut cluster =
         Cluster::single_node(StorageKind::Memory, LogLimits { bytes: u64::MAX, entries: 20, retained_entries: 2 })
