@@ -12,6 +12,8 @@ use quorate_proto::release::Release;
 pub enum Capability {
     /// Applies the log entries that identify a leadership, and the store's other new commands.
     StoreRecords,
+    /// User keys with further levels in their name.
+    NestedKeys,
 }
 
 impl Capability {
@@ -19,6 +21,7 @@ impl Capability {
     pub(crate) const fn first_release(self) -> Release {
         match self {
             Self::StoreRecords => Release::new(0, 6, 0),
+            Self::NestedKeys => Release::new(0, 6, 0),
         }
     }
 }

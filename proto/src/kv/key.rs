@@ -3,13 +3,16 @@
 //! The core group is written as `core`. Cluster-scoped objects use the namespace `_`, which is not
 //! a valid namespace name.
 //!
-//! Invariant: a key has exactly four non-empty segments without `/`. Keys of one kind, and of one
-//! namespace within it, sort adjacently.
+//! Invariant: a key has four non-empty segments without `/`, and only a user key may have more. Keys
+//! of one kind, and of one namespace within it, sort adjacently.
 
 use std::{borrow::Borrow, fmt, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Visitor};
 use thiserror::Error;
+
+/// The prefix of every user key.
+pub const USER_PREFIX: &str = "/kv/";
 
 /// The namespace segment of cluster-scoped objects.
 pub const CLUSTER_SCOPE: &str = "_";
@@ -37,7 +40,8 @@ impl Key {
     /// scope.
     ///
     /// # Errors
-    /// Fails if a segment is empty or contains `/`, or if the key is longer than [`MAX_KEY`].
+    /// Fails if a segment is empty, if one of an object contains `/`, or if the key is longer than
+    /// [`MAX_KEY`].
     pub fn new(group: &str, resource: &str, namespace: Option<&str>, name: &str) -> Result<Self, KeyError> {
         let group = if group.is_empty() { "core" } else { group };
         Self::parse(&format!("/{group}/{resource}/{}/{name}", namespace.unwrap_or(CLUSTER_SCOPE)))
@@ -53,7 +57,8 @@ impl Key {
         }
         let shape = text.strip_prefix('/').is_some_and(|rest| {
             let mut parts = rest.split('/');
-            parts.by_ref().take(4).filter(|part| !part.is_empty()).count() == 4 && parts.next().is_none()
+            let has_name = parts.by_ref().take(4).filter(|part| !part.is_empty()).count() == 4;
+            has_name && parts.all(|level| !level.is_empty() && text.starts_with(USER_PREFIX))
         });
         if shape { Ok(Self(text.into())) } else { Err(KeyError::Format(text.to_owned())) }
     }
@@ -65,7 +70,7 @@ impl Key {
     }
 
     fn part(&self, index: usize) -> &str {
-        self.0.split('/').nth(index + 1).unwrap_or_default()
+        self.0.splitn(5, '/').nth(index + 1).unwrap_or_default()
     }
 
     /// The API group; empty for the core group.
@@ -101,7 +106,7 @@ impl Key {
         Some(self.part(2)).filter(|namespace| *namespace != CLUSTER_SCOPE)
     }
 
-    /// The object's name.
+    /// The object's name, or all levels of a user key's name.
     #[must_use]
     pub fn name(&self) -> &str {
         self.part(3)
@@ -163,6 +168,15 @@ mod tests {
         assert_eq!((pod.group(), pod.resource(), pod.namespace(), pod.name()), ("", "pods", Some("default"), "web-1"));
         let node = Key::new("", "nodes", None, "n1").unwrap();
         assert_eq!((node.as_str(), node.namespace()), ("/core/nodes/_/n1", None));
+    }
+
+    #[test]
+    fn user_key_may_have_further_levels() {
+        let key = Key::parse("/kv/config/shop/web/db/host").unwrap();
+        assert_eq!((key.resource(), key.namespace(), key.name()), ("config", Some("shop"), "web/db/host"));
+        for text in ["/kv/config/shop/web/", "/kv/config/shop/web//host", "/kv/config//web/host", "/kv.io/a/b/c/d"] {
+            assert_eq!(Key::parse(text), Err(KeyError::Format(text.to_owned())));
+        }
     }
 
     #[test]

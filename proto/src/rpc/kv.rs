@@ -15,11 +15,11 @@ use crate::{
     codec::bounded_vec,
     kv::{
         conditional_txn::{ConditionalTxn, MAX_DEPTH, Operation, op_limit},
-        key::Key,
+        key::{Key, USER_PREFIX},
         lease::{Lease, LeaseId},
         query::{Page, Query, ReadConsistency},
         range::KeyRange,
-        txn::{Command, CommandOutcome, Revision, Txn},
+        txn::{Command, CommandOutcome, Revision, Write},
         watch::{MIN_PROGRESS, WatchSpec},
     },
 };
@@ -28,7 +28,7 @@ use crate::{
 pub const GROUP: &str = "kv";
 
 /// The prefix of user keys.
-pub const PREFIX: &str = "/kv/";
+pub const PREFIX: &str = USER_PREFIX;
 
 /// The exclusive upper bound of user keys.
 pub const END: &str = "/kv0";
@@ -145,30 +145,56 @@ pub enum KvRequestError {
     Checkpoint,
 }
 
+/// Something that a request reads or changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject<'a> {
+    /// One key.
+    Key(&'a Key),
+    /// A range of keys.
+    Range(&'a KeyRange),
+    /// A lease, and with it its attached keys.
+    Lease(LeaseId),
+}
+
 impl KvRequest {
     /// Checks that every key, range and lease in the request belongs to users.
     ///
     /// # Errors
     /// Returns the first violation.
     pub fn check(&self) -> Result<(), KvRequestError> {
-        match self {
-            Self::Query { query, .. } => check_range(&query.range),
-            Self::Execute(command) => match command {
-                Command::Apply { txn, .. } => check_txn(txn),
-                Command::Conditional { branch, .. } => check_conditional_txn(branch, MAX_DEPTH),
-                Command::Grant { lease: id, .. } | Command::Revoke { lease: id, .. } => check_lease(*id),
-                // Compaction applies to the MVCC history of the whole store and names no key.
-                Command::Compact { .. } => Ok(()),
-                Command::Checkpoint { .. } => Err(KvRequestError::Checkpoint),
-            },
-            Self::Watch(WatchSpec { progress_millis: Some(millis), .. }) if *millis < MIN_PROGRESS => {
-                Err(KvRequestError::Progress(*millis))
-            }
-            Self::Watch(spec) => check_range(&spec.range),
-            Self::KeepAlive(id) | Self::TimeToLive(id) => check_lease(*id),
-            // The response omits the cluster's own leases.
-            Self::Leases => Ok(()),
+        if let Self::Watch(WatchSpec { progress_millis: Some(millis), .. }) = self
+            && *millis < MIN_PROGRESS
+        {
+            return Err(KvRequestError::Progress(*millis));
         }
+        self.subjects()?.into_iter().try_for_each(|subject| match subject {
+            Subject::Key(key) if !is_user_key(key) => Err(KvRequestError::Key(key.clone())),
+            Subject::Range(range) if !is_user_range(range) => Err(KvRequestError::Range(range.clone())),
+            Subject::Lease(lease) if !is_user_lease(lease) => Err(KvRequestError::Lease(lease)),
+            Subject::Key(_) | Subject::Range(_) | Subject::Lease(_) => Ok(()),
+        })
+    }
+
+    /// Returns every key, range and lease that the request names, in all branches of a transaction.
+    ///
+    /// # Errors
+    /// Fails if a transaction is nested too deeply, or if only the leader may propose the command.
+    pub fn subjects(&self) -> Result<Vec<Subject<'_>>, KvRequestError> {
+        Ok(match self {
+            Self::Query { query, .. } => vec![Subject::Range(&query.range)],
+            Self::Watch(spec) => vec![Subject::Range(&spec.range)],
+            Self::Execute(Command::Apply { txn, .. }) => {
+                let compared = txn.compares.iter().map(|compare| &compare.key);
+                compared.chain(txn.writes.iter().map(Write::key)).map(Subject::Key).collect()
+            }
+            Self::Execute(Command::Conditional { branch, .. }) => txn_subjects(branch, MAX_DEPTH)?,
+            Self::Execute(Command::Grant { lease, .. } | Command::Revoke { lease, .. })
+            | Self::KeepAlive(lease)
+            | Self::TimeToLive(lease) => vec![Subject::Lease(*lease)],
+            Self::Execute(Command::Checkpoint { .. }) => return Err(KvRequestError::Checkpoint),
+            // Compaction applies to the whole store, and the list omits the cluster's own leases.
+            Self::Execute(Command::Compact { .. }) | Self::Leases => Vec::new(),
+        })
     }
 }
 
@@ -190,35 +216,21 @@ pub fn is_user_range(range: &KeyRange) -> bool {
     range.from().starts_with(PREFIX) && range.to().is_some_and(|to| to <= END)
 }
 
-fn check_key(key: &Key) -> Result<(), KvRequestError> {
-    if is_user_key(key) { Ok(()) } else { Err(KvRequestError::Key(key.clone())) }
-}
-
-fn check_range(range: &KeyRange) -> Result<(), KvRequestError> {
-    if is_user_range(range) { Ok(()) } else { Err(KvRequestError::Range(range.clone())) }
-}
-
-fn check_lease(lease: LeaseId) -> Result<(), KvRequestError> {
-    if is_user_lease(lease) { Ok(()) } else { Err(KvRequestError::Lease(lease)) }
-}
-
-fn check_txn(txn: &Txn) -> Result<(), KvRequestError> {
-    let compared = txn.compares.iter().map(|compare| &compare.key);
-    compared.chain(txn.writes.iter().map(crate::kv::txn::Write::key)).try_for_each(check_key)
-}
-
-fn check_conditional_txn(branch: &ConditionalTxn, depth: usize) -> Result<(), KvRequestError> {
+fn txn_subjects(branch: &ConditionalTxn, depth: usize) -> Result<Vec<Subject<'_>>, KvRequestError> {
     let depth = depth.checked_sub(1).ok_or(KvRequestError::Depth)?;
-    branch.compares.iter().try_for_each(|comparison| check_range(&comparison.range))?;
-    branch.then.iter().chain(&branch.otherwise).try_for_each(|operation| match operation {
-        Operation::Put { key: name, lease: attached, .. } => {
-            check_key(name)?;
-            attached.map_or(Ok(()), check_lease)
+    let mut subjects: Vec<_> = branch.compares.iter().map(|comparison| Subject::Range(&comparison.range)).collect();
+    for operation in branch.then.iter().chain(&branch.otherwise) {
+        match operation {
+            Operation::Put { key, lease, .. } => {
+                subjects.push(Subject::Key(key));
+                subjects.extend(lease.map(Subject::Lease));
+            }
+            Operation::Delete { range, .. } => subjects.push(Subject::Range(range)),
+            Operation::Query(query) => subjects.push(Subject::Range(&query.range)),
+            Operation::Nested(branch) => subjects.extend(txn_subjects(branch, depth)?),
         }
-        Operation::Delete { range: deleted, .. } => check_range(deleted),
-        Operation::Query(query) => check_range(&query.range),
-        Operation::Nested(branch) => check_conditional_txn(branch, depth),
-    })
+    }
+    Ok(subjects)
 }
 
 #[cfg(test)]
@@ -229,7 +241,7 @@ mod tests {
         ids::RequestId,
         kv::{
             conditional_txn::{Operator, Target},
-            txn::Document,
+            txn::{Document, Txn},
             watch::WatchFrom,
         },
     };

@@ -34,5 +34,8 @@ fn kv_put_get_txn_and_leases_work_across_nodes() {
     assert!(run_ok("n3", "kv delete /kv/shop/ --prefix").starts_with("1 key deleted at revision "));
     assert!(run_ok("n2", "kv delete /kv/jobs/ --from-key").starts_with("1 key deleted at revision "));
     assert_eq!(run_ok("n1", "kv get /kv/ --prefix"), "");
+    // The leader stores the release soon after the start.
+    let _ = cluster.wait_for_output("n2", "kv put /kv/config/shop/web/db/host db", |_| true);
+    assert_eq!(run_ok("n3", "kv get /kv/config/shop/web/ --prefix"), "/kv/config/shop/web/db/host\ndb\n");
     cluster.run_on("n1", "kv get /core/secrets/ --prefix").assert_error(2, &["is not within the user keyspace `/kv/`"]);
 }

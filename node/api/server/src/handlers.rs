@@ -377,7 +377,10 @@ impl Shared {
                     Ok(single_response(Response::Done))
                 }
                 Request::Backup { read } => Ok(logs::responses(self.cluster.backup(read).await?).boxed()),
-                Request::Store(request) => kv::handle(&*self.store, request).await,
+                Request::Store(request) => {
+                    self.access.decide(|snapshot| kv::check_levels(&request, snapshot)).await?;
+                    kv::handle(&*self.store, request).await
+                }
                 Request::SelfTest => {
                     let because = "a node runs it on request only for root on its own machine";
                     Err(ApiError::new(Reason::Forbidden, "failed to run the self-test", because))

@@ -9,9 +9,10 @@ use futures_util::{
     StreamExt as _,
     stream::{self, Stream},
 };
+use quorate_objects::{capability::Capability, feature_gate, snapshot::Snapshot};
 use quorate_proto::{
     codec::cap,
-    error::ApiError,
+    error::{ApiError, Reason, chain},
     kv::{
         conditional_txn::{ConditionalTxnResult, OperationResult},
         lease::{Lease, LeaseId},
@@ -20,7 +21,7 @@ use quorate_proto::{
     },
     rpc::{
         Response,
-        kv::{CHUNK_SIZE, KvRequest, KvResponse, is_user_key, is_user_lease},
+        kv::{CHUNK_SIZE, KvRequest, KvResponse, Subject, is_user_key, is_user_lease},
     },
 };
 
@@ -35,6 +36,22 @@ const MAX_LISTED_LEASES: usize = CHUNK_SIZE / 9;
 /// Maximum size of a transaction's results in bytes. The rest of the frame is reserved for the
 /// envelope.
 const MAX_RESULTS_SIZE: usize = cap::API - 1024;
+
+/// Refuses a key with further levels while a member could not decode it.
+pub(crate) fn check_levels(request: &KvRequest, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let refusal = |reason, because| ApiError::new(reason, "the write was rejected", because);
+    for subject in request.subjects().map_err(|error| refusal(Reason::Invalid, chain(&error)))? {
+        if let Subject::Key(key) = subject
+            && key.name().contains('/')
+            && !feature_gate::is_open(snapshot, Capability::NestedKeys)
+                .map_err(|error| refusal(Reason::Internal, chain(&error)))?
+        {
+            let because = format!("the name of key `{key}` has further levels, which the previous release cannot read");
+            return Err(refusal(Reason::Invalid, because).hint("upgrade all nodes, and run `quorate upgrade finalize`"));
+        }
+    }
+    Ok(())
+}
 
 /// Handles a key-value request.
 pub(crate) async fn handle(store: &dyn KeyValue, request: KvRequest) -> Result<ResponseStream, ApiError> {

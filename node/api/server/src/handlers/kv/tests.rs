@@ -11,7 +11,7 @@ use quorate_proto::{
         lease::MAX_LEASE_KEYS,
         query::{Page, Query, ReadConsistency},
         range::KeyRange,
-        txn::{Command, Document, MAX_TXN, Revision},
+        txn::{Command, Document, MAX_TXN, Revision, Txn},
         watch::{WatchFrom, WatchSpec},
     },
     rpc::kv::MAX_LEASE,
@@ -190,4 +190,15 @@ async fn lease_list_hides_internal_leases_and_is_truncated() {
     assert_eq!(asked(vec![own, clusters]).await, (1, false));
     let (count, more) = asked(vec![own; 1 << 18]).await;
     assert!(more && count > 100_000, "{count}");
+}
+
+#[test]
+fn further_levels_are_refused_until_the_release_is_stored() {
+    let put = |key| {
+        let txn = Txn::new().put(Key::parse(key).unwrap(), Document(Bytes::new()));
+        check_levels(&KvRequest::Execute(Command::Apply { request: RequestId(1), txn }), &Snapshot::default())
+    };
+    assert_eq!(put("/kv/config/shop/web"), Ok(()));
+    let refusal = put("/kv/config/shop/web/host").unwrap_err();
+    assert!(refusal.because.contains("`/kv/config/shop/web/host` has further levels"), "{refusal:?}");
 }
