@@ -15,7 +15,7 @@ use crate::{
     codec::bounded_vec,
     kv::{
         conditional_txn::{ConditionalTxn, MAX_DEPTH, Operation, op_limit},
-        key::{Key, USER_PREFIX},
+        key::{CLUSTER_SCOPE, Key, USER_PREFIX},
         lease::{Lease, LeaseId},
         query::{Page, Query, ReadConsistency},
         range::KeyRange,
@@ -214,6 +214,17 @@ pub fn is_user_lease(lease: LeaseId) -> bool {
 #[must_use]
 pub fn is_user_range(range: &KeyRange) -> bool {
     range.from().starts_with(PREFIX) && range.to().is_some_and(|to| to <= END)
+}
+
+/// Returns the namespace that has every key of `range`, if there is one. The namespace follows the
+/// bucket, so a range over several buckets has none.
+#[must_use]
+pub fn range_namespace(range: &KeyRange) -> Option<&str> {
+    let (bucket, rest) = range.from().strip_prefix(PREFIX)?.split_once('/')?;
+    let (namespace, _) = rest.split_once('/')?;
+    // `0` follows `/`.
+    let end = format!("{PREFIX}{bucket}/{namespace}0");
+    (range.to()? <= end.as_str() && namespace != CLUSTER_SCOPE).then_some(namespace)
 }
 
 fn txn_subjects(branch: &ConditionalTxn, depth: usize) -> Result<Vec<Subject<'_>>, KvRequestError> {

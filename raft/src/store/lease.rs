@@ -17,6 +17,7 @@ use futures_util::{StreamExt, future::BoxFuture, stream};
 use quorate_proto::{
     ids::{NodeId, RequestId},
     kv::{
+        key::Key,
         lease::{Lease, LeaseCheckpoint, LeaseId},
         query::ReadConsistency,
         txn::{Command, CommandRejection},
@@ -66,10 +67,17 @@ impl Store {
         Box::pin(async move {
             let left = self.lease_ttl(lease, false).await?;
             self.read(ReadConsistency::Linearizable).await?;
-            let keys =
-                with_view(&*self.inner.engine, |view| mvcc::attached_keys(view, lease)).map_err(ReadError::Storage)?;
+            let keys = self.attached_keys(lease)?;
             Ok(Lease { id: lease, ttl_seconds: left.ttl_seconds, remaining_millis: left.remaining_millis, keys })
         })
+    }
+
+    /// Returns the keys that are attached to a lease in this node's state.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ReadError> {
+        with_view(&*self.inner.engine, |view| mvcc::attached_keys(view, lease)).map_err(ReadError::Storage)
     }
 
     /// Returns the IDs of all leases known to this node, in order.

@@ -131,6 +131,12 @@ pub trait KeyValue: Send + Sync + 'static {
     /// Returns `Unavailable` if no leader is reachable.
     async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, ApiError>;
 
+    /// Returns the keys that are attached to a lease in this node's state.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ApiError>;
+
     /// Lists all leases in ID order, including the cluster's internal ones.
     ///
     /// # Errors

@@ -379,7 +379,7 @@ impl Shared {
                 Request::Backup { read } => Ok(logs::responses(self.cluster.backup(read).await?).boxed()),
                 Request::Store(request) => {
                     self.access.decide(|snapshot| kv::check_levels(&request, snapshot)).await?;
-                    kv::handle(&*self.store, request).await
+                    kv::handle(&*self.store, request, async { self.visible_leases(&caller.user()).await }).await
                 }
                 Request::SelfTest => {
                     let because = "a node runs it on request only for root on its own machine";

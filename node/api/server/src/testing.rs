@@ -448,12 +448,23 @@ impl KeyValue for StubBackend {
         Ok(None)
     }
 
-    async fn lease(&self, _lease: LeaseId) -> Result<Option<Lease>, ApiError> {
-        Ok(None)
+    async fn lease(&self, id: LeaseId) -> Result<Option<Lease>, ApiError> {
+        Ok(Some(Lease { id, ttl_seconds: 9, remaining_millis: 9000, keys: self.attached_keys(id)? }))
+    }
+
+    /// Lease 1 has a key of `shop`, lease 2 one of `bank`, lease 3 both, and any other has none.
+    fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ApiError> {
+        let keys: &[&str] = match lease.0.get() {
+            1 => &["/kv/b/shop/a"],
+            2 => &["/kv/b/bank/a"],
+            3 => &["/kv/b/bank/b", "/kv/b/shop/b"],
+            _ => &[],
+        };
+        Ok(keys.iter().map(|key| Key::parse(key).unwrap()).collect())
     }
 
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
-        Ok(Vec::new())
+        Ok((1..=4).filter_map(LeaseId::new).collect())
     }
 }
 

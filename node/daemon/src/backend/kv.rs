@@ -16,6 +16,7 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::{
         conditional_txn::ConditionalTxnError,
+        key::Key,
         lease::{Lease, LeaseId},
         query::{Page, Query, ReadConsistency},
         txn::{Command, CommandOutcome, CommandRejection, Revision},
@@ -83,6 +84,10 @@ impl KeyValue for KvBackend {
 
     async fn lease(&self, lease: LeaseId) -> Result<Option<Lease>, ApiError> {
         optional_lease(self.0.lease(lease).await)
+    }
+
+    fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ApiError> {
+        self.0.attached_keys(lease).map_err(|error| read_error(&error))
     }
 
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {

@@ -25,6 +25,7 @@ use crate::{
     testing::{self, MemoryStore, TestCluster, config_map, document},
 };
 
+mod keys;
 mod upgrade;
 
 /// A freshly generated token key.

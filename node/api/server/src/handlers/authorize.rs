@@ -58,7 +58,12 @@ impl Shared {
             Ok(attributes) => attributes,
         };
         let Some(attributes) = attributes else { return Ok((caller, RequestRecord::default())) };
-        let mut decision = self.access.authorize(&user.info, &attributes).await;
+        let mut decision = match request {
+            Request::Store(request) if attributes.resource == "keys" => {
+                Box::pin(self.authorize_keys(&user.info, &attributes, request)).await
+            }
+            _ => self.access.authorize(&user.info, &attributes).await,
+        };
         if decision.is_err()
             && let Request::Volume(request) = request
             && let Some(alternative) = volume_attributes::alternative_permission(request)

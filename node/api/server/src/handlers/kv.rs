@@ -4,6 +4,8 @@
 //! Invariant: responses expose no internal cluster keys or leases, and each fits in one frame. A
 //! larger watch delivery is split into chunks.
 
+mod namespaces;
+
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _,
@@ -53,8 +55,12 @@ pub(crate) fn check_levels(request: &KvRequest, snapshot: &Snapshot) -> Result<(
     Ok(())
 }
 
-/// Handles a key-value request.
-pub(crate) async fn handle(store: &dyn KeyValue, request: KvRequest) -> Result<ResponseStream, ApiError> {
+/// Handles a key-value request. `leases` is awaited only for a list of leases.
+pub(crate) async fn handle(
+    store: &dyn KeyValue,
+    request: KvRequest,
+    leases: impl Future<Output = Result<Vec<LeaseId>, ApiError>>,
+) -> Result<ResponseStream, ApiError> {
     let response = match request {
         KvRequest::Query { read, query } => match store.query(read, &query).await {
             Ok(page) => KvResponse::Page(page),
@@ -75,7 +81,7 @@ pub(crate) async fn handle(store: &dyn KeyValue, request: KvRequest) -> Result<R
             KvResponse::Renewed(ttl.map(|time| time.as_secs()))
         }
         KvRequest::TimeToLive(lease) => lease_response(store.lease(lease).await?),
-        KvRequest::Leases => lease_list_response(store.leases().await?),
+        KvRequest::Leases => lease_list_response(leases.await?),
     };
     Ok(single_response(Response::Store(response)))
 }

@@ -61,13 +61,17 @@ impl KeyValue for StubStore {
         Ok(self.lease.clone())
     }
 
+    fn attached_keys(&self, _lease: LeaseId) -> Result<Vec<Key>, ApiError> {
+        Ok(Vec::new())
+    }
+
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
         Ok(self.leases.clone())
     }
 }
 
 async fn call(store: &StubStore, request: KvRequest) -> Vec<Response> {
-    match handle(store, request).await {
+    match handle(store, request, store.leases()).await {
         Ok(responses) => responses.collect().await,
         Err(error) => vec![Response::Error(error)],
     }
