@@ -1,7 +1,7 @@
 //! `quorate kv lease`.
 //!
 //! `grant` prints the new lease ID alone on a line, for scripts. `keep-alive` retries transient
-//! errors and runs until the lease no longer exists.
+//! errors and runs until the lease no longer exists, or may have expired.
 
 use std::time::Duration;
 
@@ -12,20 +12,63 @@ use quorate_client::{
     session::Session,
 };
 use quorate_proto::{
+    error::{ApiError, Reason},
     kv::{
         lease::{Lease, LeaseId},
         txn::{Command, CommandOutcome, CommandRejection},
     },
     rpc::kv::{KvRequest, KvResponse, MAX_LEASE},
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{READ_FAILED, execute, rejection_error, send_request};
 
 const KEEP_ALIVE_FAILED: &str = "failed to keep the lease alive";
 
 /// Delay before retrying when the cluster is unavailable.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// Maximum time between renewals. The leader regards any lease as overdue after an hour.
+const MAX_RENEWAL_INTERVAL: Duration = Duration::from_mins(20);
+
+/// A lease that this process keeps alive.
+pub(super) struct HeldLease {
+    pub(super) id: LeaseId,
+    pub(super) ttl: Duration,
+    /// When the last acknowledged request was first sent. The lease lives at least `ttl` from then.
+    pub(super) renewed_at: Instant,
+}
+
+impl HeldLease {
+    /// Waits until a renewal is due, and makes it.
+    ///
+    /// # Errors
+    /// Fails if the lease no longer exists, or has not been renewed for `limit`.
+    pub(super) async fn renew(&mut self, client: &Client, limit: Duration) -> Result<(), CliError> {
+        sleep_until(self.renewed_at + (self.ttl / 3).min(MAX_RENEWAL_INTERVAL)).await;
+        let deadline = self.renewed_at + limit;
+        let mut cause = "no response was received".to_owned();
+        let attempts = async {
+            loop {
+                let sent_at = Instant::now();
+                match renew_lease(client, self.id).await {
+                    Err(CliError::Api(errors)) if errors.iter().all(is_retryable) => {
+                        cause = CliError::Api(errors).cause();
+                    }
+                    renewal => return renewal.map(|_| sent_at),
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        };
+        let Ok(renewal) = timeout_at(deadline, attempts).await else {
+            let because = format!("lease {} was not renewed for {limit:?}: {cause}", self.id);
+            let hint = "regard the lease as expired; `quorate status` shows whether this node has a leader";
+            return Err(ApiError::new(Reason::Unavailable, KEEP_ALIVE_FAILED, because).hint(hint).into());
+        };
+        self.renewed_at = renewal?;
+        Ok(())
+    }
+}
 
 pub(super) async fn run(session: &mut Session<'_>, verb: KvLease) -> Result<(), CliError> {
     match verb {
@@ -67,26 +110,17 @@ async fn revoke(session: &mut Session<'_>, lease: LeaseId) -> Result<(), CliErro
 }
 
 async fn keep_alive(session: &mut Session<'_>, lease: LeaseId, once: bool) -> Result<(), CliError> {
+    // The TTL is not known yet, so only the request timeout limits the first renewal.
+    let renewed_at = Instant::now();
+    let seconds = renew_lease(&session.client, lease).await?;
+    let mut held = HeldLease { id: lease, ttl: Duration::from_secs(seconds), renewed_at };
     loop {
-        let wait = match renew_lease(&session.client, lease).await {
-            Ok(seconds) => {
-                writeln!(session.console.out, "lease {lease} kept alive for {seconds} s")?;
-                session.console.out.flush()?;
-                if once {
-                    return Ok(());
-                }
-                Duration::from_secs(seconds) / 3
-            }
-            // Leases do not expire while there is no leader, and a new leader resets their TTL.
-            Err(CliError::Api(errors)) if !once && errors.iter().all(is_retryable) => {
-                for error in errors {
-                    writeln!(session.console.err, "retrying: {}", error.because)?;
-                }
-                RETRY_DELAY
-            }
-            Err(failure) => return Err(failure),
-        };
-        sleep(wait).await;
+        writeln!(session.console.out, "lease {lease} kept alive for {seconds} s")?;
+        session.console.out.flush()?;
+        if once {
+            return Ok(());
+        }
+        held.renew(&session.client, held.ttl).await?;
     }
 }
 

@@ -354,6 +354,22 @@ async fn lease_grant_keep_alive_show_list_and_revoke() {
     );
 }
 
+/// Returns the responses of a node that has no leader, for longer than any test runs.
+fn no_leader() -> impl Iterator<Item = Result<Vec<Response>, ApiError>> {
+    std::iter::repeat_n(Err(ApiError::new(Reason::Unavailable, "failed to renew", "there is no leader")), 1000)
+}
+
+#[tokio::test(start_paused = true)]
+async fn keep_alive_ends_one_ttl_after_the_last_renewal() {
+    let renewed = || store_response(KvResponse::Renewed(Some(9)));
+    let responses = [renewed()].into_iter().chain(no_leader().take(4)).chain([renewed()]).chain(no_leader());
+    let start = tokio::time::Instant::now();
+    let printed = run_command("quorate kv lease keep-alive 1f", "", responses.collect()).await;
+    assert_eq!(start.elapsed().as_secs(), 3 + 1 + 9, "{printed}");
+    assert!(printed.contains("was not renewed for 9s: there is no leader"), "{printed}");
+    assert!(printed.ends_with("[exit code 3]\n"), "{printed}");
+}
+
 /// A watch response for a revision that put or deleted a key.
 fn watch_event(revision: u64, now: Option<Row>) -> Response {
     let event = Event { key: greeting().key, now, before: None };
