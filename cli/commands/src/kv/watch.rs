@@ -4,6 +4,8 @@
 //!
 //! Invariant: each revision is printed exactly once, completely and in order.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use futures_util::StreamExt as _;
 use quorate_args::{KvWatch, WatchOutput};
@@ -25,6 +27,7 @@ use quorate_proto::{
         kv::{KvRequest, KvResponse, MAX_DELIVERY},
     },
 };
+use tokio::time::{Instant, timeout};
 
 use super::{parse_range, print};
 
@@ -32,8 +35,14 @@ const WATCH_FAILED: &str = "failed to start the watch";
 const WATCH_ENDED: &str = "the watch ended";
 
 /// Interval of progress notifications, in milliseconds. They advance an idle watch, which otherwise
-/// could not resume after a compaction.
-const PROGRESS_INTERVAL_MILLIS: u64 = 60_000;
+/// could not resume after a compaction, and show that its node is alive.
+const PROGRESS_INTERVAL_MILLIS: u64 = 1000;
+
+/// The time without a message after which the watch is resumed, on another node if need be.
+const SILENCE_LIMIT: Duration = Duration::from_secs(3);
+
+/// Minimum time between the lines of `--progress`.
+const PRINT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result<(), CliError> {
     let from = match arguments.revision {
@@ -44,14 +53,17 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result
         no_puts: arguments.no_puts,
         no_deletes: arguments.no_deletes,
         previous: arguments.previous,
-        progress_millis: Some(PROGRESS_INTERVAL_MILLIS),
         ..WatchSpec::new(parse_range(&arguments.keys, WATCH_FAILED)?, from)
     };
     let mut watch = ResumableWatch::new(&session.client, spec);
+    let mut print_at = Instant::now();
     loop {
         match watch.next().await {
-            Ok(Delivery::Progress(_)) if !arguments.progress => {}
-            Ok(Delivery::Progress(revision)) => print::progress(revision, arguments.output, session.console.out)?,
+            Ok(Delivery::Progress(_)) if !arguments.progress || Instant::now() < print_at => {}
+            Ok(Delivery::Progress(revision)) => {
+                print::progress(revision, arguments.output, session.console.out)?;
+                print_at = Instant::now() + PRINT_INTERVAL;
+            }
             Ok(Delivery::Update(update)) => match arguments.output {
                 WatchOutput::Plain => print::plain_update(&update, session.console.out)?,
                 WatchOutput::Json => print::json_update(&update, session.console.out)?,
@@ -84,12 +96,23 @@ struct ResumableWatch {
     /// Whether any node has accepted the watch.
     started: bool,
     backoff: ReconnectBackoff,
+    /// Doubles after each silence, because a large delivery on a slow link looks the same.
+    silence_limit: Duration,
 }
 
 impl ResumableWatch {
     fn new(client: &Client, spec: WatchSpec) -> Self {
         let (client, backoff) = (client.clone(), client.backoff());
-        Self { client, spec, responses: None, buffer: BytesMut::new(), started: false, backoff }
+        let spec = WatchSpec { progress_millis: Some(PROGRESS_INTERVAL_MILLIS), ..spec };
+        Self {
+            client,
+            spec,
+            responses: None,
+            buffer: BytesMut::new(),
+            started: false,
+            backoff,
+            silence_limit: SILENCE_LIMIT,
+        }
     }
 
     /// Waits for the next update or progress notification.
@@ -116,14 +139,22 @@ impl ResumableWatch {
 
     /// Processes one response. Returns `None` if there is nothing to deliver yet.
     async fn step(&mut self) -> Result<Option<Delivery>, ApiError> {
-        let responses = match &mut self.responses {
-            Some(responses) => responses,
+        let response = match &mut self.responses {
+            Some(responses) => {
+                let Ok(response) = timeout(self.silence_limit, responses.next()).await else {
+                    let because = format!("the node sent nothing for {:?}", self.silence_limit);
+                    self.silence_limit = self.silence_limit.saturating_mul(2);
+                    return Err(ApiError::new(Reason::Timeout, WATCH_ENDED, because));
+                };
+                response
+            }
+            // The transport itself turns to another node if the first response is late.
             None => {
                 let request = Request::Store(KvRequest::Watch(self.spec.clone()));
-                self.responses.insert(self.client.stream(&request).await?)
+                self.responses.insert(self.client.stream(&request).await?).next().await
             }
         };
-        let response = match responses.next().await {
+        let response = match response {
             Some(Ok(Response::Store(response))) => response,
             Some(Ok(response)) => return Err(unexpected(&format_args!("Watch"), &response)),
             Some(Err(error)) => return Err(error),
@@ -155,7 +186,10 @@ impl ResumableWatch {
             codec::decode(&self.buffer.split(), MAX_DELIVERY).map_err(|error| decode_error(chain(&error)))?;
         self.spec.from = WatchFrom::After(match &delivery {
             Delivery::Update(update) => update.revision,
-            Delivery::Progress(revision) => *revision,
+            Delivery::Progress(revision) => {
+                self.silence_limit = SILENCE_LIMIT;
+                *revision
+            }
         });
         Ok(Some(delivery))
     }
@@ -167,4 +201,27 @@ fn compacted_error(oldest: Revision) -> ApiError {
     ApiError::new(Reason::Expired, WATCH_ENDED, format!("changes up to revision {oldest} are compacted")).hint(format!(
         "--revision {next} is the earliest that can be watched; `quorate kv get -o json` shows the current state"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::testing::MockTransport;
+    use quorate_proto::kv::range::KeyRange;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn watch_resumes_soon_after_its_node_falls_silent() {
+        let bytes = codec::encode(&Delivery::Progress(Revision(8)), MAX_DELIVERY).unwrap();
+        let resumed = [KvResponse::WatchCreated(Revision(7)), KvResponse::WatchChunk { bytes, more: false }];
+        let transport = MockTransport::new([Ok(resumed.map(Response::Store).to_vec())]);
+        let spec = WatchSpec::new(KeyRange::prefix("/kv/").unwrap(), WatchFrom::After(Revision(7)));
+        let mut watch = ResumableWatch::new(&transport.client(), spec.clone());
+        watch.responses = Some(futures_util::stream::pending().boxed());
+        let start = Instant::now();
+        assert_eq!(watch.next().await, Ok(Delivery::Progress(Revision(8))));
+        assert_eq!(start.elapsed().as_secs(), 3);
+        let expected = WatchSpec { progress_millis: Some(1000), ..spec };
+        assert_eq!(transport.requests(), [Request::Store(KvRequest::Watch(expected))]);
+    }
 }
