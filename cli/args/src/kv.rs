@@ -30,6 +30,8 @@ pub enum Kv {
     /// Manage leases; keys attached to a lease are deleted when it expires
     #[command(subcommand)]
     Lease(KvLease),
+    /// Run a command while holding a lock, and stop it before the lock can be lost
+    Lock(KvLock),
     /// Compact the history: earlier revisions, including those of objects, can no longer be read or
     /// watched
     #[command(alias = "compaction")]
@@ -194,6 +196,19 @@ pub struct KvWatch {
     /// Output format: event type, key and value on separate lines, or one JSON line per revision
     #[arg(short, long, value_enum, default_value_t = WatchOutput::Plain)]
     pub output: WatchOutput,
+}
+
+#[derive(Debug, Args)]
+pub struct KvLock {
+    /// Key (/kv/BUCKET/NAMESPACE/NAME, with _ for no namespace)
+    #[arg(value_name = "KEY")]
+    pub key: String,
+    /// Program and arguments to run; it gets a fencing token in QUORATE_LOCK_TOKEN
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<String>,
+    /// Time after which a holder that has failed loses the lock
+    #[arg(long, value_name = "DURATION", value_parser = time_to_live, default_value = "20s")]
+    pub ttl: u64,
 }
 
 #[derive(Debug, Subcommand)]

@@ -63,7 +63,7 @@ pub use self::{
     groups::with_grouped_help,
     image::{Image, Load},
     keys::{Autolock, Ca, Rotate, StoppedNode, Unlock},
-    kv::{KeySelection, Kv, KvDelete, KvGet, KvLease, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput},
+    kv::{KeySelection, Kv, KvDelete, KvGet, KvLease, KvLock, KvOutput, KvPut, KvQuery, KvWatch, TxnLine, WatchOutput},
     network::{PODS, PodNetwork, SERVICES},
     node::{Join, LogFormat, Node, NodeCommand, RoleChange, Up, WaitFlags},
     notify::{Notify, ReceiverFormat, SetReceiver},

@@ -4,6 +4,7 @@
 
 mod get;
 mod lease;
+mod lock;
 mod print;
 mod put_delete;
 mod txn;
@@ -45,6 +46,7 @@ pub(crate) async fn run(session: &mut Session<'_>, verb: Kv, stdin: &mut dyn Rea
         Kv::Txn => txn::run(session, stdin).await,
         Kv::Watch(arguments) => watch::run(session, arguments).await,
         Kv::Lease(verb) => lease::run(session, verb).await,
+        Kv::Lock(arguments) => lock::run(session, arguments).await,
         Kv::Compact { revision } => compact(session, Revision(revision)).await,
     }
 }

@@ -39,3 +39,25 @@ fn kv_put_get_txn_and_leases_work_across_nodes() {
     assert_eq!(run_ok("n3", "kv get /kv/config/shop/web/ --prefix"), "/kv/config/shop/web/db/host\ndb\n");
     cluster.run_on("n1", "kv get /core/secrets/ --prefix").assert_error(2, &["is not within the user keyspace `/kv/`"]);
 }
+
+#[test]
+fn lock_runs_commands_one_at_a_time_with_growing_tokens() {
+    let mut cluster = LoopbackCluster::new();
+    cluster.bootstrap();
+    let directory = tempfile::tempdir().unwrap();
+    let (script, log) = (directory.path().join("script"), directory.path().join("log"));
+    // The command outlasts its lease's time, so the lease must be renewed.
+    let note = format!("echo $QUORATE_LOCK_TOKEN >>{}", log.display());
+    std::fs::write(&script, format!("{note}; sleep 6; {note}; exit 7")).unwrap();
+    let line = format!("kv lock /kv/shop/_/migration --ttl 5s -- sh {}", script.display());
+    std::thread::scope(|scope| {
+        for node in ["n1", "n2", "n3"] {
+            let (cluster, line) = (&cluster, &line);
+            scope.spawn(move || assert_eq!(cluster.run_on(node, line).code, Some(7)));
+        }
+    });
+    let tokens: Vec<u64> = std::fs::read_to_string(log).unwrap().lines().map(|line| line.parse().unwrap()).collect();
+    let turns: Vec<_> = tokens.chunk_by(PartialEq::eq).map(<[u64]>::len).collect();
+    assert!(tokens.is_sorted() && turns == [2, 2, 2], "{tokens:?}");
+    assert_eq!(cluster.run_on("n1", "kv get /kv/ --prefix").expect_success(), "");
+}

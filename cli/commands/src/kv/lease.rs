@@ -80,16 +80,21 @@ pub(super) async fn run(session: &mut Session<'_>, verb: KvLease) -> Result<(), 
     }
 }
 
-async fn grant(session: &mut Session<'_>, ttl_seconds: u64) -> Result<(), CliError> {
-    let client = &session.client;
+/// Grants a lease with a new ID.
+pub(super) async fn grant_lease(client: &Client, ttl_seconds: u64) -> Result<HeldLease, CliError> {
+    let renewed_at = Instant::now();
     // The client chooses the lease ID. A random one is unlikely to collide.
     let random = client.request_id().0 & u128::from(MAX_LEASE);
     let lease = u64::try_from(random).ok().and_then(LeaseId::new).unwrap_or(LeaseId(std::num::NonZeroU64::MIN));
     let command = Command::Grant { request: client.request_id(), lease, ttl_seconds };
     match execute(client, "failed to grant a lease", command).await? {
-        CommandOutcome::Granted => {}
-        outcome => return Err(unexpected(&format_args!("Grant"), &outcome).into()),
+        CommandOutcome::Granted => Ok(HeldLease { id: lease, ttl: Duration::from_secs(ttl_seconds), renewed_at }),
+        outcome => Err(unexpected(&format_args!("Grant"), &outcome).into()),
     }
+}
+
+async fn grant(session: &mut Session<'_>, ttl_seconds: u64) -> Result<(), CliError> {
+    let lease = grant_lease(&session.client, ttl_seconds).await?.id;
     writeln!(session.console.out, "{lease}")?;
     writeln!(
         session.console.err,

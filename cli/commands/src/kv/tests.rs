@@ -370,6 +370,34 @@ async fn keep_alive_ends_one_ttl_after_the_last_renewal() {
     assert!(printed.ends_with("[exit code 3]\n"), "{printed}");
 }
 
+/// Runs a shell script under a lock of one second, after one failed attempt to take it.
+async fn run_locked(script: &str, later: impl Iterator<Item = Result<Vec<Response>, ApiError>>) -> String {
+    let responses = [
+        store_response(KvResponse::Outcome(CommandOutcome::Granted)),
+        txn_response(true, None),
+        txn_response(false, None),
+        Ok(vec![watch_started(43), watch_event(44, None)]),
+        txn_response(true, None),
+    ];
+    let command = ["sh", "-c", script].map(str::to_owned).to_vec();
+    let arguments = quorate_args::KvLock { key: "/kv/shop/_/greeting".to_owned(), command, ttl: 1 };
+    let transport = MockTransport::new(responses.into_iter().chain(later));
+    quorate_client::testing::run(&transport, async |session| super::lock::run(session, arguments).await).await
+}
+
+#[tokio::test]
+async fn lock_kills_the_whole_command_when_renewals_fail() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("held");
+    // The child ignores `SIGTERM`, and holds the file's lock for as long as it lives.
+    let script = format!("trap '' TERM; echo $QUORATE_LOCK_TOKEN >{0}; flock {0} sleep 600 & wait", file.display());
+    let printed = run_locked(&script, no_leader()).await;
+    assert!(printed.contains("The command was stopped") && printed.contains("not renewed for 700ms"), "{printed}");
+    assert!(printed.ends_with("[exit code 3]\n"), "{printed}");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "43\n");
+    quorate_process::Program::new("flock").args(["--timeout", "10"]).arg(&file).arg("true").run().await.unwrap();
+}
+
 /// A watch response for a revision that put or deleted a key.
 fn watch_event(revision: u64, now: Option<Row>) -> Response {
     let event = Event { key: greeting().key, now, before: None };

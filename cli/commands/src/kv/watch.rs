@@ -86,7 +86,7 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvWatch) -> Result
 }
 
 /// A key watch that reconnects and resumes after transient errors.
-struct ResumableWatch {
+pub(super) struct ResumableWatch {
     client: Client,
     /// The request for the next connection. Its start revision advances with each delivery.
     spec: WatchSpec,
@@ -101,7 +101,7 @@ struct ResumableWatch {
 }
 
 impl ResumableWatch {
-    fn new(client: &Client, spec: WatchSpec) -> Self {
+    pub(super) fn new(client: &Client, spec: WatchSpec) -> Self {
         let (client, backoff) = (client.clone(), client.backoff());
         let spec = WatchSpec { progress_millis: Some(PROGRESS_INTERVAL_MILLIS), ..spec };
         Self {
@@ -120,7 +120,7 @@ impl ResumableWatch {
     /// # Errors
     /// Returns a permanent error at once, and a transient one if the cluster stays unreachable for
     /// too long.
-    async fn next(&mut self) -> Result<Delivery, ApiError> {
+    pub(super) async fn next(&mut self) -> Result<Delivery, ApiError> {
         loop {
             match self.step().await {
                 Ok(Some(delivery)) => return Ok(delivery),

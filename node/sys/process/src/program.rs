@@ -212,6 +212,12 @@ impl Program {
         self
     }
 
+    /// Makes the program lead a process group of its own, also after [`Self::foreground`].
+    pub const fn own_process_group(mut self) -> Self {
+        self.has_own_group = true;
+        self
+    }
+
     /// Gives the program this process's environment, group and standard streams, as for an editor.
     pub fn foreground(mut self) -> Self {
         self.base_environment = BaseEnvironment::Unchanged;
