@@ -36,6 +36,7 @@ mod key_count;
 mod key_meta;
 pub(crate) mod leases;
 mod meta;
+mod oldest_revision;
 mod read;
 mod write_set;
 
@@ -50,6 +51,7 @@ pub(crate) use key_count::KeyCounter;
 pub(crate) use key_meta::KeyMeta;
 pub(crate) use leases::{LeaseChange, LeaseRow, attached_keys, leases};
 pub(crate) use meta::{MIN_REVISION_BUMP, Meta};
+pub(crate) use oldest_revision::oldest_update;
 pub(crate) use read::{
     HistoricalRead, Replay, check, current_version, for_each_current, query, read_at, replay, rows, rows_outside,
     single_key_page,
@@ -204,7 +206,7 @@ impl<'a> ApplyBatch<'a> {
         match command {
             Command::Apply { txn, .. } => self.transact(txn).map(CommandOutcome::from),
             Command::Conditional { branch, .. } => self.conditional_txn(branch),
-            Command::Compact { revision, .. } => Ok(self.compact(*revision)),
+            Command::Compact { revision, .. } => self.compact(*revision),
             Command::Grant { lease, ttl_seconds, .. } => self.grant(*lease, *ttl_seconds, index),
             Command::Revoke { lease, granted, .. } => self.revoke(*lease, *granted),
             Command::Checkpoint { term, leases, .. } => self.checkpoint(*term, leases, index),
@@ -268,16 +270,17 @@ impl<'a> ApplyBatch<'a> {
 
     /// Compacts the history before a revision. Each node removes the rows later, by physical
     /// compaction.
-    fn compact(&mut self, revision: Revision) -> CommandOutcome {
+    fn compact(&mut self, revision: Revision) -> io::Result<CommandOutcome> {
         let (oldest, current) = (self.meta.compacted, self.meta.revision);
         if revision <= oldest {
-            return CommandOutcome::Rejected(CommandRejection::Compacted { oldest });
+            return Ok(CommandOutcome::Rejected(CommandRejection::Compacted { oldest }));
         }
         if revision > current {
-            return CommandOutcome::Rejected(CommandRejection::FutureRevision { requested: revision, current });
+            return Ok(CommandOutcome::Rejected(CommandRejection::FutureRevision { requested: revision, current }));
         }
+        self.keep_operations(revision)?;
         self.meta.compacted = revision;
-        CommandOutcome::Compacted(revision)
+        Ok(CommandOutcome::Compacted(revision))
     }
 
     /// Commits a write set and returns the resulting revision.

@@ -85,8 +85,8 @@ pub enum KvResponse {
     /// The requested revision has been compacted. This ends a watch, which must restart from the
     /// current state or after `oldest`.
     Compacted {
-        /// The oldest readable revision. Its own changes are no longer available, so a watch must
-        /// start after it.
+        /// The oldest readable revision. A watch can start with its changes, unless a recovery or
+        /// the last release has compacted it.
         oldest: Revision,
     },
     /// The query's revision does not exist yet.

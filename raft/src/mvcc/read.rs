@@ -325,7 +325,7 @@ pub(crate) enum Replay {
 }
 
 /// A revision, one of its operations, and the previous revision if the row has one.
-type ReplayedOp = (Revision, RevisionOp, Revision);
+pub(super) type ReplayedOp = (Revision, RevisionOp, Revision);
 
 /// Returns the complete revisions after `after`, until they total `limit` bytes. Events that match
 /// `previous` include their previous values.
@@ -368,15 +368,15 @@ pub(crate) fn replay(
     Ok(Replay::Updates(revisions))
 }
 
-fn build_update(
+pub(super) fn build_update(
     view: &dyn View,
     revision: Revision,
     operations: Vec<ReplayedOp>,
     previous: Option<&WatchSpec>,
 ) -> io::Result<Update> {
     let (mut events, mut bytes) = (Vec::with_capacity(operations.len()), 0);
-    for (_, RevisionOp { key, .. }, before) in operations {
-        let now = exact_version(view, &key, revision)?.map(|row| row.row(&key));
+    for (_, RevisionOp { key, deleted }, before) in operations {
+        let now = if deleted { None } else { exact_version(view, &key, revision)?.map(|row| row.row(&key)) };
         let mut event = Event { key, now, before: None };
         // An update larger than a frame is never delivered, so skip the remaining values, which may
         // not fit in memory.

@@ -414,6 +414,30 @@ async fn assert_physical_compaction(kind: StorageKind) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn watch_of_user_keys_starts_at_the_compacted_revision() {
+    let cluster = Cluster::three_nodes(StorageKind::Memory).await;
+    let user_key = |name| quorate_proto::kv::key::Key::new("kv", "shop", None, name).unwrap();
+    cluster.propose(1, Txn::new().put(user_key("a"), document("1"))).await.unwrap();
+    cluster.propose(1, Txn::new().delete(user_key("a")).put(user_key("b"), document("2"))).await.unwrap();
+    cluster.propose(1, Txn::new().put(user_key("b"), document("3"))).await.unwrap();
+    let store = cluster.store(1);
+    store.compact(RequestId(900), Revision(2)).await.unwrap();
+    let is_removed =
+        || with_view(&*store.inner.engine, |view| crate::mvcc::compaction_step(view, &[], 1)).unwrap().is_none();
+    store.read(ReadConsistency::Linearizable).await.unwrap();
+    wait_until("the compacted rows are removed", || async { is_removed().then_some(()) }).await;
+    let after = |revision| WatchSpec::new(KeyRange::prefix("/kv/").unwrap(), WatchFrom::After(Revision(revision)));
+    assert!(matches!(store.watch_range(after(0)), Err(WatchError::Compacted { oldest: Revision(2) })));
+    let mut watch = store.watch_range(after(1)).unwrap();
+    let oldest = next_update(&mut watch).await;
+    let events = oldest.update().events.iter();
+    let values: Vec<_> =
+        events.map(|event| (event.key.name(), event.now.clone().and_then(|row| row.document))).collect();
+    assert_eq!(values, [("a", None), ("b", Some(document("2")))]);
+    assert_eq!(next_update(&mut watch).await.update().revision, Revision(3));
+}
+
+#[tokio::test(start_paused = true)]
 async fn compacted_rows_are_removed_on_every_node_in_memory() {
     assert_physical_compaction(StorageKind::Memory).await;
 }

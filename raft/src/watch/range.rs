@@ -5,15 +5,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_proto::kv::{
-    txn::Revision,
-    watch::{MIN_PROGRESS, WatchSpec},
+use quorate_proto::{
+    kv::{
+        txn::Revision,
+        watch::{MIN_PROGRESS, WatchFrom, WatchSpec},
+    },
+    rpc::kv::is_user_range,
 };
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::{Cursor, Feed, SharedUpdate, WatchError};
-use crate::{storage::Engine, testing::mutants};
+use super::{Cursor, Feed, SharedRevision, SharedUpdate, WatchError};
+use crate::{
+    mvcc,
+    storage::{Engine, with_view},
+    testing::mutants,
+};
 
 /// An item delivered by a range watch.
 #[derive(Debug, Clone)]
@@ -38,7 +45,18 @@ impl RangeWatch {
         stopped: CancellationToken,
         spec: WatchSpec,
     ) -> Result<Self, WatchError> {
-        let cursor = Cursor::new(feed, engine, stopped, spec.from, spec.previous.then(|| spec.clone()))?;
+        let oldest = match spec.from {
+            WatchFrom::After(after) if is_user_range(&spec.range) => {
+                with_view(&*engine, |view| mvcc::oldest_update(view, after)).map_err(WatchError::Storage)?
+            }
+            WatchFrom::After(_) | WatchFrom::Now => None,
+        };
+        let from = oldest.as_ref().map_or(spec.from, |update| WatchFrom::After(update.revision));
+        let mut cursor = Cursor::new(feed, engine, stopped, from, spec.previous.then(|| spec.clone()))?;
+        if let Some(update) = oldest.filter(|update| !update.events.is_empty()) {
+            cursor.delivered = Revision(update.revision.0 - 1);
+            cursor.ready.push_back(Arc::new(SharedRevision::new(update)));
+        }
         Ok(Self { cursor, spec, last_sent: Instant::now() })
     }
 

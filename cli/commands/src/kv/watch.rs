@@ -171,7 +171,7 @@ impl ResumableWatch {
                 self.buffer.extend_from_slice(&bytes);
                 if more && self.buffer.len() <= MAX_DELIVERY { Ok(None) } else { self.decode_delivery() }
             }
-            KvResponse::Compacted { oldest } => Err(compacted_error(oldest)),
+            KvResponse::Compacted { oldest } => Err(compacted_error(oldest, self.spec.from)),
             KvResponse::Cancelled { after, because } => {
                 self.spec.from = WatchFrom::After(after);
                 Err(ApiError::new(Reason::Unavailable, WATCH_ENDED, because))
@@ -195,10 +195,13 @@ impl ResumableWatch {
     }
 }
 
-/// Builds the compaction error. The `oldest` revision is still readable, but its events are not.
-fn compacted_error(oldest: Revision) -> ApiError {
-    let next = oldest.0.saturating_add(1);
-    ApiError::new(Reason::Expired, WATCH_ENDED, format!("changes up to revision {oldest} are compacted")).hint(format!(
+/// Builds the compaction error of a watch that was to start at `from`.
+fn compacted_error(oldest: Revision, from: WatchFrom) -> ApiError {
+    // After a recovery, and on a node of the last release, the changes of `oldest` are gone too.
+    let is_oldest_refused = from == WatchFrom::After(Revision(oldest.0.saturating_sub(1)));
+    let next = oldest.0.saturating_add(u64::from(is_oldest_refused));
+    let last = next.saturating_sub(1);
+    ApiError::new(Reason::Expired, WATCH_ENDED, format!("changes up to revision {last} are compacted")).hint(format!(
         "--revision {next} is the earliest that can be watched; `quorate kv get -o json` shows the current state"
     ))
 }

@@ -105,7 +105,7 @@ async fn compacted_and_future_revisions_are_distinguished() {
         KvResponse::FutureRevision { requested, .. } => assert_eq!(requested, future),
         other => panic!("{other:?}"),
     }
-    let watch = KvRequest::Watch(WatchSpec::new(all(), WatchFrom::After(old)));
+    let watch = KvRequest::Watch(WatchSpec::new(all(), WatchFrom::After(Revision(old.0 - 1))));
     assert_eq!(call(&alone, watch).await, KvResponse::Compacted { oldest: last });
     let again = Command::Compact { request: SystemRandom.request_id(), revision: last };
     let refused = CommandOutcome::Rejected(CommandRejection::Compacted { oldest: last });
