@@ -20,11 +20,11 @@ use quorate_runtime::{
     ProbeFailure, ProbeResult, RuntimeError,
     host::command::{ProbeOutput, kill},
 };
-use tokio::io::AsyncWriteExt as _;
+use tokio_util::task::TaskTracker;
 
 use crate::docker::{
     Docker, QUERY_TIMEOUT,
-    streaming::exec::{EXEC_POLL_INTERVAL, wait_for_exit_code},
+    streaming::exec::{EXEC_POLL_INTERVAL, feed_input, wait_for_exit_code},
     timeout,
 };
 
@@ -57,9 +57,8 @@ impl Docker {
         let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
         let mut written = ProbeOutput::default();
         let ended = async {
-            if let StartExecResults::Attached { mut output, mut input } = started {
-                // This fails only if the command has ended and the engine has closed the connection.
-                let _ = input.shutdown().await;
+            if let StartExecResults::Attached { mut output, input } = started {
+                TaskTracker::new().spawn(feed_input(client.clone(), exec.id.clone(), tokio::io::empty(), input));
                 while let Some(Ok(part)) = output.next().await {
                     written.append(&part.into_bytes());
                 }

@@ -29,7 +29,7 @@ use quorate_proto::{error, rpc::streaming::TerminalSize};
 use quorate_runtime::{Command, Output, Process, ProcessId, RuntimeError};
 use serde_json::Value;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader},
     net::{UnixStream, unix::OwnedWriteHalf},
     runtime::Handle,
 };
@@ -80,12 +80,12 @@ impl Docker {
         let body = format!("{{\"Detach\":false,\"Tty\":{}}}", command.tty);
         let (reader, stdin) = self.hijack(&format!("/exec/{}/start", created.id), body).await?;
         let client = self.client().await?.with_timeout(QUERY_TIMEOUT);
-        let stdin: Box<dyn AsyncWrite + Send + Unpin> = if has_input || command.tty {
+        let stdin: Box<dyn AsyncWrite + Send + Unpin> = if command.tty {
             Box::new(stdin)
         } else {
-            // This shuts down the writing half of the connection.
-            drop(stdin);
-            Box::new(tokio::io::sink())
+            let (writer, source) = tokio::io::duplex(BUFFER);
+            TaskTracker::new().spawn(feed_input(client.clone(), created.id.clone(), source, stdin));
+            if has_input { Box::new(writer) } else { Box::new(tokio::io::sink()) }
         };
         if options.is_detached {
             let started = tokio::time::timeout(QUERY_TIMEOUT, wait_for_start(&client, &created.id, reader)).await;
@@ -164,6 +164,29 @@ impl Docker {
         let reader = std::io::Cursor::new(received).chain(reader);
         Ok((Box::new(BufReader::with_capacity(BUFFER, reader)), writer))
     }
+}
+
+/// Copies `source` to the input of a command, and then closes that input.
+///
+/// containerd opens its ends of the pipe in the background. It misses a close that comes before that, and the command
+/// then waits for ever. An input without data is therefore closed only after the command has run for a moment.
+pub(crate) async fn feed_input(
+    client: Client,
+    exec: String,
+    mut source: impl AsyncRead + Unpin,
+    mut input: impl AsyncWrite + Unpin,
+) {
+    if tokio::io::copy(&mut source, &mut input).await.is_ok_and(|length| length == 0) {
+        let mut is_starting = true;
+        while is_starting {
+            // A command that cannot be inspected has ended, which its output reports.
+            let inspected = client.inspect_exec(&exec).await;
+            is_starting = inspected.is_ok_and(|exec| exec.pid.unwrap_or(0) == 0 && exec.exit_code.is_none());
+            tokio::time::sleep(EXEC_POLL_INTERVAL).await;
+        }
+    }
+    // This fails only if the command has ended and the engine has closed the connection.
+    let _ = input.shutdown().await;
 }
 
 /// Returns a command that runs in the background. It has no output and ends at once.
