@@ -234,6 +234,7 @@ impl Store {
             ack_history: Arc::clone(&ack_history),
             peer_space: Arc::clone(&peer_space),
             transfers: Arc::clone(&transfers),
+            durable_state: log.acked_state_reader(),
             committed: log.committed(),
             overdue_purge: log.overdue_purge(),
         };

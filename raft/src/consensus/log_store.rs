@@ -119,7 +119,7 @@ pub(crate) struct LoadedLogState {
 }
 
 /// Returned by [`LogStore::acked_state_reader`].
-pub(crate) type AckedStateReader = Box<dyn Fn() -> AckedState + Send + Sync>;
+pub(crate) type AckedStateReader = Arc<dyn Fn() -> AckedState + Send + Sync>;
 
 /// Returned by [`LogStore::purged`].
 pub(crate) type PurgedReader = Arc<dyn Fn() -> Option<LogId> + Send + Sync>;
@@ -176,7 +176,7 @@ impl LogStore {
     /// log, it does not keep the writer alive.
     pub(crate) fn acked_state_reader(&self) -> AckedStateReader {
         let tail = Arc::clone(&self.tail);
-        Box::new(move || {
+        Arc::new(move || {
             let tail = tail.lock();
             AckedState::new(tail.vote, tail.last.max(tail.purged))
         })

@@ -36,6 +36,11 @@ impl AckedState {
         Self { last: self.last.max(entry), ..self }
     }
 
+    /// Returns whether this state's vote belongs to an earlier term than `term`.
+    pub(crate) fn precedes_term(self, term: u64) -> bool {
+        self.vote.is_none_or(|(own, _)| own < term)
+    }
+
     /// Returns the index of the last entry, or 0 if there is none.
     pub(crate) fn last_index(self) -> u64 {
         self.last.map_or(0, |last| last.index)

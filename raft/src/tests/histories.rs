@@ -189,11 +189,12 @@ async fn revert_at_random(seed: u64) {
     }
 }
 
-/// `REVERT_SEEDS` sets the number of seeds.
+/// `REVERT_SEEDS` sets the number of seeds, and `REVERT_FIRST_SEED` the first.
 #[test]
 fn every_state_is_a_prefix_of_one_real_history() {
     let seeds: u64 = env::var("REVERT_SEEDS").map_or(40, |count| count.parse().unwrap());
-    for seed in 1..=seeds {
+    let first: u64 = env::var("REVERT_FIRST_SEED").map_or(1, |seed| seed.parse().unwrap());
+    for seed in first..first + seeds {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let run = async { timeout(Duration::from_hours(1), revert_at_random(seed)).await };
         assert!(runtime.block_on(run).is_ok(), "seed {seed} hangs");

@@ -27,7 +27,7 @@ use quorate_proto::ids::NodeId;
 
 use crate::{
     consensus::{
-        log_store::{CommittedReader, OverduePurgeReader},
+        log_store::{AckedStateReader, CommittedReader, OverduePurgeReader},
         snapshot_builder::LazySnapshot,
         sync_latency::PeerLatencies,
         type_config::{self, LogId, Runtime, Snapshot, TypeConfig},
@@ -68,6 +68,8 @@ pub(crate) struct PeerClientFactory {
     pub(crate) peer_space: Arc<PeerDiskSpace>,
     /// Tracks snapshot transfers in flight.
     pub(crate) transfers: Arc<SnapshotTransfers>,
+    /// Returns this node's durable vote.
+    pub(crate) durable_state: AckedStateReader,
     /// Returns the committed log ID, which shows whether a quorum was reached without a given
     /// acknowledgement.
     pub(crate) committed: CommittedReader,
@@ -84,6 +86,7 @@ pub(crate) struct PeerClient {
     ack_history: Arc<AckHistory>,
     peer_space: Arc<PeerDiskSpace>,
     transfers: Arc<SnapshotTransfers>,
+    durable_state: AckedStateReader,
     committed: CommittedReader,
     overdue_purge: OverduePurgeReader,
     /// Whether this client sends only heartbeats.
@@ -100,6 +103,7 @@ impl PeerClientFactory {
             ack_history: Arc::clone(&self.ack_history),
             peer_space: Arc::clone(&self.peer_space),
             transfers: Arc::clone(&self.transfers),
+            durable_state: Arc::clone(&self.durable_state),
             committed: Arc::clone(&self.committed),
             overdue_purge: Arc::clone(&self.overdue_purge),
             heartbeats_only,
@@ -176,6 +180,27 @@ impl PeerClient {
         self.ack_history.record(self.target, AckedState::new(Some(vote.into()), upto));
     }
 
+    /// Converts the vote with which the peer has responded.
+    ///
+    /// An older copy of a node can be told of its own later candidacy. openraft would adopt that vote and yet go on
+    /// with the present campaign or leadership, and panic. As the peer's candidacy, the vote ends both.
+    fn reported_vote(&self, vote: record::Vote) -> type_config::Vote {
+        let is_forgotten = vote.node == self.node && (self.durable_state)().precedes_term(vote.term);
+        if is_forgotten { record::Vote { term: vote.term, node: self.target, committed: false } } else { vote }.into()
+    }
+
+    fn to_acknowledgement(&self, result: AppendResult) -> Result<Acknowledgement, RpcError> {
+        match result {
+            AppendResult::Upto(upto) => Ok(Ok(upto.map(LogId::from))),
+            AppendResult::Conflict(Some(id)) => Ok(Err(AppendError::Conflict { log_id: id.into(), hint: None })),
+            AppendResult::HigherVote(vote) => Ok(Err(AppendError::HigherVote(self.reported_vote(vote)))),
+            AppendResult::Conflict(None) => {
+                Err(RPCError::Network(errors::NetworkError::from_string("conflict response without a log ID")))
+            }
+            AppendResult::Rejected(refused) => Err(rejection_error(&refused)),
+        }
+    }
+
     async fn request_vote(
         &self,
         request: &RpcRequest,
@@ -183,7 +208,11 @@ impl PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         match self.call(request, MessagePriority::Urgent, RPCTypes::Vote, Runtime::scaled(option.soft_ttl())).await? {
             RpcResponse::Voted { vote, granted, last } => {
-                Ok(VoteResponse::new(type_config::Vote::from(vote), last.map(LogId::from), granted))
+                if matches!(request, RpcRequest::Vote(_)) {
+                    // The peer has persisted the vote that it returns, whether or not it granted the request.
+                    self.record_ack(vote.into(), None);
+                }
+                Ok(VoteResponse::new(self.reported_vote(vote), last.map(LogId::from), granted))
             }
             other => Err(unexpected_response(&other)),
         }
@@ -225,7 +254,7 @@ impl PeerClient {
                 }
                 RpcResponse::Installed(vote) => {
                     transfer.arrived = true;
-                    return Ok(vote.into());
+                    return Ok(self.reported_vote(vote));
                 }
                 other => return Err(unexpected_response(&other)),
             }
@@ -250,7 +279,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             self.record_ack(request.vote, *upto);
         }
         match response {
-            RpcResponse::Appended(result) => to_acknowledgement(result),
+            RpcResponse::Appended(result) => self.to_acknowledgement(result),
             other => Err(unexpected_response(&other)),
         }
     }
@@ -278,10 +307,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let voted = self.request_vote(&RpcRequest::Vote(to_wire_vote(&request)), &option).await?;
-        // The peer has persisted the vote that it returns, whether or not it granted the request.
-        self.record_ack(voted.vote, None);
-        Ok(voted)
+        self.request_vote(&RpcRequest::Vote(to_wire_vote(&request)), &option).await
     }
 
     async fn pre_vote(
@@ -344,18 +370,6 @@ fn to_wire_vote(request: &VoteRequest<TypeConfig>) -> Ballot {
         vote: request.vote.into(),
         last: request.last_log_id.map(record::LogId::from),
         transfer: request.leadership_transfer_from.is_some(),
-    }
-}
-
-fn to_acknowledgement(result: AppendResult) -> Result<Acknowledgement, RpcError> {
-    match result {
-        AppendResult::Upto(upto) => Ok(Ok(upto.map(LogId::from))),
-        AppendResult::Conflict(Some(id)) => Ok(Err(AppendError::Conflict { log_id: id.into(), hint: None })),
-        AppendResult::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
-        AppendResult::Conflict(None) => {
-            Err(RPCError::Network(errors::NetworkError::from_string("conflict response without a log ID")))
-        }
-        AppendResult::Rejected(refused) => Err(rejection_error(&refused)),
     }
 }
 

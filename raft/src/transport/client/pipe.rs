@@ -20,9 +20,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use super::{
-    Acknowledgement, AppendResults, PeerClient, RpcError, to_acknowledgement, to_wire_append, transport_error,
-};
+use super::{Acknowledgement, AppendResults, PeerClient, RpcError, to_wire_append, transport_error};
 use crate::{
     consensus::{
         sync_latency::{InFlightTracker, STALL_THRESHOLD},
@@ -202,7 +200,7 @@ impl<'a> AckReceiver<'a> {
             client.peer_latencies.record(client.target, latency);
         }
         let result = rpc::decode(&frame).map_err(|error| transport_error(&error))?;
-        let acknowledgement = to_acknowledgement(result)?;
+        let acknowledgement = client.to_acknowledgement(result)?;
         if let Ok(upto) = &acknowledgement {
             self.state.record_accepted(upto.map(LogId::from))?;
         }

@@ -73,6 +73,7 @@ fn peer(acknowledgements: UnboundedReceiver<Bytes>, sent: Arc<AtomicUsize>, comm
         ack_history: Arc::default(),
         peer_space: Arc::default(),
         transfers: Arc::default(),
+        durable_state: Arc::new(AckedState::default),
         committed: Arc::new(move || Some(id(committed))),
         overdue_purge: Arc::new(|| None),
     };
