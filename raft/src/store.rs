@@ -342,7 +342,7 @@ impl Store {
         runner.spawn("store_lease_checkpoint", lease::Checkpointer::new(&inner));
         runner.spawn("store_hash_check", hash_check::HashCheck::new(&inner));
         runner.spawn("store_memory_release", memory_release::MemoryReleaser::new(&inner));
-        runner.spawn("store_snapshot_cleanup", snapshot_cleanup::SnapshotCleanup(Arc::clone(&inner)));
+        runner.spawn("store_snapshot_cleanup", snapshot_cleanup::SnapshotCleanup::new(&inner));
         runner.spawn("store_compaction", compaction::PhysicalCompaction::new(&inner));
         runner.spawn("store_space_reclamation", compaction::SpaceReclamation::new(&inner));
         runner.spawn("store_auto_compaction", compaction::AutoCompaction::new(&inner, config.retention));

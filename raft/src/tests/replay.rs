@@ -217,6 +217,16 @@ async fn snapshot_file_is_removed_on_both_nodes_after_the_transfer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_file_is_not_kept_for_a_dead_member() {
+    let mut cluster = slow_snapshot_transfer().await;
+    let sent = || cluster.switch.snapshot_blocks.load(Ordering::Relaxed);
+    wait_until("part of the snapshot has arrived", || async { (sent() > 10).then_some(()) }).await;
+    cluster.stop(2).await;
+    sleep(Duration::from_mins(62)).await;
+    assert!(cluster.memory(1).stored_snapshot().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_snapshot_is_written_for_unreachable_node() {
     let mut cluster =
         Cluster::single_node(StorageKind::Memory, LogLimits { bytes: u64::MAX, entries: 20, retained_entries: 2 })
