@@ -110,12 +110,14 @@ pub fn time_between(start: Timestamp, end: Timestamp) -> Duration {
     Duration::try_from(end.duration_since(start)).unwrap_or_default()
 }
 
+/// Seconds by which the stored time of a past event may lie in the future and still count.
+pub const MAX_CLOCK_SKEW: i64 = 300;
+
 /// Returns whether the stored time of a past event lies further in the future than clocks differ. The
 /// clock that wrote it was then wrong, and a comparison with it would give the same result for years.
 #[must_use]
 pub fn is_from_the_future(stored: Timestamp, now: Timestamp) -> bool {
-    const MAX_SKEW: Duration = Duration::from_mins(5);
-    is_set(now) && time_between(now, stored) > MAX_SKEW
+    is_set(now) && stored.as_second() - now.as_second() > MAX_CLOCK_SKEW
 }
 
 /// Returns the distance between two wall times, in either direction.

@@ -11,7 +11,10 @@ use quorate_objects::{
     record::{RecordError, cluster_id},
     snapshot::Snapshot,
 };
-use quorate_proto::{clock::Timestamp, rpc::problem::Subject};
+use quorate_proto::{
+    clock::{MAX_CLOCK_SKEW, Timestamp},
+    rpc::problem::Subject,
+};
 use quorate_storage::{
     backup_target::{BackupTarget, repository::BackupRepository},
     persistent_volume,
@@ -214,7 +217,9 @@ fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Option<
     if let Some(running) = running.filter(|_| history.failure.is_none()) {
         due = due.max(running.created);
     }
-    if due > now {
+    // A clock that was ahead must not postpone the first backup for years.
+    let is_misdated = history.last_backup.is_none() && due > now.saturating_add(MAX_CLOCK_SKEW);
+    if due > now && !is_misdated {
         return None;
     }
     let interval = duration::format(*every_seconds);

@@ -11,7 +11,7 @@ use quorate_objects::{
     object::Object,
     pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state},
 };
-use quorate_proto::clock::Timestamp;
+use quorate_proto::clock::{Timestamp, is_from_the_future};
 use serde_json::Value;
 
 use crate::{
@@ -159,8 +159,8 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     if ended_with_node(pod, previous, current_start.map_or(now, |start| start.max(now))) {
         return None;
     }
-    if let Some(running) = state.running()
-        && seconds_since(running["startedAt"].as_str()) > recovery_time(previous_run)
+    if let Some(start) = current_start
+        && (seconds_between(start, now) > recovery_time(previous_run) || is_from_the_future(start, now))
     {
         return None;
     }

@@ -170,6 +170,11 @@ fn crash_loop_stays_listed_between_its_first_back_off_and_the_next_run() {
 }
 
 #[test]
+fn container_that_was_started_in_the_future_leaves_its_crash_loop() {
+    assert_eq!(summary(&deployment(1, vec![pod("a", true, 1, &crashed(running(-3650 * DAY)))])), "");
+}
+
+#[test]
 fn reboots_are_no_crash_loop() {
     let in_sandbox = |age: i64| {
         let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(age)});
@@ -281,6 +286,9 @@ fn hung_job_that_blocks_its_cron_job_is_reported() {
     assert_eq!(summary(&[cron_job.clone(), took(600), running(900)]), "");
     assert_eq!(summary(&[cron_job.clone(), running(900)]), "");
     assert_eq!(summary(&[cron_job.clone(), running(3600)]), blocked);
+    assert_eq!(summary(&[cron_job.clone(), running(-3650 * DAY)]), blocked);
+    let misdated = with(cron_job.clone(), &json!({"status": {"lastScheduleTime": ago(-3650 * DAY)}}));
+    assert_eq!(summary(&[misdated, running(3600)]), blocked);
     let bounded = with(running(3600), &json!({"spec": {"activeDeadlineSeconds": 7200}}));
     assert_eq!(summary(&[cron_job.clone(), bounded]), "");
     let concurrent = with(cron_job.clone(), &json!({"spec": {"concurrencyPolicy": "Allow"}}));

@@ -247,7 +247,12 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
     let origin = cron_job.creation_time()?;
     // Validation has accepted the schedule.
     let schedule = Schedule::parse(cron_job.as_cron_job().schedule()?, cron_job.as_cron_job().time_zone()).ok()?;
-    let last_run = parse_time(cron_job.as_cron_job().last_schedule_time()).unwrap_or(origin);
+    let last_scheduled = parse_time(cron_job.as_cron_job().last_schedule_time());
+    let latest_creation = jobs.iter().filter_map(|job| job.object.creation_time()).filter(is_credible).max();
+    let last_run = match last_scheduled {
+        Some(time) if !is_credible(&time) => latest_creation?,
+        time => time.unwrap_or(origin),
+    };
     let due = schedule.with_origin(origin).next_after(last_run)?;
     if seconds_between(due, inspector.now) < CONTROLLER_GRACE {
         return None;
@@ -276,7 +281,7 @@ fn check_blocking_job(cron_job: &Object, jobs: &[&Stored], due: Timestamp, now: 
     });
     let allowed = durations.max().map_or(FIRST_RUN_GRACE, |longest| (2 * longest).max(CONTROLLER_GRACE));
     let started = running.creation_time()?;
-    if seconds_between(started, now) < allowed {
+    if seconds_between(started, now) < allowed && !is_from_the_future(started, now) {
         return None;
     }
     let (name, namespace) = (running.name(), running.namespace().unwrap_or("default"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_objects::object::Object;
 use quorate_proto::{
-    clock::{Timestamp, rfc3339},
+    clock::{MAX_CLOCK_SKEW, Timestamp, rfc3339},
     limits::backoff::Backoff,
 };
 use serde::Deserialize;
@@ -21,9 +21,6 @@ pub const FAILURE: &str = "quorate.dev/backup-failure";
 
 /// The time from a failure to the retry.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
-
-/// Seconds by which a recorded time may lie in the future and still count.
-pub(super) const MAX_CLOCK_SKEW: i64 = 300;
 
 /// The failed backups since the last successful one.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

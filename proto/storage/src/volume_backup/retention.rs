@@ -15,9 +15,12 @@ use std::{
 
 use jiff::{Timestamp, tz::TimeZone};
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot};
-use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot, Schedule};
+use quorate_proto::{
+    clock::MAX_CLOCK_SKEW,
+    rpc::volume::{BackedUpVolume, BackupSnapshot, Schedule},
+};
 
-use super::{history::MAX_CLOCK_SKEW, schedule::schedule_of};
+use super::schedule::schedule_of;
 
 /// A smaller volume has only lock files and the like, which come and go.
 const MIN_LOSS_BYTES: u64 = 4096;

@@ -7,10 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot, RestoredObjects};
+use quorate_proto::{
+    clock::MAX_CLOCK_SKEW,
+    rpc::volume::{BackedUpVolume, BackupSnapshot, RestoredObjects},
+};
 use thiserror::Error;
 
-use super::{history::MAX_CLOCK_SKEW, retention::DatedBackup};
+use super::retention::DatedBackup;
 
 /// A claim whose backup is wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

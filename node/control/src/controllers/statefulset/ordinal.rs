@@ -120,12 +120,16 @@ impl Ordinal<'_> {
 
     /// Returns how long the pod has been unready. A pod on an unreachable node is ignored, because
     /// its replacement could not start.
-    pub(super) fn unready_for(&self, wall: Timestamp) -> Duration {
+    pub(super) fn unready_for(&self, context: &ReconcileContext<'_>) -> Duration {
         let since = self.active().filter(|pod| !pod.as_pod().is_ready() && !pod.as_pod().is_lost()).and_then(|pod| {
             let since = pod.as_pod().status().ready_transition_time().or_else(|| pod.creation_timestamp());
             since?.parse::<Timestamp>().ok()
         });
-        since.map_or(Duration::ZERO, |since| time_between(since, wall))
+        match since {
+            Some(since) if context.is_misdated(since) => Duration::MAX,
+            Some(since) => time_between(since, context.wall),
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns the revision of the pod, including one that this decision creates.

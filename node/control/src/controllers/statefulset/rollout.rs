@@ -44,7 +44,7 @@ pub(super) fn pods_to_replace(
             Some(_) if available && down >= unavailable => blocked = true,
             Some(_) if !available && unhealthy => break,
             Some(_) => {
-                let wait = UNREADY_TIMEOUT.saturating_sub(ordinal.unready_for(context.wall));
+                let wait = UNREADY_TIMEOUT.saturating_sub(ordinal.unready_for(context));
                 if blocked && !wait.is_zero() {
                     decision.wake_at(context.now + wait);
                     break;
