@@ -96,7 +96,14 @@ pub async fn run_with_summary(
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, output_format: StatusOutput) -> Result<(), CliError> {
-    let parts = fetch(&session.client).await?;
+    let parts = match fetch(&session.client).await {
+        // A monitor reads the document, and `jq -e` 1.6 takes an empty input for success.
+        Err(error) if output_format == StatusOutput::Json && error.reason == Reason::Unavailable => {
+            output::json(&serde_json::json!({"members": [], "problem": error.because}), session.console.out)?;
+            return Err(error.into());
+        }
+        parts => parts?,
+    };
     if output_format == StatusOutput::Json {
         let StatusParts { document, listed, loss } = parts;
         let mut value: serde_json::Value = output::decode_json(&document)?;

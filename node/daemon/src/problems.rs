@@ -136,11 +136,9 @@ fn check_cluster(snapshot: &Snapshot, health: &ClusterHealth) -> Vec<Finding> {
 }
 
 fn check_quorum(health: &ClusterHealth) -> Option<Finding> {
-    // A leader that has lost its followers keeps its role for a moment, and has no `problem`.
-    let is_deserted_leader = health.tolerance.is_some() && health.tolerates.is_none();
     let cause = match &health.problem {
         Some(problem) => problem.as_str(),
-        None if is_deserted_leader => "the leader cannot reach a majority of the voters",
+        None if health.has_deserted_leader() => "the leader cannot reach a majority of the voters",
         None => return None,
     };
     let has_alarm = |reason: &str| health.node_alarms.iter().any(|alarm| alarm.reason == reason);

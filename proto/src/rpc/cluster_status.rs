@@ -90,6 +90,14 @@ pub struct ClusterHealth {
     pub tasks: Vec<TaskStatus>,
 }
 
+impl ClusterHealth {
+    /// Returns whether the leader has lost its followers. It keeps its role for a moment, and has no `problem`.
+    #[must_use]
+    pub const fn has_deserted_leader(&self) -> bool {
+        self.tolerance.is_some() && self.tolerates.is_none()
+    }
+}
+
 /// A background task of one node. Times are in RFC 3339 format, on that node's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

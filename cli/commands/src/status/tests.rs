@@ -271,3 +271,12 @@ async fn status_does_not_wait_for_unavailable_problems() {
     assert!(status.contains("not listed: the list did not arrive in time") && status.contains("NAME"), "{status}");
     assert_eq!(started.elapsed().as_secs(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn json_of_a_node_that_serves_nothing_names_the_cause_and_no_member() {
+    let fenced = ApiError::new(Reason::Unavailable, "failed to handle the request", "this node has been fenced");
+    let responses = vec![Ok(vec![Response::Error(fenced)]); 1000];
+    let status = run_command("quorate status -o json", "", responses).await;
+    assert!(status.contains("\"members\": []") && status.contains("\"problem\": \""), "{status}");
+    assert!(status.contains("error:") && status.contains("fenced"), "{status}");
+}

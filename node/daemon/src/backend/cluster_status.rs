@@ -180,8 +180,7 @@ pub(crate) fn add_own_disk_failure(overview: &mut ClusterHealth, message: &str) 
 
 /// Returns whether a quorum is known to exist. Without one, every node's state is outdated.
 const fn has_quorum(overview: &ClusterHealth) -> bool {
-    let is_deserted_leader = overview.tolerance.is_some() && overview.tolerates.is_none();
-    overview.leader.is_some() && !is_deserted_leader
+    overview.leader.is_some() && !overview.has_deserted_leader()
 }
 
 /// Adds another member's report that its state is outdated, unless that would only repeat a lost quorum.
