@@ -20,7 +20,10 @@ use std::sync::Arc;
 
 use quorate_objects::snapshot::{Snapshot, SnapshotError};
 use quorate_offload::{offload, offload_if};
-use quorate_proto::{error::chain, kv::txn::Revision, rpc::kv::PREFIX};
+use quorate_proto::{
+    error::chain,
+    kv::{key::USER_PREFIX, txn::Revision},
+};
 use quorate_raft::{Store, WatchError};
 use quorate_task::{Next, Pass, PassResult, Task};
 use thiserror::Error;
@@ -59,7 +62,7 @@ pub enum CacheError {
 /// Fails if the store cannot be read or contains an invalid object.
 pub(crate) fn load(store: &Store) -> Result<Snapshot, CacheError> {
     offload(|| {
-        let (revision, rows) = store.rows_outside(PREFIX).map_err(CacheError::Read)?;
+        let (revision, rows) = store.rows_outside(USER_PREFIX).map_err(CacheError::Read)?;
         Ok(Snapshot::load(revision, rows)?)
     })
 }
@@ -98,7 +101,7 @@ impl ObjectCache {
     /// Like [`load`], but decrypts Secrets.
     pub(crate) fn load(&mut self) -> Result<Snapshot, CacheError> {
         offload(|| {
-            let (revision, rows) = self.store.rows_outside(PREFIX).map_err(CacheError::Read)?;
+            let (revision, rows) = self.store.rows_outside(USER_PREFIX).map_err(CacheError::Read)?;
             Ok(Snapshot::load(revision, self.decryptor.rows(rows))?)
         })
     }
@@ -167,7 +170,7 @@ async fn follow(cache: &mut ObjectCache, publisher: &SnapshotPublisher, pass: &P
                     publisher.publish(&snapshot, true);
                     continue;
                 }
-                batch = changes.next_batch_outside(PREFIX) => batch,
+                batch = changes.next_batch_outside(USER_PREFIX) => batch,
             };
             drop(waiting);
             let batch = match batch {

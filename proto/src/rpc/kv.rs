@@ -27,9 +27,6 @@ use crate::{
 /// The group of user keys. No kind belongs to it.
 pub const GROUP: &str = "kv";
 
-/// The prefix of user keys.
-pub const PREFIX: &str = USER_PREFIX;
-
 /// The exclusive upper bound of user keys.
 pub const END: &str = "/kv0";
 
@@ -126,10 +123,10 @@ pub enum KvResponse {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum KvRequestError {
     /// The key is not a user key.
-    #[error("key `{0}` is outside the user keyspace `{PREFIX}<bucket>/<namespace or _>/<name>`")]
+    #[error("key `{0}` is outside the user keyspace `{USER_PREFIX}<bucket>/<namespace or _>/<name>`")]
     Key(Key),
     /// The range could contain keys other than user keys.
-    #[error("range {0} is not within the user keyspace `{PREFIX}` up to `{END}`")]
+    #[error("range {0} is not within the user keyspace `{USER_PREFIX}` up to `{END}`")]
     Range(KeyRange),
     /// The lease ID is reserved for the cluster.
     #[error("lease ID {0} exceeds the maximum user lease ID {max:016x}", max = MAX_LEASE)]
@@ -196,12 +193,30 @@ impl KvRequest {
             Self::Execute(Command::Compact { .. }) | Self::Leases => Vec::new(),
         })
     }
+
+    /// Returns whether the request can store a value, in any branch of a transaction.
+    #[must_use]
+    pub fn stores_value(&self) -> bool {
+        match self {
+            Self::Execute(Command::Apply { txn, .. }) => txn.writes.iter().any(|write| matches!(write, Write::Put(..))),
+            Self::Execute(Command::Conditional { branch, .. }) => has_put(branch),
+            _ => false,
+        }
+    }
+}
+
+fn has_put(branch: &ConditionalTxn) -> bool {
+    branch.then.iter().chain(&branch.otherwise).any(|operation| match operation {
+        Operation::Put { .. } => true,
+        Operation::Nested(branch) => has_put(branch),
+        Operation::Delete { .. } | Operation::Query(_) => false,
+    })
 }
 
 /// Returns whether `key` is a user key.
 #[must_use]
 pub fn is_user_key(key: &Key) -> bool {
-    key.as_str().starts_with(PREFIX)
+    key.as_str().starts_with(USER_PREFIX)
 }
 
 /// Returns whether `lease` is a user lease and not reserved for the cluster.
@@ -213,17 +228,17 @@ pub fn is_user_lease(lease: LeaseId) -> bool {
 /// Returns whether `range` can contain only user keys.
 #[must_use]
 pub fn is_user_range(range: &KeyRange) -> bool {
-    range.from().starts_with(PREFIX) && range.to().is_some_and(|to| to <= END)
+    range.from().starts_with(USER_PREFIX) && range.to().is_some_and(|to| to <= END)
 }
 
 /// Returns the namespace that has every key of `range`, if there is one. The namespace follows the
 /// bucket, so a range over several buckets has none.
 #[must_use]
 pub fn range_namespace(range: &KeyRange) -> Option<&str> {
-    let (bucket, rest) = range.from().strip_prefix(PREFIX)?.split_once('/')?;
+    let (bucket, rest) = range.from().strip_prefix(USER_PREFIX)?.split_once('/')?;
     let (namespace, _) = rest.split_once('/')?;
     // `0` follows `/`.
-    let end = format!("{PREFIX}{bucket}/{namespace}0");
+    let end = format!("{USER_PREFIX}{bucket}/{namespace}0");
     (range.to()? <= end.as_str() && namespace != CLUSTER_SCOPE).then_some(namespace)
 }
 
@@ -279,7 +294,7 @@ mod tests {
     fn range_must_be_within_user_keyspace() {
         let watch_error = |range| error_message(&KvRequest::Watch(WatchSpec::new(range, WatchFrom::Now)));
         for range in [
-            KeyRange::prefix(PREFIX),
+            KeyRange::prefix(USER_PREFIX),
             KeyRange::prefix("/kv/bench/_/a"),
             KeyRange::between("/kv/a", "/kv/b"),
             KeyRange::between("/kv/", END),

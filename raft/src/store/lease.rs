@@ -86,6 +86,12 @@ impl Store {
         self.inner.feed.leases().borrow().keys().copied().collect()
     }
 
+    /// Returns the number of leases known to this node.
+    #[must_use]
+    pub fn lease_count(&self) -> usize {
+        self.inner.feed.leases().borrow().len()
+    }
+
     async fn lease_ttl(&self, lease: LeaseId, keep_alive: bool) -> Result<LeaseTtl, CommandError> {
         let deadline = Instant::now() + self.inner.timing().leader_wait_timeout();
         loop {

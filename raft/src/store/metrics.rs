@@ -27,18 +27,26 @@ impl Store {
             let raft = inner.metrics.borrow_watched();
             (raft.last_log_index, raft.last_applied.as_ref().map(|applied| applied.index))
         };
-        let directory = inner.running.as_deref().and_then(Path::parent);
         let gauges = StoreGauges {
             is_voter: status.members.iter().any(|member| member.id == inner.node && member.voter),
             status,
             last_index: last_index.unwrap_or_default(),
             applied_index: applied.unwrap_or_default(),
             pending_proposals: inner.proposing.len(),
-            size: directory.map_or(Ok(0), |directory| directory_size(&database(directory)))?,
+            size: self.size_on_disk()?,
             free_space: inner.engine.free_space()?,
         };
         gauges.register(registry);
         Ok(())
+    }
+
+    /// Returns the size of this node's state files in bytes.
+    ///
+    /// # Errors
+    /// Fails if their directory cannot be read.
+    pub fn size_on_disk(&self) -> io::Result<u64> {
+        let directory = self.inner.running.as_deref().and_then(Path::parent);
+        directory.map_or(Ok(0), |directory| directory_size(&database(directory)))
     }
 }
 

@@ -21,6 +21,7 @@ use quorate_policy::workload::rollout::undo_patch;
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason},
+    kv::key::USER_PREFIX,
     kv::{
         key::Key,
         query::{Query, ReadConsistency},
@@ -30,7 +31,7 @@ use quorate_proto::{
     random::Random as _,
     rpc::{
         ClusterStatus, Reference, Request, Response,
-        kv::{KvRequest, KvResponse, PREFIX},
+        kv::{KvRequest, KvResponse},
     },
 };
 use serde_json::{Value, json};
@@ -113,7 +114,7 @@ impl Sim {
     /// # Panics
     /// If the response has an unexpected type.
     pub async fn keys(&self) -> String {
-        let query = Query::new(KeyRange::prefix(PREFIX).expect("valid key range"));
+        let query = Query::new(KeyRange::prefix(USER_PREFIX).expect("valid key range"));
         let request = KvRequest::Query { read: ReadConsistency::Linearizable, query };
         let page = match self.request(Request::Store(request)).await {
             Ok(Response::Store(KvResponse::Page(page))) => page,

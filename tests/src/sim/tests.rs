@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, stream::BoxStream};
 use quorate_apiserver::Caller;
 use quorate_proto::{
     error::{ApiError, Reason},
+    kv::key::USER_PREFIX,
     kv::{
         key::Key,
         query::ReadConsistency,
@@ -15,7 +16,7 @@ use quorate_proto::{
     },
     rpc::{
         OutputFormat, Request, Response, Selection,
-        kv::{GROUP, KvRequest, KvResponse, PREFIX},
+        kv::{GROUP, KvRequest, KvResponse},
     },
 };
 use tokio::time::timeout;
@@ -45,7 +46,7 @@ async fn put(sim: &Sim, name: &str) -> Revision {
 }
 
 fn watch_keys(from: WatchFrom) -> Request {
-    Request::Store(KvRequest::Watch(WatchSpec::new(KeyRange::prefix(PREFIX).unwrap(), from)))
+    Request::Store(KvRequest::Watch(WatchSpec::new(KeyRange::prefix(USER_PREFIX).unwrap(), from)))
 }
 
 async fn check_key_watch(mut sim: Sim) {

@@ -35,6 +35,7 @@ use quorate_proto::{
 };
 use url::Url;
 
+pub(crate) use self::caller::GROUP;
 pub use self::caller::{Attributes, Caller, Credential, User, UserInfo};
 pub use self::destination::{Connection, Destination, Security, tolerate_missing_close};
 pub use self::id_token::IdToken;
@@ -95,6 +96,15 @@ pub trait ObjectStore: Send + Sync + 'static {
 /// The encoded deliveries of a watch, shared among identical watches. An `Err` is the last item.
 pub type DeliveryStream = BoxStream<'static, Result<Bytes, WatchEnd>>;
 
+/// How full the store is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StoreUsage {
+    /// The size of its files.
+    pub bytes: u64,
+    /// The number of its leases.
+    pub leases: usize,
+}
+
 /// The user-facing key-value API of the store. Requests are already authorized.
 #[async_trait]
 pub trait KeyValue: Send + Sync + 'static {
@@ -136,6 +146,12 @@ pub trait KeyValue: Send + Sync + 'static {
     /// # Errors
     /// Fails if the state cannot be read.
     fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ApiError>;
+
+    /// Returns how full the store is on this node.
+    ///
+    /// # Errors
+    /// Fails if its files cannot be listed.
+    fn usage(&self) -> Result<StoreUsage, ApiError>;
 
     /// Lists all leases in ID order, including the cluster's internal ones.
     ///

@@ -58,8 +58,8 @@ pub use self::{
     autoscaler_client::AutoscalerClient,
     backend::{
         ApiSettings, Attributes, Caller, ChangeStream, ClusterBackend, Connection, Credential, DeliveryStream,
-        Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, SiteObjects, User, UserInfo,
-        VolumeBackend, WatchEnd, WriteResult, tolerate_missing_close,
+        Destination, IdToken, KeyValue, NodeReport, ObjectStore, QueryError, Security, SiteObjects, StoreUsage, User,
+        UserInfo, VolumeBackend, WatchEnd, WriteResult, tolerate_missing_close,
     },
     budgets::{BudgetExceeded, BudgetPermit, Budgets, LARGE_MESSAGE_SIZE, Resource, Tenant, TenantBudgets},
     errors::{FieldError, FieldReason, StatusError},

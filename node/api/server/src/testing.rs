@@ -463,6 +463,10 @@ impl KeyValue for StubBackend {
         Ok(keys.iter().map(|key| Key::parse(key).unwrap()).collect())
     }
 
+    fn usage(&self) -> Result<crate::StoreUsage, ApiError> {
+        Ok(crate::StoreUsage::default())
+    }
+
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
         Ok((1..=4).filter_map(LeaseId::new).collect())
     }

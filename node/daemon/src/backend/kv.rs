@@ -10,7 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
-use quorate_apiserver::{DeliveryStream, KeyValue, QueryError, WatchEnd};
+use quorate_apiserver::{DeliveryStream, KeyValue, QueryError, StoreUsage, WatchEnd};
 use quorate_proto::{
     codec::{self, WireError, cap},
     error::{ApiError, Reason, chain},
@@ -88,6 +88,11 @@ impl KeyValue for KvBackend {
 
     fn attached_keys(&self, lease: LeaseId) -> Result<Vec<Key>, ApiError> {
         self.0.attached_keys(lease).map_err(|error| read_error(&error))
+    }
+
+    fn usage(&self) -> Result<StoreUsage, ApiError> {
+        let bytes = self.0.size_on_disk().map_err(|error| read_error(&ReadError::Storage(error)))?;
+        Ok(StoreUsage { bytes, leases: self.0.lease_count() })
     }
 
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {

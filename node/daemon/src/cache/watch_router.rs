@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::{
+    kv::key::USER_PREFIX,
     kv::txn::{Change, Revision},
-    rpc::kv::PREFIX,
 };
 use quorate_raft::{ChangeBatch, Watch, WatchError};
 use tokio::sync::broadcast;
@@ -113,9 +113,9 @@ impl RoutedWatch {
             let delivered = self.watch.delivered();
             let bookmark = Revision(delivered.0.saturating_add(BOOKMARK_REVISIONS));
             match &mut self.subscription {
-                None => return self.watch.next_outside(PREFIX, bookmark).await,
+                None => return self.watch.next_outside(USER_PREFIX, bookmark).await,
                 Some(Subscription { start, .. }) if *start > delivered => {
-                    return self.watch.next_outside(PREFIX, bookmark.min(*start)).await;
+                    return self.watch.next_outside(USER_PREFIX, bookmark.min(*start)).await;
                 }
                 Some(Subscription { revisions, .. }) => match revisions.recv().await {
                     Ok(revision) if revision > delivered => {

@@ -7,14 +7,12 @@ use std::{path::Path, time::Duration};
 use quorate_bench::measure::run_order;
 use quorate_proto::{
     codec::cap,
+    kv::key::USER_PREFIX,
     kv::{
         query::{Query, ReadConsistency},
         range::KeyRange,
     },
-    rpc::{
-        Request, Response,
-        kv::{KvRequest, PREFIX},
-    },
+    rpc::{Request, Response, kv::KvRequest},
 };
 use quorate_tests::{
     error::BoxError,
@@ -161,7 +159,7 @@ impl SingleNode {
         match self {
             Self::Ours { directory, .. } => {
                 let mut socket = UnixStream::connect(directory.join("n0/api.sock")).await?;
-                let query = Query::new(KeyRange::prefix(PREFIX)?).limit(1);
+                let query = Query::new(KeyRange::prefix(USER_PREFIX)?).limit(1);
                 let request = Request::Store(KvRequest::Query { read: ReadConsistency::Linearizable, query });
                 quorate_mesh::quic::frame::write(&mut socket, &request, cap::API).await?;
                 match quorate_mesh::quic::frame::expect::<Response>(&mut socket, cap::API).await? {

@@ -28,13 +28,10 @@ use serde::Deserialize;
 
 use crate::{
     access::volume_attributes,
-    backend::Attributes,
+    backend::{Attributes, GROUP},
     errors::{ErrorSubject, Verb, unknown_kind},
     pipeline::{decode, subresources::Part},
 };
-
-/// The API group of Quorate's own resources.
-pub(crate) const GROUP: &str = "quorate.dev";
 
 /// Returns the attributes of a request, or `None` if it needs no permission. Requests that only
 /// nodes may send are refused elsewhere.

@@ -4,8 +4,7 @@
 
 use quorate_proto::rpc::volume::{Intent, VolumeRequest};
 
-use super::request_attributes::GROUP;
-use crate::backend::Attributes;
+use crate::backend::{Attributes, GROUP};
 
 /// Returns the attributes by which a request is authorized and audited.
 pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {

@@ -12,7 +12,7 @@ use quorate_proto::error::{ApiError, Reason};
 use serde_json::Value;
 
 use crate::{
-    backend::{Attributes, UserInfo},
+    backend::{Attributes, GROUP, UserInfo},
     errors::truncate,
 };
 
@@ -35,7 +35,12 @@ pub(crate) fn allowing_binding<'a>(
 ) -> Option<&'a Object> {
     bindings(user, &attributes.namespace, snapshot).find(|binding| {
         let role = bound_role(binding, snapshot);
-        role.is_some_and(|role| role.items(&["rules"]).iter().any(|rule| rule_allows(rule, attributes)))
+        // A chart's role for all resources of its namespace was not written with these keys in mind.
+        let needs_name = attributes.group == GROUP && attributes.resource == "keys" && binding.namespace().is_some();
+        let allows = |rule: &Value| {
+            rule_allows(rule, attributes) && (!needs_name || strings(rule, "resources").any(|name| name == "keys"))
+        };
+        role.is_some_and(|role| role.items(&["rules"]).iter().any(allows))
     })
 }
 

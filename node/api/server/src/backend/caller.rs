@@ -86,6 +86,9 @@ pub enum Credential {
     IdToken(Arc<IdToken>),
 }
 
+/// The API group of Quorate's own resources.
+pub(crate) const GROUP: &str = "quorate.dev";
+
 /// The attributes of a request that authorization decides on. Unused attributes are empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]

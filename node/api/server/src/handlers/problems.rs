@@ -25,9 +25,8 @@ use quorate_proto::{
 
 use super::Shared;
 use crate::{
-    access::request_attributes::GROUP,
     authorization::rbac,
-    backend::{Attributes, Caller, UserInfo},
+    backend::{Attributes, Caller, GROUP, UserInfo},
 };
 
 /// Maximum number of problems in a response, which must fit in one frame.

@@ -101,7 +101,7 @@ async fn default_roles_grant_no_keys() {
         KvRequest::Leases,
     ];
     let mut callers = vec![(tenant(&fixture).await, true)];
-    for role in ["view", "edit", "admin"] {
+    for role in ["view", "edit", "admin", "cluster-admin"] {
         callers.push((fixture.caller_with_role(&format!("{role}-user"), role, Some("shop")).await, false));
     }
     for (caller, expected) in callers {

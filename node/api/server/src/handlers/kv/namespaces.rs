@@ -11,16 +11,19 @@ use std::collections::BTreeSet;
 use quorate_objects::{kinds::ROLEBINDINGS, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason},
-    kv::{key::Key, lease::LeaseId},
+    kv::{key::Key, lease::LeaseId, txn::Command},
     rpc::kv::{KvRequest, KvRequestError, Subject, range_namespace},
 };
 
 use crate::{
-    access::request_attributes::GROUP,
     authorization::rbac,
-    backend::{Attributes, UserInfo},
+    backend::{Attributes, GROUP, StoreUsage, UserInfo},
     handlers::Shared,
 };
+
+/// The part of the store that users of single namespaces can fill together. The rest stays free for the cluster's
+/// objects and leases.
+const TENANT_LIMIT: StoreUsage = StoreUsage { bytes: 2 << 30, leases: 50_000 };
 
 impl Shared {
     /// Checks that `user` has `permission` for every subject of a request.
@@ -52,7 +55,10 @@ impl Shared {
             let namespaces = lease.keys.iter().map(Key::namespace).collect();
             self.access.decide(|snapshot| check_in(&namespaces, user, permission, snapshot)).await?;
         }
-        Ok(())
+        match request {
+            KvRequest::Execute(_) => check_room(request, self.store.usage()?),
+            _ => Ok(()),
+        }
     }
 
     /// Lists the leases that `user` may see.
@@ -75,6 +81,21 @@ impl Shared {
     }
 }
 
+/// Refuses a request that would add to a store in which [`TENANT_LIMIT`] is reached.
+fn check_room(request: &KvRequest, usage: StoreUsage) -> Result<(), ApiError> {
+    let is_grant = matches!(request, KvRequest::Execute(Command::Grant { .. }));
+    let limit = if is_grant && usage.leases >= TENANT_LIMIT.leases {
+        format!("{} leases", TENANT_LIMIT.leases)
+    } else if usage.bytes >= TENANT_LIMIT.bytes && request.stores_value() {
+        format!("{} GiB", TENANT_LIMIT.bytes >> 30)
+    } else {
+        return Ok(());
+    };
+    let because = format!("the store has reached {limit}, which is the limit for users of single namespaces");
+    let hint = "delete keys and revoke leases, or ask an administrator for a ClusterRoleBinding";
+    Err(ApiError::new(Reason::Forbidden, "the write was rejected", because).hint(hint))
+}
+
 /// Checks a permission in each namespace. `None` stands for the whole cluster.
 fn check_in(
     namespaces: &BTreeSet<Option<&str>>,
@@ -95,4 +116,28 @@ fn check_anywhere(user: &UserInfo, permission: &Attributes, snapshot: &Snapshot)
         return Ok(());
     }
     rbac::check(user, permission, snapshot)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::{
+        ids::RequestId,
+        kv::txn::{Document, Txn},
+    };
+
+    use super::*;
+
+    #[test]
+    fn full_store_refuses_only_what_would_add_to_it() {
+        let (key, request) = (Key::parse("/kv/b/shop/a").unwrap(), RequestId(1));
+        let commands = [
+            Command::Apply { request, txn: Txn::new().put(key.clone(), Document("x".into())) },
+            Command::Apply { request, txn: Txn::new().delete(key) },
+            Command::Grant { request, lease: LeaseId::new(4).unwrap(), ttl_seconds: 9 },
+        ];
+        let accepted = |usage| commands.clone().map(|command| check_room(&KvRequest::Execute(command), usage).is_ok());
+        assert_eq!(accepted(StoreUsage::default()), [true, true, true]);
+        assert_eq!(accepted(StoreUsage { leases: 0, ..TENANT_LIMIT }), [false, true, true]);
+        assert_eq!(accepted(StoreUsage { bytes: 0, ..TENANT_LIMIT }), [true, true, false]);
+    }
 }

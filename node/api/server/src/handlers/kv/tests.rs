@@ -65,6 +65,10 @@ impl KeyValue for StubStore {
         Ok(Vec::new())
     }
 
+    fn usage(&self) -> Result<crate::StoreUsage, ApiError> {
+        Ok(crate::StoreUsage::default())
+    }
+
     async fn leases(&self) -> Result<Vec<LeaseId>, ApiError> {
         Ok(self.leases.clone())
     }
