@@ -13,6 +13,7 @@ pub mod priority;
 pub mod resources;
 pub mod run_state;
 pub mod sysctl;
+pub mod task;
 
 pub use crate::{
     accessors::{FEATURE_UNSUPPORTED, HOST_PORT_CONFLICT, OS_NOT_SUPPORTED, SYSCTL_FORBIDDEN},

@@ -9,7 +9,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector, Lookup, enumerate},
     kinds::{CONFIGMAPS, Kind, NODES, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
-    pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state},
+    pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state, task},
 };
 use quorate_proto::clock::{Timestamp, is_from_the_future};
 use serde_json::Value;
@@ -60,6 +60,9 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     if status.phase() == Some("Failed") {
         return Some(Finding::warning("PodFailed", failure(pod)).hint("delete the pod once you have read its logs"));
     }
+    if let Some(finding) = check_task(pod) {
+        return Some(finding);
+    }
     let Some(node) = pod.as_pod().node_name() else {
         return resource_claim::check_pod(inspector, pod).or_else(|| check_scheduling(inspector, pod));
     };
@@ -106,6 +109,20 @@ pub(crate) fn failure(pod: &Object) -> String {
         }
     }
     "it has failed".to_owned()
+}
+
+/// Finds a container that has failed and is not restarted.
+fn check_task(pod: &Object) -> Option<Finding> {
+    let container = task::failed_container(pod)?;
+    let name = container.name().unwrap_or_default();
+    let cause = format!("container {name} {}; it is not restarted", describe_exit(container.state().terminated()?));
+    let hint = format!(
+        "read `quorate logs {} -n {}`, and run it again with `quorate compose start`; to have it restarted after \
+         every failure, set `restart: on-failure`",
+        pod.name(),
+        pod.namespace().unwrap_or("default")
+    );
+    Some(Finding::error("TaskFailed", cause).hint(hint))
 }
 
 fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {

@@ -10,7 +10,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector},
     kinds::{CONFIGMAPS, PODS},
     object::Object,
-    pod::{container_options::has_completed, run_state},
+    pod::{container_options::has_completed, run_state, task},
 };
 
 use crate::report::Report;
@@ -54,7 +54,7 @@ fn check(release: &Release, project: &str, pods: &[&Object], now: i64) -> Option
     let age = now.saturating_sub(release.time);
     let is_failing = |pod: &&Object| {
         let has_failed = pod.as_pod().status().phase() == Some("Failed") && !pod.is_terminating();
-        has_failed || pod.as_pod().keeps_exiting()
+        has_failed || pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some()
     };
     let is_unready = |pod: &&Object| {
         pod.as_pod().is_active() && !pod.as_pod().is_ready() && !run_state::is_stopped(pod) && !has_completed(pod)

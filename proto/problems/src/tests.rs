@@ -175,6 +175,17 @@ fn container_that_was_started_in_the_future_leaves_its_crash_loop() {
 }
 
 #[test]
+fn task_that_has_failed_is_a_problem_unless_it_was_interrupted() {
+    let exited = |reason: &str| {
+        let task = pod("a", false, 9, &json!({"state": {"terminated": {"exitCode": 1, "reason": reason}}}));
+        deployment(1, vec![with(task, &json!({"metadata": {"annotations": {"quorate.dev/max-restarts": "0"}}}))])
+    };
+    assert_eq!(summary(&exited("Error")), "Error Deployment TaskFailed");
+    assert!(problems(&exited("Error"))[0].hint.as_ref().unwrap().contains("`restart: on-failure`"));
+    assert_eq!(summary(&exited("Interrupted")), "");
+}
+
+#[test]
 fn reboots_are_no_crash_loop() {
     let in_sandbox = |age: i64| {
         let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(age)});

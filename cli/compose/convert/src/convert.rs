@@ -224,7 +224,7 @@ impl<'a> Plan<'a> {
     }
 
     fn update_order(&self, pod: &Pod, storage: &ServiceStorage) -> UpdateOrder {
-        let Replication { controller, replicas, starts_first } = self.replication;
+        let Replication { controller, replicas, starts_first, .. } = self.replication;
         let stops_first_because = match starts_first {
             _ if self.replication.is_job() => Some("it runs to completion".to_owned()),
             Some(true) => None,

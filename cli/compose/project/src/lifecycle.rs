@@ -23,7 +23,7 @@ use quorate_compose::{Condition, Options, PROJECT_LABEL};
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, SERVICES},
     object::Object,
-    pod::{container_options::has_completed, run_state},
+    pod::{run_state, task::has_finished},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -152,7 +152,13 @@ pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result
     for DeployedService { workload, .. } in &deployed.services {
         session.patch(kind_of(workload), workload.name(), &json!({}), true).await?;
     }
-    let services: Vec<&DeployedService> = deployed.services.iter().collect();
+    let pods = inventory::list(session, project, &[&PODS]).await?;
+    // A stop would prepare another run of a finished task.
+    let is_finished_task = |service: &DeployedService| {
+        let mut own = readiness::pods(&pods, Some(&service.name)).peekable();
+        own.peek().is_some() && own.all(has_finished)
+    };
+    let services: Vec<&DeployedService> = deployed.services.iter().filter(|it| !is_finished_task(it)).collect();
     let active = with_active_pods(&services).iter().map(|service| service.name.clone()).collect();
     stop_until_started(session, project, services, None).await?;
     Ok(active)
@@ -473,7 +479,7 @@ async fn resume(
     let workload = current_workload(session, service).await?;
     // Listed first, because a pod that is started now may complete at once, and must not run twice.
     let mut completed = replicas::of_workload(session, project, &service.name).await?;
-    completed.retain(|pod| has_completed(pod) && !run_state::is_stopped(pod));
+    completed.retain(|pod| has_finished(pod) && !run_state::is_stopped(pod));
     clear_stop(session, &workload).await?;
     start_pods(session, &workload).await?;
     if !runs_again {

@@ -10,6 +10,7 @@ use quorate_objects::{
     pod::{
         container_options::{ANNOTATION, PodOptions, StartCondition, has_completed, has_container_completed},
         run_state::is_container_stopped,
+        task,
     },
 };
 use quorate_policy::workload::rollout::ROLLED_BACK;
@@ -71,6 +72,7 @@ pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
     let problem = pods.clone().find_map(pod_problem).or_else(|| condition_message(workload, "ReplicaFailure", "True"));
     let problem = problem.or_else(|| pods.clone().find_map(lost_node));
     let completed = pods.clone().filter(|pod| has_completed(pod)).count() as u64;
+    let has_failed_task = pods.clone().any(|pod| task::failed_container(pod).is_some());
     let running = pods.filter(|pod| is_running(pod) && !pod.as_pod().is_lost()).count() as u64;
     let (job, set) = (workload.as_job(), workload.as_workload());
     let status = |count: Option<i64>| count.and_then(|count| u64::try_from(count).ok()).unwrap_or_default();
@@ -96,7 +98,12 @@ pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
         let updated = status(set.updated_replicas());
         (spec(set.replicas()), updated, status(set.status_replicas()), status(set.available_replicas()))
     };
-    if updated < desired || total > updated || running + completed < desired {
+    // Until then, it may be a pod of the earlier version.
+    let is_rolled_out = updated >= desired && total <= updated;
+    if is_rolled_out && has_failed_task {
+        return State { phase: Phase::Failed, problem };
+    }
+    if !is_rolled_out || running + completed < desired {
         return State { phase: Phase::Starting, problem };
     }
     if completed > 0 && completed >= desired {
@@ -239,12 +246,13 @@ pub(crate) fn failing_container(pod: &Object) -> Option<(&str, Option<&str>)> {
 
 /// Returns the reason why a pod is not running normally, if there is one.
 pub(crate) fn pod_problem(pod: &Object) -> Option<String> {
-    let can_restart = pod.as_pod().spec().restart_policy() == Some("Always");
     condition_message(pod, "PodScheduled", "False")
-        .or_else(|| unfinished_containers(pod).find_map(|it| container_problem(it, can_restart)))
+        .or_else(|| unfinished_containers(pod).find_map(|it| container_problem(pod, it)))
 }
 
-fn container_problem(status: ContainerStatus<'_>, can_restart: bool) -> Option<String> {
+fn container_problem(pod: &Object, status: ContainerStatus<'_>) -> Option<String> {
+    let can_restart = pod.as_pod().spec().restart_policy() == Some("Always");
+    let limit = pod.annotation(task::MAX_RESTARTS).filter(|_| can_restart);
     let name = status.name().unwrap_or_default();
     if is_container_stopped(status) {
         return None;
@@ -261,6 +269,9 @@ fn container_problem(status: ContainerStatus<'_>, can_restart: bool) -> Option<S
             Some(format!("container {name} exited with code 0; a one-off task needs `restart: \"no\"`"))
         }
         0 => None,
+        _ if task::is_final_failure(limit, status) => {
+            Some(format!("container {name} {}; its `restart` policy allows no further run", describe_exit(ended)))
+        }
         _ => Some(format!("container {name} {}", describe_exit(ended))),
     }
 }

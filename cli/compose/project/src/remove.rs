@@ -11,7 +11,7 @@ use quorate_compose::{ClaimRole, ONE_OFF_LABEL, Options, ROLE_ANNOTATION, dns_la
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
-    pod::container_options::has_completed,
+    pod::task::has_finished,
 };
 
 use crate::{
@@ -90,7 +90,7 @@ fn has_exited(workload: &Object, pods: &[Object]) -> bool {
     }
     let is_own = |pod: &&Object| replicas::is_replica(pod) && service_of(pod) == service_of(workload);
     let own: Vec<&Object> = pods.iter().filter(is_own).collect();
-    !own.is_empty() && own.into_iter().all(has_completed)
+    !own.is_empty() && own.into_iter().all(has_finished)
 }
 
 fn confirm(session: &mut Session<'_>, objects: &[Object], stdin: &mut dyn Read) -> io::Result<bool> {

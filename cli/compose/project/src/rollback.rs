@@ -252,7 +252,8 @@ impl EarlierRelease {
         write::preflight(session, &project, &prepare::selected(&project)).await?;
 
         let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));
-        let settings = UpSettings { waits_for_health: true, wait_timeout, ..UpSettings::default() };
+        let settings =
+            UpSettings { waits_for_health: true, keeps_finished: true, wait_timeout, ..UpSettings::default() };
         let earlier = Self { contents, is_current, current, project, settings };
         Box::pin(earlier.rollout().fetch_images(session, earlier.current.as_ref())).await?;
         Ok(earlier)

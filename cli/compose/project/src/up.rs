@@ -78,6 +78,8 @@ pub(crate) struct UpSettings {
     pub(crate) forces_build: bool,
     pub(crate) recreates_dependencies: bool,
     pub(crate) keeps_running: bool,
+    /// Whether a task that has finished runs again only if its definition is new.
+    pub(crate) keeps_finished: bool,
     pub(crate) no_start: bool,
     pub(crate) removes_orphans: bool,
     pub(crate) quiet_pull: bool,
@@ -118,6 +120,7 @@ impl UpSettings {
             forces_build: arguments.build,
             recreates_dependencies: arguments.always_recreate_deps,
             keeps_running: arguments.no_recreate,
+            keeps_finished: false,
             no_start: arguments.no_start,
             removes_orphans: arguments.remove_orphans,
             quiet_pull: arguments.quiet_pull,

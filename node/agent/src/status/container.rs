@@ -3,7 +3,7 @@
 
 use std::ops::RangeInclusive;
 
-use quorate_objects::k8s::api::core::v1 as core;
+use quorate_objects::{k8s::api::core::v1 as core, pod::task::INTERRUPTED_REASON};
 use quorate_proto::clock::rfc3339;
 use quorate_runtime::{Container, RunState};
 use serde_json::{Value, json};
@@ -252,6 +252,7 @@ fn terminated(inputs: StatusInputs<'_>, container: &Container) -> Option<Value> 
         0 => "Completed",
         // The engine uses these codes when it cannot start the container.
         126..=128 if !message.is_empty() => "ContainerCannotRun",
+        _ if interrupted_exit::is_interrupted_task(inputs.bound, container, inputs.observed) => INTERRUPTED_REASON,
         _ => "Error",
     };
     let mut terminated = json!({

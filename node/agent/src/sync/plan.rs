@@ -13,7 +13,9 @@ use std::{
     time::Duration,
 };
 
-use quorate_objects::{accessors::ContainerStatus, k8s::api::core::v1 as core, kinds::NODES, snapshot::Snapshot};
+use quorate_objects::{
+    accessors::ContainerStatus, k8s::api::core::v1 as core, kinds::NODES, pod::task, snapshot::Snapshot,
+};
 use quorate_proto::clock::{Instant, rfc3339};
 use quorate_runtime::{
     Container, ContainerSpec, FreezerState, Limits, PodRef, ReplicatedMounts, Role, RunState, SandboxSpec, Volume,
@@ -81,7 +83,7 @@ pub(crate) enum Action {
     /// decreases.
     UpdateLimits { slot: String, name: String, id: String, limits: Limits, lowers_memory: bool },
     /// Runs the `preStop` hook, then stops the container.
-    /// With `interrupts`, exit code 0 does not count as completion.
+    /// With `interrupts`, the exit counts as neither a completion nor a task's failure.
     Stop { name: String, id: String, grace: Duration, why: String, call: Option<HookCall>, interrupts: bool },
     /// Pauses a running container, or lets it continue.
     SetFreezer { slot: String, name: String, id: String, state: FreezerState },
@@ -199,6 +201,15 @@ impl PodPlan {
         }
     }
 
+    /// Marks the planned stops of the containers whose exit could pass for a result.
+    fn mark_interruptions(&mut self, can_finish: impl Fn(&str) -> bool) {
+        for action in &mut self.actions {
+            if let Action::Stop { name, interrupts, .. } = action {
+                *interrupts = can_finish(name);
+            }
+        }
+    }
+
     /// Saves the parts of this plan that later plans depend on.
     pub(crate) fn save_to(&self, memory: &mut PodState) {
         memory.stopping = self.stopping;
@@ -218,7 +229,10 @@ pub(crate) fn plan_pod(bound: &BoundPod, observed: &[&Container], memory: &PodSt
         return terminate::plan_deletion(bound, observed, memory, context);
     }
     if bound.is_finished() || memory.termination.is_some() {
-        return terminate::plan_termination(bound, observed, memory, context);
+        let mut plan = terminate::plan_termination(bound, observed, memory, context);
+        // The replacement of an evicted pod would take over a task's exit.
+        plan.mark_interruptions(|name| bound.stays_completed(name));
+        return plan;
     }
     let mut plan = match memory.node_shutdown {
         Some(since) => terminate::plan_node_shutdown(bound, observed, memory, since, context),
@@ -351,7 +365,9 @@ fn decide_container(
         let code = exited.exit_code;
         let needs_rerun =
             stage == Stage::Init && !ran_in_sandbox(exited.status, sandbox) && !is_past_init(bound, observed, sandbox);
-        return if bound.restarts(name, stage, code) || needs_rerun && code == 0 {
+        let ends_task = stage == Stage::Main
+            && task::is_final_failure(bound.annotation(task::MAX_RESTARTS), ContainerStatus::new(exited.status));
+        return if bound.restarts(name, stage, code) && !ends_task || needs_rerun && code == 0 {
             restart
         } else {
             ContainerAction::Done { succeeded: code == 0 }
@@ -393,7 +409,8 @@ fn decide_container(
         RunState::Exited { code, .. } => {
             let code = interrupted_exit::exit_code(bound, current, observed).unwrap_or(*code);
             let replaced = remembered.and_then(|memory| memory.replaced.as_ref()) == Some(&current.id);
-            let restart = replaced || bound.restarts(name, stage, code);
+            let ends_task = stage == Stage::Main && code != 0 && interrupted_exit::ends_task(bound, current, observed);
+            let restart = replaced || bound.restarts(name, stage, code) && !ends_task;
             // Init containers run again in a new sandbox, because their changes to the old network
             // namespace are lost.
             let needs_rerun = stage == Stage::Init

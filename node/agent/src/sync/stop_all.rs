@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use quorate_runtime::{Runtime, RuntimeError};
+use quorate_runtime::{Role, Runtime, RuntimeError};
 
 /// Interval between checks for running containers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,6 +33,13 @@ pub fn stop_all_containers<'a>(runtime: &'a dyn Runtime, node: &'a str) -> BoxFu
 async fn stop(runtime: &dyn Runtime, node: &str) -> Result<usize, RuntimeError> {
     let mut running = runtime.list().await?;
     running.retain(|seen| seen.node == node && seen.is_running_workload());
+    for container in &running {
+        if let Role::Container { name, .. } = &container.role
+            && let Err(error) = runtime.mark_interrupted(&container.pod, name, &container.id).await
+        {
+            tracing::warn!(pod = %container.pod.name, %error, "an interrupted container may be reported as finished");
+        }
+    }
     let stopped = join_all(running.iter().map(|container| runtime.stop(&container.id, container.grace))).await;
     stopped.into_iter().collect::<Result<(), _>>()?;
     Ok(running.len())

@@ -11,7 +11,7 @@ use quorate_objects::{kinds::PODS, object::Object, pod::REBALANCE_TO, snapshot::
 use quorate_proto::kv::txn::Txn;
 use serde_json::json;
 
-use self::scale_down_order::sort_for_scale_down;
+use self::{finished_tasks::FinishedTasks, scale_down_order::sort_for_scale_down};
 use crate::{
     decision::{Decision, ReconcileContext},
     object::{
@@ -29,6 +29,7 @@ use crate::{
 };
 
 mod failback;
+mod finished_tasks;
 mod scale_down_order;
 
 /// Maximum number of pods of one set that a decision creates or deletes. It exposes a mistake early
@@ -61,6 +62,11 @@ pub(crate) fn reconcile(
         return decision.propose(update_as_lock(txn, set, &set.object));
     }
 
+    if let Some(reset) = finished_tasks::reset_unscheduled(&active) {
+        return decision.propose(reset);
+    }
+    let mut finished = FinishedTasks::observe(&set.object, &active, desired);
+
     // A set that is being deleted only updates its status. The garbage collector handles its pods.
     let may_scale = !set.object.is_terminating();
     let mut created = 0;
@@ -73,13 +79,14 @@ pub(crate) fn reconcile(
         // The rebalancer notes on the pod that it evicts where the replacement should run.
         let mut evicted = owned.iter().filter(|pod| pod.object.is_terminating() && !pod.object.as_pod().is_lost());
         let nominated = evicted.find_map(|pod| pod.object.annotation(REBALANCE_TO));
-        let scale_up = create_pods(set, missing, nominated, state, context);
+        let scale_up = create_pods(set, missing, nominated, &mut finished, state, context);
         txn = scale_up.txn;
         created = scale_up.created;
         rejection = scale_up.rejection;
     }
 
     let mut changed = with_status(&set.object, &active, created, state, context, decision);
+    finished.store(&mut changed);
     match rejection {
         // After some pods, the transaction may only have been full. The next decision reports a real
         // rejection.
@@ -130,6 +137,7 @@ fn create_pods(
     set: &Stored,
     missing: usize,
     mut nominated: Option<&str>,
+    finished: &mut FinishedTasks,
     state: &ClusterState<'_>,
     context: &ReconcileContext<'_>,
 ) -> ScaleUp {
@@ -142,9 +150,17 @@ fn create_pods(
         if let (Some(pod), Some(node)) = (&mut pod, nominated.take()) {
             pod.set(&["status", "nominatedNodeName"], node);
         }
+        let mut heir = None;
+        if let (Some(pod), Some(statuses)) = (&mut pod, finished.next_inheritance()) {
+            finished_tasks::inherit(pod, statuses);
+            heir = Some(pod.name().to_owned());
+        }
         if let Err(error) = budget.create_pod(&mut txn, pod) {
             rejection = Some(error);
             break;
+        }
+        if let Some(heir) = heir {
+            finished.pass_to(heir);
         }
         created += 1;
     }

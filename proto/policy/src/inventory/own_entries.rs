@@ -452,6 +452,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Keeps the containers of a pod, or of a workload's new pods, stopped. Holds their grace period.",
     },
     Entry {
+        key: "quorate.dev/max-restarts",
+        kinds: &[&PODS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The number of restarts after which a container that fails stays stopped.",
+    },
+    Entry {
+        key: "quorate.dev/finished-containers",
+        kinds: &[&REPLICASETS],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The exits of the tasks that have finished, so that the pods that replace theirs do not run them again.",
+    },
+    Entry {
         key: "quorate.dev/paused",
         kinds: &[&PODS],
         location: Location::Annotation,

@@ -40,6 +40,8 @@ pub const RESTART_ON_CONFIG_CHANGE: &str = "quorate.dev/restart-on-config-change
 pub const ROLLOUT_OPTIONS: [&str; 2] = [AUTO_ROLLBACK, RESTART_ON_CONFIG_CHANGE];
 /// On a ReplicaSet, the last revision under which it was fully rolled out.
 pub const ROLLED_OUT: &str = "quorate.dev/rolled-out";
+/// On a ReplicaSet, the exits of the tasks that have finished.
+pub const FINISHED_CONTAINERS: &str = "quorate.dev/finished-containers";
 /// On a revision object, the ConfigMap and Secret versions that its pods were started with.
 pub const CONFIG_VERSIONS: &str = "quorate.dev/config-versions";
 
@@ -56,6 +58,7 @@ const NON_REVISION_ANNOTATIONS: &[&str] = &[
     AUTO_ROLLBACK,
     RESTART_ON_CONFIG_CHANGE,
     ROLLED_OUT,
+    FINISHED_CONTAINERS,
     CONFIG_VERSIONS,
 ];
 

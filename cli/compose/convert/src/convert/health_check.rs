@@ -73,6 +73,12 @@ impl Test {
     }
 }
 
+/// Returns whether a service asks for a health check. A task often turns off that of its image.
+pub(super) fn is_requested(service: &Node) -> Result<bool> {
+    let test = service.get("healthcheck").map(Test::of_service).transpose()?;
+    Ok(test.is_some_and(|test| !matches!(test, Test::Disabled)))
+}
+
 /// Adds a readiness probe, and a startup probe that checks more often. As in Docker, each setting
 /// that the service omits or sets to zero is taken from the image.
 pub(super) fn apply(

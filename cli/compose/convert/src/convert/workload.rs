@@ -1,12 +1,13 @@
 //! The workload of a service: its kind, replicas, restart policy and update strategy.
 
-use quorate_objects::pod::container_options::StartCondition;
+use quorate_objects::pod::{container_options::StartCondition, task::MAX_RESTARTS};
 use serde_json::json;
 
 use super::{
     build::image_config,
     context::Context,
     graph::Group,
+    health_check,
     pod::{Pod, annotate},
 };
 use crate::{
@@ -39,6 +40,8 @@ pub(super) struct Replication {
     pub(super) replicas: u16,
     /// Whether `update_config.order` starts a new pod before it stops an old one, if it is given.
     pub(super) starts_first: Option<bool>,
+    /// For a task, the number of restarts after which its failure is final. An interruption is no failure.
+    max_restarts: Option<u32>,
 }
 
 impl Replication {
@@ -94,18 +97,19 @@ pub(super) fn replication(
         Some(Restart::OnFailure { retries: 0 }) if !is_server => Controller::Job { retries: 0 },
         _ => Controller::Deployment,
     };
-    if let Some(RestartPolicy { restart, node }) = policy {
-        match (controller, restart) {
-            (Controller::Job { .. }, Restart::Always) => context.ignore(node, "the service has to complete"),
-            (Controller::DaemonSet, Restart::OnFailure { .. }) => {
-                context.ignore(node, "a service in global mode is always restarted");
-            }
-            (Controller::Deployment, Restart::OnFailure { retries }) if retries < UNLIMITED_RETRIES && !is_server => {
-                let warning = node.problem("does not limit the restarts after a failure");
-                context.warn(warning.hint("for a task, set `deploy.mode: replicated-job`"));
-            }
-            _ => {}
-        }
+    let max_restarts = match (controller, policy.map(|policy| policy.restart)) {
+        // A Job counts its failures itself, and `restart: "no"` forbids a second run even after a reboot.
+        (Controller::Job { .. }, Some(Restart::OnFailure { .. })) => None,
+        (Controller::Job { .. }, _) => Some(0),
+        _ if is_server => None,
+        // Without the image, its default command may be a server's.
+        (_, None) if runs_default_command(service) && image_config(context, &group.members[0])?.is_none() => None,
+        (_, None) => Some(0),
+        (_, Some(Restart::OnFailure { retries })) => Some(retries).filter(|retries| *retries < UNLIMITED_RETRIES),
+        (_, Some(Restart::Always)) => None,
+    };
+    if let (Controller::Job { .. }, Some(RestartPolicy { restart: Restart::Always, node })) = (controller, policy) {
+        context.ignore(node, "the service has to complete");
     }
     if let Some(count) = count.filter(|_| controller == Controller::DaemonSet) {
         context.ignore(count, "global mode runs one pod on each node");
@@ -114,19 +118,22 @@ pub(super) fn replication(
         let parse = |text: &str| ["start-first", "stop-first"].contains(&text).then_some(text == "start-first");
         order.parse("`start-first` or `stop-first`", parse)
     });
-    Ok(Replication { controller, replicas, starts_first: order.transpose()? })
+    Ok(Replication { controller, replicas, starts_first: order.transpose()?, max_restarts })
 }
 
 /// Returns whether a service without ports shows another sign of running until it is stopped.
 fn looks_like_server(context: &Context<'_>, group: &Group<'_>) -> Result<bool> {
     let service = group.node();
-    if group.members.len() > 1 || service.get("healthcheck").is_some() {
+    if group.members.len() > 1 || health_check::is_requested(service)? {
         return Ok(true);
     }
     // A task such as a migration often runs another command in a server's image.
-    let runs_default_command = service.get("command").is_none() && service.get("entrypoint").is_none();
     let image = image_config(context, &group.members[0])?;
-    Ok(runs_default_command && image.is_some_and(|image| !image.exposed_ports.is_empty()))
+    Ok(runs_default_command(service) && image.is_some_and(|image| !image.exposed_ports.is_empty()))
+}
+
+fn runs_default_command(service: &Node) -> bool {
+    service.get("command").is_none() && service.get("entrypoint").is_none()
 }
 
 /// Returns a service's restart policy. `deploy.restart_policy` takes precedence over `restart`.
@@ -161,12 +168,18 @@ fn restart_policy(service: &Node) -> Result<Option<RestartPolicy<'_>>> {
     Ok(Some(RestartPolicy { restart, node: condition }))
 }
 
-/// Leaves the containers stopped that Docker would not restart after a successful exit.
-fn mark_completing(group: &Group<'_>, pod: &mut Pod, controller: Controller) -> Result<()> {
-    let is_deployment = controller == Controller::Deployment;
+/// Leaves the containers stopped that Docker would not restart.
+fn mark_completing(group: &Group<'_>, pod: &mut Pod, replication: &Replication) -> Result<()> {
+    if let Some(limit) = replication.max_restarts {
+        pod.metadata["annotations"][MAX_RESTARTS] = json!(limit.to_string());
+    }
     for member in &group.members {
-        let always_restarts = restart_policy(member.node)?.is_some_and(|policy| policy.restart == Restart::Always);
-        pod.container_options(&member.label).stays_completed = is_deployment && !always_restarts;
+        let restart = restart_policy(member.node)?.map(|policy| policy.restart);
+        pod.container_options(&member.label).stays_completed = match (replication.controller, restart) {
+            (Controller::Job { .. }, _) | (_, Some(Restart::Always)) => false,
+            (Controller::DaemonSet, None) => replication.max_restarts.is_some(),
+            _ => true,
+        };
     }
     Ok(())
 }
@@ -199,7 +212,7 @@ pub(super) fn convert(
     let mut metadata = json!({});
     annotate(context, &mut metadata, service, &["deploy", "labels"])?;
     let mut spec = json!({});
-    mark_completing(group, &mut pod, controller)?;
+    mark_completing(group, &mut pod, replication)?;
     order_containers(group, &mut pod);
     spec["template"] = pod.into_template(service)?;
     let kind = if let Controller::Job { retries } = controller {

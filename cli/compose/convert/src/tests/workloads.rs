@@ -43,7 +43,7 @@ fn restart_policy_and_mode_select_the_controller() {
         ("restart: unless-stopped", "Deployment", None, false, 0),
         ("restart: no", "Job", Some(0), false, 0),
         ("restart: on-failure", "Deployment", None, true, 0),
-        ("restart: on-failure:4", "Deployment", None, true, 1),
+        ("restart: on-failure:4", "Deployment", None, true, 0),
         ("restart: on-failure:4\nexpose: [80]", "Deployment", None, true, 0),
         ("restart: no\nports: [80]", "Deployment", None, true, 0),
         ("deploy: {restart_policy: {delay: 5s}}", "Deployment", None, false, 0),
@@ -62,6 +62,27 @@ fn restart_policy_and_mode_select_the_controller() {
     let server = || ImageConfig { exposed_ports: vec!["5432/tcp".to_owned()], ..ImageConfig::default() };
     assert_eq!(workload(&with_image(server(), "restart: no"), "web")["kind"], "Deployment");
     assert_eq!(workload(&with_image(server(), "restart: no\ncommand: migrate"), "web")["kind"], "Job");
+}
+
+#[test]
+fn only_a_task_has_a_limit_of_restarts() {
+    for (keys, limit) in [
+        ("", Some("0")),
+        ("command: bill\ndeploy: {mode: global}", Some("0")),
+        ("deploy: {mode: replicated-job}", Some("0")),
+        ("restart: on-failure:4", Some("4")),
+        ("restart: on-failure", None),
+        ("restart: always", None),
+        ("restart: no", None),
+        ("command: serve\nports: [80]", None),
+        ("command: serve\nhealthcheck: {test: check}", None),
+        ("command: bill\nhealthcheck: {disable: true}", Some("0")),
+        ("command: bill\nhealthcheck: {test: [NONE]}", Some("0")),
+    ] {
+        let project = with_image(ImageConfig::default(), keys);
+        let annotations = &workload(&project, "web")["spec"]["template"]["metadata"]["annotations"];
+        assert_eq!(annotations["quorate.dev/max-restarts"].as_str(), limit, "{keys}");
+    }
 }
 
 #[test]

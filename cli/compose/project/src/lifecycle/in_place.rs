@@ -7,7 +7,10 @@ use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL};
 use quorate_objects::{
     kinds::PODS,
     object::Object,
-    pod::run_state::{self, PAUSED, STOPPED},
+    pod::{
+        run_state::{self, PAUSED, STOPPED},
+        task,
+    },
 };
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
@@ -60,7 +63,9 @@ pub(super) fn has_stopped(pod: &Object) -> bool {
     let view = pod.as_pod();
     let mut statuses = view.status().container_statuses().peekable();
     let is_confirmed = statuses.peek().is_some() && statuses.all(run_state::is_container_stopped);
-    run_state::is_stopped(pod) && !pod.is_terminating() && (is_confirmed || view.node_name().is_none())
+    // The controller removes an inherited exit from a pod that has no node.
+    let needs_no_node = view.node_name().is_none() && !task::has_inherited_exit(pod);
+    run_state::is_stopped(pod) && !pod.is_terminating() && (is_confirmed || needs_no_node)
 }
 
 /// Lets stopped pods run again. Waits until their status says so, because the callers would take the old
@@ -83,7 +88,7 @@ pub(super) async fn start(session: &Session<'_>, pods: &[Object]) -> Result<(), 
     Ok(())
 }
 
-/// Runs a pod that has completed again. It keeps its files.
+/// Runs a pod that has finished again. It keeps its files.
 pub(crate) async fn run_again(session: &Session<'_>, pod: &Object) -> Result<(), ApiError> {
     request_stop(session, pod, 0).await?;
     let stopped = wait_for_node(session, pod, "timed out starting a completed container", has_stopped).await;

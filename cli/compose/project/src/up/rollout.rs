@@ -85,7 +85,8 @@ impl Rollout<'_> {
                 true => self.settings.force_recreate || self.settings.renew_anon_volumes,
                 false => self.settings.recreates_dependencies,
             };
-            updates.insert(service.name.clone(), Update { inputs, recreates, stays_stopped: false });
+            let keeps_finished = self.settings.keeps_finished;
+            updates.insert(service.name.clone(), Update { inputs, recreates, stays_stopped: false, keeps_finished });
         }
         Ok(updates)
     }

@@ -14,6 +14,7 @@ use quorate_compose::{Condition, Dependency, Service};
 use quorate_objects::{
     kinds::{JOBS, PODS, SERVICES},
     object::Object,
+    pod::task,
 };
 use quorate_policy::workload::rollout::{AUTO_ROLLBACK, ROLLED_BACK};
 use quorate_proto::{
@@ -113,6 +114,7 @@ impl<'a> Tracker<'a> {
         let mut state = readiness::state(retried.as_ref().unwrap_or(stored), objects);
         let mut new_pods =
             readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
+        self.has_started |= new_pods.clone().any(task::has_finished);
         if stored.is_true(ROLLED_BACK) && state.phase == Phase::Failed {
             let cause = self.unready_pod.as_ref().and_then(readiness::pod_problem);
             state.problem = cause.map(|cause| format!("{cause}; the previous version runs again")).or(state.problem);
@@ -178,13 +180,34 @@ impl<'a> Tracker<'a> {
         match &self.step.action {
             Action::Write(update) => {
                 let written = Box::pin(workload::apply(session, self.step.service, update, objects, deadline)).await?;
-                self.workload = Some(written.workload);
+                if written.workload.is_none() {
+                    self.state.phase = Phase::Completed;
+                }
+                self.workload = written.workload;
                 self.earlier_pods = written.earlier_pods;
             }
             Action::Keep(workload) => self.workload = Some(workload.clone()),
             Action::AwaitDependencies => self.state.phase = Phase::Completed,
         }
         Ok(())
+    }
+
+    /// Runs the new pods that have taken over an exit, as after a return to an earlier definition. Returns whether
+    /// there was one.
+    async fn run_heirs(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
+        let repeats = matches!(&self.step.action, Action::Write(update) if !update.keeps_finished);
+        let mut new_pods =
+            readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
+        match new_pods.find(|pod| task::has_finished(pod) && task::has_inherited_exit(pod)) {
+            Some(pod)
+                if repeats
+                    && self.has_begun
+                    && self.workload.as_ref().is_some_and(|it| !has_rolled_back(it, objects)) =>
+            {
+                Box::pin(lifecycle::run_again(session, pod)).await.map(|()| true)
+            }
+            _ => Ok(false),
+        }
     }
 
     /// Returns whether the service was ready among the `objects` from before its write, and that has changed nothing.
@@ -270,6 +293,11 @@ impl<'a> Tracker<'a> {
     }
 }
 
+/// Returns whether the cluster has returned a workload to its earlier version.
+fn has_rolled_back(workload: &Object, objects: &[Object]) -> bool {
+    objects.iter().any(|stored| stored.uid() == workload.uid() && stored.is_true(ROLLED_BACK))
+}
+
 /// Returns a Deployment without its `Progressing` condition, if that still reports a timeout from before
 /// this command. The condition stays until a pod becomes ready, so only the pods tell about this attempt.
 fn without_earlier_timeout(stored: &Object, written: &Object) -> Option<Object> {
@@ -300,6 +328,13 @@ pub(super) async fn run(
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
     loop {
         let objects = inventory::list(session, project, &[WORKLOAD_KINDS, &[&PODS, &SERVICES]].concat()).await?;
+        let mut is_outdated = false;
+        for tracker in &trackers {
+            is_outdated |= tracker.run_heirs(session, &objects).await?;
+        }
+        if is_outdated && Instant::now() < deadline {
+            continue;
+        }
         let waiters: Vec<HealthWaiter> = trackers.iter().map(|it| health_waiter(it, &trackers, goal)).collect();
         for (tracker, waiter) in trackers.iter_mut().zip(waiters) {
             let state = tracker.observe(&objects, Instant::now());

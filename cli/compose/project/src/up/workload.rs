@@ -8,10 +8,12 @@ use quorate_compose::Service;
 use quorate_objects::{
     kinds::JOBS,
     object::Object,
-    pod::{container_options::has_completed, run_state},
+    pod::{run_state, task},
 };
 use quorate_policy::workload::rollout::{RESTART_ON_CONFIG_CHANGE, ROLLED_BACK};
 use quorate_proto::rpc::Propagation;
+use quorate_schema::patch::LAST_APPLIED;
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{lifecycle, readiness, renew, write};
@@ -35,11 +37,14 @@ pub(super) struct Update {
     pub(super) recreates: bool,
     /// Whether its containers wait for `start`.
     pub(super) stays_stopped: bool,
+    /// Whether a task that has finished with the same definition stays finished.
+    pub(super) keeps_finished: bool,
 }
 
 /// A workload after its write.
 pub(super) struct Written {
-    pub(super) workload: Object,
+    /// `None` for a task that stays finished.
+    pub(super) workload: Option<Object>,
     /// The UIDs of the pods from before the write, if their failures say nothing about this attempt.
     pub(super) earlier_pods: BTreeSet<String>,
 }
@@ -87,6 +92,9 @@ pub(super) async fn apply(
         manifest.object.set(&["metadata", "annotations", run_state::STOPPED], "0");
     }
     if let Some(stored) = stored {
+        if update.keeps_finished && has_completed_as(stored, &manifest.object) {
+            return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
+        }
         lifecycle::clear_stop(session, stored).await?;
     }
     let workload = write::object(session, &manifest, deadline).await?;
@@ -103,18 +111,29 @@ pub(super) async fn apply(
     }
     // A Job would count a deleted pod as a failure.
     if !is_unchanged || workload.kind() == JOBS.kind {
-        return Ok(Written { workload, earlier_pods: pods.map(|pod| pod.uid().to_owned()).collect() });
+        let earlier_pods = pods.map(|pod| pod.uid().to_owned()).collect();
+        return Ok(Written { workload: Some(workload), earlier_pods });
+    }
+    if update.keeps_finished && pods.clone().any(task::has_finished) {
+        return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
     }
     // As in Docker Compose, a finished service runs again. One that waits in a back-off gets a new
     // attempt now, because the user may have removed the cause.
     for pod in pods.filter(|pod| !run_state::is_stopped(pod)) {
-        if has_completed(pod) {
+        if task::has_finished(pod) {
             Box::pin(lifecycle::run_again(session, pod)).await?;
         } else if readiness::obstacle(pod).is_some() {
             inventory::delete(session, pod, Propagation::Background).await?;
         }
     }
-    Ok(Written { workload, earlier_pods: BTreeSet::new() })
+    Ok(Written { workload: Some(workload), earlier_pods: BTreeSet::new() })
+}
+
+/// Returns whether a workload is a Job that has succeeded with the template of `desired`.
+fn has_completed_as(stored: &Object, desired: &Object) -> bool {
+    let applied = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let is_same = applied.is_some_and(|applied| applied.pointer("/spec/template") == desired.as_workload().template());
+    stored.kind() == JOBS.kind && stored.is_true("Complete") && is_same
 }
 
 /// Removes from a manifest that [`apply`] has written what `desired`, which comes from the file, cannot have.

@@ -57,11 +57,9 @@ pub(super) fn plan_node_shutdown(
     context: Context<'_>,
 ) -> PodPlan {
     let mut plan = drain_and_stop(bound, observed, memory, since, Some("The node is shutting down"), context);
-    for action in &mut plan.actions {
-        if let Action::Stop { name, interrupts, .. } = action {
-            *interrupts = bound.containers().any(|(of, stage)| of.name == *name && !bound.restarts(&of.name, stage, 0));
-        }
-    }
+    plan.mark_interruptions(|name| {
+        bound.containers().any(|(of, stage)| of.name == name && !bound.restarts(&of.name, stage, 0))
+    });
     plan
 }
 

@@ -10,7 +10,7 @@ use quorate_objects::{
     object::Object,
     pod::{
         container_options::{self, has_completed},
-        run_state,
+        run_state, task,
     },
     snapshot::Stored,
 };
@@ -81,7 +81,8 @@ impl<'a> SetState<'a> {
         let lost = alive.clone().filter(|pod| pod.object.as_pod().is_lost()).count();
         let (ready, alive) = (count(&|pod| pod.object.as_pod().is_ready()), alive.count());
         let is_on_trial = object.labels().contains_key(SERVICE_LABEL) && object.annotation(ROLLED_OUT).is_none();
-        let is_crashing = is_on_trial && active.iter().any(|pod| pod.object.as_pod().keeps_exiting());
+        let has_crashed = |pod: &Object| pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some();
+        let is_crashing = is_on_trial && active.iter().any(|pod| has_crashed(&pod.object));
         Self { before: set, after: Cow::Borrowed(object), size, ready, alive, lost, is_crashing }
     }
 

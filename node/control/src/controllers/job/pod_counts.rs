@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_objects::{object::Object, snapshot::Stored};
+use quorate_objects::{object::Object, pod::task, snapshot::Stored};
 use quorate_policy::workload::job::{COMPLETION_INDEX, TRACKING};
 
 use super::{
@@ -88,11 +88,11 @@ impl CompletionCounts {
         self.completed.union(&self.failed_indexes)
     }
 
-    /// Counts a finished pod, unless the failure policy ignores its failure.
+    /// Counts a finished pod, unless the failure policy ignores its failure, or it is an interrupted task.
     pub(super) fn add(&mut self, pod: &Object, spec: &Spec) {
         let succeeded = has_succeeded(pod);
         let verdict = failure_policy::evaluate(&spec.rules, pod);
-        if !succeeded && verdict == Verdict::Ignored {
+        if !succeeded && verdict == Verdict::Ignored || task::was_interrupted(pod) {
             return;
         }
         if !spec.indexed {

@@ -207,3 +207,46 @@ fn pods_of_another_scheduler_wait_with_a_reason() {
     assert_eq!(cluster.show(), ["web - Pending"]);
     assert_eq!(reasons[&cluster.active("web")[0].key], "waiting for the scheduler `volcano`");
 }
+
+/// Returns a set of two tasks, of which one has ended with `exit`, and the key of that one's pod.
+fn tasks_with(exit: &serde_json::Value) -> (Cluster, quorate_proto::kv::key::Key) {
+    let mut cluster = Cluster::with_nodes(1);
+    let mut set = replicaset("web", 2);
+    let options = r#"{"containers": {"web": {"staysCompleted": true}}}"#;
+    set["spec"]["template"]["metadata"]["annotations"] =
+        json!({"quorate.dev/container-options": options, "quorate.dev/max-restarts": "0"});
+    cluster.apply(set);
+    cluster.settle();
+    let pod = cluster.active("web")[0].key.clone();
+    let container = json!({"name": "web", "containerID": "docker://1f", "state": {"terminated": exit}});
+    cluster.patch(&pod, &json!({"status": {"phase": "Running", "containerStatuses": [container]}}));
+    cluster.settle();
+    (cluster, pod)
+}
+
+fn finished_pods(cluster: &Cluster) -> usize {
+    cluster.active("web").iter().filter(|pod| quorate_objects::pod::task::has_finished(&pod.object)).count()
+}
+
+#[test]
+fn replacements_of_a_finished_task_stay_finished() {
+    for (code, reason, expected) in [(0, "Completed", 1), (1, "Error", 1), (143, "Interrupted", 0)] {
+        let (mut cluster, _) = tasks_with(&json!({"exitCode": code, "reason": reason}));
+        for _ in 0..2 {
+            let pods: Vec<_> = cluster.active("web").iter().map(|pod| pod.key.clone()).collect();
+            pods.iter().for_each(|pod| cluster.remove(pod));
+            cluster.settle();
+            assert_eq!((cluster.active("web").len(), finished_pods(&cluster)), (2, expected), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn task_that_was_stopped_for_another_run_is_replaced_by_one_that_runs() {
+    let (mut cluster, pod) = tasks_with(&json!({"exitCode": 0}));
+    cluster.patch(&pod, &json!({"metadata": {"annotations": {"quorate.dev/stopped": "0"}}}));
+    cluster.settle();
+    cluster.remove(&pod);
+    cluster.settle();
+    assert_eq!((cluster.active("web").len(), finished_pods(&cluster)), (2, 0));
+}

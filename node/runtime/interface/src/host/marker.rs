@@ -11,16 +11,21 @@ use std::{
 
 use crate::{RuntimeError, host::volume};
 
-/// The exit code and message of a container that exited with code 0 during a node shutdown.
-pub const INTERRUPTED_EXIT: (i32, &str) =
-    (143, "container was stopped because the node shut down: exit code 0 does not indicate completion");
+/// Explains the exit of a container that is marked as interrupted, and replaces the code 0 with that of `SIGTERM`.
+pub fn explain_interruption(code: &mut i32, message: &mut String) {
+    if *code == 0 {
+        *code = 143;
+    }
+    "container was stopped because the node shut down or evicted it: it has neither completed nor failed"
+        .clone_into(message);
+}
 
 /// A fact about one container instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Marker {
     /// The `postStart` hook has completed. Losing the marker only causes the hook to run again.
     PostStartDone,
-    /// The agent stopped the container because the node shut down.
+    /// The agent stopped the container for a reason of its own, such as the shutdown of the node.
     Interrupted,
 }
 

@@ -10,7 +10,7 @@ use quorate_proto::clock::Timestamp;
 use quorate_runtime::{
     Container, ContainerStats, Role, RunState, RuntimeError, StorageUsage,
     host::{
-        marker::{INTERRUPTED_EXIT, Marker},
+        marker::{Marker, explain_interruption},
         termination_message,
         volume::disk_usage,
         wait::wait_within,
@@ -231,8 +231,8 @@ impl Containers {
                 }
             }
         }
-        if *code == 0 && Marker::Interrupted.is_recorded(dir, uid, &workload.name, &record.id) {
-            (*code, *message) = (INTERRUPTED_EXIT.0, INTERRUPTED_EXIT.1.to_owned());
+        if Marker::Interrupted.is_recorded(dir, uid, &workload.name, &record.id) {
+            explain_interruption(code, message);
         }
     }
 

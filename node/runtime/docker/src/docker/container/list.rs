@@ -13,7 +13,7 @@ use quorate_runtime::{
     Container, Role, RunState, Runtime as _, RuntimeError,
     host::{
         blocking,
-        marker::{INTERRUPTED_EXIT, Marker},
+        marker::{Marker, explain_interruption},
         termination_message,
     },
 };
@@ -100,15 +100,15 @@ impl Docker {
         Ok(Some(entry))
     }
 
-    /// Replaces exit code 0 of a container that is marked as interrupted.
+    /// Explains the exit of a container that is marked as interrupted.
     async fn apply_interruption(&self, container: &mut Container) -> Result<(), RuntimeError> {
         if let Role::Container { name, .. } = &container.role
-            && let RunState::Exited { code: code @ 0, message, .. } = &mut container.state
+            && let RunState::Exited { code, message, .. } = &mut container.state
         {
             let (dir, uid) = (self.config.dir.clone(), container.pod.uid.clone());
             let (name, id) = (name.clone(), container.id.clone());
             if blocking(move || Ok(Marker::Interrupted.is_recorded(&dir, &uid, &name, &id))).await? {
-                (*code, *message) = (INTERRUPTED_EXIT.0, INTERRUPTED_EXIT.1.to_owned());
+                explain_interruption(code, message);
             }
         }
         Ok(())
