@@ -41,6 +41,11 @@ impl AckedState {
         self.vote.is_none_or(|(own, _)| own < term)
     }
 
+    /// Returns whether this state's vote belongs to a later term than `term`.
+    pub(crate) fn follows_term(self, term: u64) -> bool {
+        self.vote.is_some_and(|(own, _)| own > term)
+    }
+
     /// Returns the index of the last entry, or 0 if there is none.
     pub(crate) fn last_index(self) -> u64 {
         self.last.map_or(0, |last| last.index)

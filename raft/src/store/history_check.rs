@@ -139,8 +139,8 @@ impl Inner {
                     return false;
                 }
                 // A leader that was deposed before the entry is merely behind, and Raft tells it so.
-                if vote.is_some_and(|vote| (vote.term, vote.node) >= (head.entry.term, head.entry.node)) {
-                    return false;
+                if let Some(vote) = vote.filter(|vote| (vote.term, vote.node) >= (head.entry.term, head.entry.node)) {
+                    return self.depose(vote).await;
                 }
             }
         }
@@ -149,6 +149,17 @@ impl Inner {
             peers.insert(peer, Relation::Shared { leads_with: vote });
         }
         true
+    }
+
+    /// Ends the term of a leader that lacks what this node has applied. It has resumed that term on an older copy,
+    /// and would serve old data for as long as it writes nothing. Returns whether Raft now rejects `vote` by itself.
+    async fn depose(&self, vote: Vote) -> bool {
+        if (self.durable_state)().follows_term(vote.term) {
+            return true;
+        }
+        // This fails only once the store has stopped.
+        drop(self.scoped(self.raft.trigger().elect(false)).await);
+        false
     }
 
     /// Records the fork between a peer's history and this node's. Returns whether there is one.
