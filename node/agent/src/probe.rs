@@ -13,6 +13,7 @@ use quorate_objects::k8s::{
     api::core::v1::{self as core, Container},
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use quorate_objects::pod::container_options::COMMAND_SECRET_PREFIX;
 use quorate_proto::clock::Instant;
 use quorate_runtime::{ProbeHandler, UnsupportedProbe};
 
@@ -323,7 +324,8 @@ fn command(
     exec: &core::ExecAction,
     allowance: &mut Allowance,
 ) -> Result<Vec<String>, ExpansionError> {
-    let variables = container.env.iter().flatten();
+    // These references stay for `env::reveal_secrets`.
+    let variables = container.env.iter().flatten().filter(|variable| !variable.name.starts_with(COMMAND_SECRET_PREFIX));
     let declared = variables.map(|variable| (variable.name.clone(), variable.value.clone().unwrap_or_default()));
     let declared: Variables = declared.collect();
     allowance.expand_words(exec.command.as_deref(), &declared)

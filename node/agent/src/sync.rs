@@ -235,7 +235,7 @@ impl SyncLoop {
                     let context = self.context(worker, snapshot, now, &predecessors, &replicated_mounts);
                     plan::plan_orphan(observed, &worker.state, context)
                 };
-                let probes = self.start_due_probes(worker, observed, now);
+                let probes = self.start_due_probes(worker, observed, snapshot, now);
                 if worker.start_measurement_if_due(now) {
                     self.spawn_background(self.executor.clone().measure_storage(worker.reference.clone()));
                 }
@@ -436,7 +436,13 @@ impl SyncLoop {
     }
 
     /// Starts the probes that are due and returns when the next one is due.
-    fn start_due_probes(&self, worker: &mut PodWorker, observed: &[&Container], now: Instant) -> Option<Instant> {
+    fn start_due_probes(
+        &self,
+        worker: &mut PodWorker,
+        observed: &[&Container],
+        snapshot: &Snapshot,
+        now: Instant,
+    ) -> Option<Instant> {
         let is_stopping = worker.state.node_shutdown.is_some();
         let bound = worker.bound.clone().filter(|bound| !is_stopping && !bound.is_finished())?;
         let host = self.config.host_address.to_string();
@@ -455,12 +461,17 @@ impl SyncLoop {
             let (due, next) = health.due(now);
             for kind in due {
                 if let Some(probe) = health.probe(kind) {
-                    let check = probe.begin(now);
+                    let (mut handler, timeout) = probe.begin(now);
+                    crate::pod::env::reveal_secrets(&mut handler, &bound, name, snapshot);
                     let ids = (name.clone(), container.id.clone());
                     let uid = bound.reference.uid.clone();
-                    self.spawn_background(
-                        self.executor.for_pod(Some(&bound)).run_probe(uid, ids, address, kind, check),
-                    );
+                    self.spawn_background(self.executor.for_pod(Some(&bound)).run_probe(
+                        uid,
+                        ids,
+                        address,
+                        kind,
+                        (handler, timeout),
+                    ));
                 }
             }
             wake_at = [wake_at, next].into_iter().flatten().min();

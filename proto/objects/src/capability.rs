@@ -14,6 +14,8 @@ pub enum Capability {
     StoreRecords,
     /// User keys with further levels in their name.
     NestedKeys,
+    /// The options `secretsInCommands`, `logs` and `noExecVolumes` of a pod and its containers.
+    ConfiningOptions,
 }
 
 impl Capability {
@@ -22,6 +24,7 @@ impl Capability {
         match self {
             Self::StoreRecords => Release::new(0, 6, 0),
             Self::NestedKeys => Release::new(0, 6, 0),
+            Self::ConfiningOptions => Release::new(0, 6, 0),
         }
     }
 }

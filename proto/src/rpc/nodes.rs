@@ -22,6 +22,8 @@ pub struct NodeSummary {
     pub has_docker_node: Option<bool>,
     /// Always true. The CLI of release 0.5 reads it.
     pub supports_releases: bool,
+    /// Whether all members apply the container options that the last release lacks.
+    pub has_confining_options: bool,
     /// The name of the user who asks, as the author of what it deploys.
     pub user: String,
 }

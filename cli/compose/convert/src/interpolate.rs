@@ -32,7 +32,7 @@ impl Interpolator<'_> {
         match &mut node.value {
             Value::Null => Ok(()),
             Value::Scalar(text) => {
-                node.variables = self.set_variables(text);
+                node.variables = self.set_variables(text).map_err(|error| error.at(&node.location))?;
                 self.text(text, &node.location).map(|result| *text = result)
             }
             Value::List(items) => items.iter_mut().try_for_each(|item| self.tree(item)),
@@ -41,12 +41,16 @@ impl Interpolator<'_> {
     }
 
     /// Returns the variables in a text that have a value.
-    fn set_variables(&self, text: &str) -> Vec<String> {
+    fn set_variables(&mut self, text: &str) -> Result<Variables> {
         let unescaped = text.split("$$").flat_map(|part| part.split('$').skip(1));
         let names: BTreeSet<&str> = unescaped.map(|rest| split_name(rest.trim_start_matches('{')).0).collect();
-        let is_set =
-            |name: &&str| self.scopes.iter().find_map(|scope| scope.get(*name)).is_some_and(|it| !it.is_empty());
-        names.into_iter().filter(is_set).map(str::to_owned).collect()
+        let mut variables = Variables::new();
+        for name in names {
+            let Some(value) = self.lookup(name).filter(|value| !value.is_empty()) else { continue };
+            self.budget.charge(value.len())?;
+            variables.insert(name.to_owned(), value);
+        }
+        Ok(variables)
     }
 
     pub(crate) fn text(&mut self, text: &str, location: &Location) -> Result<String> {

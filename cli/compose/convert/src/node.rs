@@ -40,8 +40,8 @@ pub(crate) struct Node {
     /// The base of relative paths in this node.
     pub(crate) directory: Rc<Path>,
     pub(crate) merge_mode: MergeMode,
-    /// The variables whose values are part of its text.
-    pub(crate) variables: Vec<String>,
+    /// The variables that are part of its text, with their values.
+    pub(crate) variables: BTreeMap<String, String>,
     is_read: Cell<bool>,
 }
 
@@ -53,7 +53,7 @@ impl Node {
             location,
             directory,
             merge_mode: MergeMode::Merge,
-            variables: Vec::new(),
+            variables: BTreeMap::new(),
             is_read: Cell::new(false),
         }
     }
@@ -213,7 +213,8 @@ impl Node {
 
     fn size(&self) -> usize {
         let text = if let Value::Scalar(text) = &self.value { text.len() } else { 0 };
-        NODE_SIZE + self.key.len() + text + self.children().into_iter().map(Self::size).sum::<usize>()
+        let variables: usize = self.variables.values().map(String::len).sum();
+        NODE_SIZE + self.key.len() + text + variables + self.children().into_iter().map(Self::size).sum::<usize>()
     }
 }
 

@@ -15,6 +15,8 @@ pub struct Site {
     pub local_node: Option<String>,
     /// Whether the namespace admits no pod with a host path.
     pub forbids_host_paths: bool,
+    /// Whether the cluster is still being upgraded from a release that refuses the newest container options.
+    pub lacks_confining_options: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
     pub has_docker_node: Option<bool>,
     /// The nodes, and the storage that the project already has. `None` without a cluster.

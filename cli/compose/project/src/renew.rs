@@ -18,6 +18,8 @@ use crate::{definitions::Definitions, deployed::Selection, prepare, write};
 /// The annotation of a pod with the versions of its inputs. On a renewed copy, it is the version that pods list.
 pub(crate) const INPUTS: &str = "quorate.dev/compose-inputs";
 
+const ONLY_UP: &str = "only `quorate compose up` can renew the copy of these files";
+
 /// Returns the version by which pods refer to a ConfigMap or a Secret. A renewal keeps it, because the containers then
 /// have the new files, and the next `up` need not replace them.
 pub(crate) fn input_version(stored: &Object) -> &str {
@@ -56,7 +58,13 @@ pub(crate) async fn copies(
                 continue;
             }
             let stored = inventory::find(session, desired).await?;
-            let Some(stored) = stored.filter(|stored| stored.label(PROJECT_LABEL) == Some(project)) else { continue };
+            let Some(stored) = stored.filter(|stored| stored.label(PROJECT_LABEL) == Some(project)) else {
+                // An earlier release has deployed the copy as a ConfigMap.
+                if deployed.as_ref().is_some_and(|it| access_to(it, desired.name()).is_some()) {
+                    session.warn(&[format!("{}: {ONLY_UP}", resource.location)])?;
+                }
+                continue;
+            };
             if deployed.as_ref().is_some_and(|it| access_to(it, desired.name()) != access_to(&workload, desired.name()))
             {
                 let location = &resource.location;
@@ -70,8 +78,7 @@ pub(crate) async fn copies(
                 manifest.object.set(&["metadata", "annotations", INPUTS], input_version(&stored));
                 write::object(session, &manifest, Instant::now()).await?;
             } else {
-                let location = &resource.location;
-                session.warn(&[format!("{location}: only `quorate compose up` can renew the copy of these files")])?;
+                session.warn(&[format!("{}: {ONLY_UP}", resource.location)])?;
             }
         }
     }

@@ -60,6 +60,7 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     }
     let mut site =
         Site { local_node, has_docker_node: summary.has_docker_node, cluster: Some(cluster), ..Site::default() };
+    site.lacks_confining_options = !summary.has_confining_options;
     check_volumes_in_place(session, &mut site).await?;
     Ok(site)
 }

@@ -16,9 +16,11 @@ use quorate_objects::{
     kinds::SERVICES,
     meta::quantity::Quantity,
     object::Object,
+    pod::container_options::COMMAND_SECRET_PREFIX,
     pod::resources::{effective_limit, request},
     snapshot::Snapshot,
 };
+use quorate_runtime::ProbeHandler;
 
 use crate::{
     Ipv6Config,
@@ -87,6 +89,37 @@ pub(crate) fn variables(
         known.insert(name.clone(), value.map_err(|limit| too_large(name, limit))?);
     }
     Ok(known)
+}
+
+/// Applies the option `secretsInCommands` to a probe or a hook of the container `name`.
+pub(crate) fn reveal_secrets(handler: &mut ProbeHandler, bound: &BoundPod, name: &str, snapshot: &Snapshot) {
+    let ProbeHandler::Exec { command } = handler else { return };
+    let options = bound.options.as_ref().ok().and_then(|options| options.containers.get(name));
+    let container = bound.spec.containers.iter().find(|container| container.name == name);
+    let Some(container) = container.filter(|_| options.is_some_and(|options| options.secrets_in_commands)) else {
+        return;
+    };
+    let mut secrets = Variables::new();
+    for variable in container.env.iter().flatten().filter(|it| it.name.starts_with(COMMAND_SECRET_PREFIX)) {
+        let Some(key) = variable.value_from.as_ref().and_then(|source| source.secret_key_ref.as_ref()) else {
+            continue;
+        };
+        let secret = Source::find(SourceKind::Secret, snapshot, &bound.reference.namespace, &key.name, None);
+        match secret.and_then(|secret| secret.value(&key.key)) {
+            Ok(value) => {
+                secrets.extend(value.map(|it| (variable.name.clone(), String::from_utf8_lossy(&it).into_owned())));
+            }
+            Err(error) => tracing::warn!(pod = %bound.reference.name, %error, "a command runs without its secret"),
+        }
+    }
+    // The words have been expanded once already, so their other dollar signs are text.
+    let reference = format!("$({COMMAND_SECRET_PREFIX}");
+    let escape = |word: &String| word.split(&reference).map(|text| text.replace('$', "$$")).collect::<Vec<_>>();
+    let escaped: Vec<String> = command.iter().map(|word| escape(word).join(&reference)).collect();
+    match Allowance::among(1).expand_words(Some(&escaped), &secrets) {
+        Ok(words) => *command = words,
+        Err(error) => tracing::warn!(pod = %bound.reference.name, %error, "a command runs without its secret"),
+    }
 }
 
 /// Returns the variables that describe Services.

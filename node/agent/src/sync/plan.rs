@@ -29,7 +29,7 @@ use crate::{
     pod::{
         BoundPod, Stage,
         cgroup_limits::{self, MachineCapacity},
-        env::PodLocation,
+        env::{self, PodLocation},
         interrupted_exit,
         observed::{current, current_sandbox, pod_ip, previous},
         resize::{self, Resize},
@@ -479,7 +479,7 @@ fn plan_post_start_hooks(
         if let (ContainerAction::Keep { .. }, Some(current), Some(hook)) =
             (decision, current(observed, name), lifecycle_hook::post_start(container))
             && memory.is_post_start_pending(container, current)
-            && let Some(call) = hook_call(bound, observed, hook, context)
+            && let Some(call) = hook_call(bound, name, observed, hook, context)
         {
             let slot = format!("{name}/postStart");
             plan.push_action(context, Action::PostStart { slot, name: name.clone(), id: current.id.clone(), call });
@@ -488,7 +488,16 @@ fn plan_post_start_hooks(
 }
 
 /// Pairs a hook with the pod IP. Returns `None` if the hook cannot run yet.
-fn hook_call(bound: &BoundPod, observed: &[&Container], hook: Hook, context: Context<'_>) -> Option<HookCall> {
+fn hook_call(
+    bound: &BoundPod,
+    name: &str,
+    observed: &[&Container],
+    mut hook: Hook,
+    context: Context<'_>,
+) -> Option<HookCall> {
+    if let Hook::Request(handler) = &mut hook {
+        env::reveal_secrets(handler, bound, name, context.snapshot);
+    }
     HookCall::new(hook, pod_ip(bound, current_sandbox(observed), &context.config.host_address.to_string()).parse().ok())
 }
 

@@ -436,7 +436,7 @@ fn source<'a>(projector: &mut Projector<'a>, volume: &'a core::Volume) -> Result
     }
     let Projector { bound, snapshot, location, .. } = *projector;
     if let Some(empty) = &volume.empty_dir {
-        return empty_dir::resolve(bound, empty);
+        return empty_dir::resolve(bound, &volume.name, empty);
     }
     if let Some(host) = &volume.host_path {
         return Ok(VolumeSource::Host { path: host.path.clone(), kind: host.type_.clone().unwrap_or_default() });

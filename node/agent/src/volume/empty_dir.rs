@@ -18,15 +18,20 @@ use crate::{pod::BoundPod, volume::error::VolumeError};
 ///
 /// # Errors
 /// Fails if the size limit or the medium is invalid, or if the pod lacks the medium's huge pages.
-pub(crate) fn resolve(bound: &BoundPod, volume: &EmptyDirVolumeSource) -> Result<VolumeSource, VolumeError> {
+pub(crate) fn resolve(
+    bound: &BoundPod,
+    name: &str,
+    volume: &EmptyDirVolumeSource,
+) -> Result<VolumeSource, VolumeError> {
     let size = volume.size_limit.as_ref().map(|size| size.0.parse::<Quantity>());
     let size = size.transpose().map_err(VolumeError::SizeLimit)?.and_then(positive_bytes);
     match volume.medium.as_deref().unwrap_or_default() {
-        "" => Ok(VolumeSource::Empty { memory: false, size }),
+        "" => Ok(VolumeSource::Empty { memory: false, size, no_exec: false }),
         "Memory" => {
             // A tmpfs would otherwise default to half of the machine's memory.
             let size = [size, pod_memory_limit(bound)].into_iter().flatten().min();
-            Ok(VolumeSource::Empty { memory: true, size })
+            let no_exec = bound.options.as_ref().is_ok_and(|options| options.no_exec_volumes.contains(name));
+            Ok(VolumeSource::Empty { memory: true, size, no_exec })
         }
         medium => hugetlbfs(bound, medium),
     }
@@ -100,7 +105,7 @@ mod tests {
         ] {
             let pod = bound("web", json!({"containers": [{"name": "c", "resources": {"limits": limits}}]}));
             let volume = EmptyDirVolumeSource { medium: Some(medium.to_owned()), size_limit: None };
-            match (resolve(&pod, &volume), expected) {
+            match (resolve(&pod, "cache", &volume), expected) {
                 (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{medium}: {error}"),
                 (source, expected) => assert_eq!(source.ok(), expected.ok(), "{medium}"),
             }

@@ -150,7 +150,7 @@ mod tests {
             options: Vec::new(),
         };
         let volumes = [
-            volume("cache", VolumeSource::Empty { memory: false, size: None }),
+            volume("cache", VolumeSource::Empty { memory: false, size: None, no_exec: false }),
             volume("db", VolumeSource::Persistent { volume: "pvc-1".into() }),
             volume("inline", nfs(None)),
             volume("claimed", nfs(Some("media"))),
@@ -178,7 +178,7 @@ mod tests {
         let pod_volumes = dir.path().join("pods/uid-1/volumes");
         let csi = pod_volumes.join("kubernetes.io~csi");
         fs::create_dir_all(&csi).unwrap();
-        let volumes = [volume("cache", VolumeSource::Empty { memory: false, size: None })];
+        let volumes = [volume("cache", VolumeSource::Empty { memory: false, size: None, no_exec: false })];
         let sources = BTreeMap::from([("cache".to_owned(), dir.path().join("missing").display().to_string())]);
         let error = bind(dir.path(), "uid-1", &volumes, &sources).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);

@@ -43,6 +43,8 @@ pub enum VolumeSource {
         memory: bool,
         /// Size limit in bytes. Enforced here only for a tmpfs.
         size: Option<u64>,
+        /// Whether a tmpfs is mounted with `noexec`.
+        no_exec: bool,
     },
     /// An empty hugetlbfs that lives as long as the pod.
     HugePages {

@@ -8,7 +8,7 @@
 mod validate;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -46,6 +46,9 @@ pub const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
+/// The start of the variables through which a command gets values from a Secret.
+pub const COMMAND_SECRET_PREFIX: &str = "COMPOSE_SECRET_";
+
 const DNS_PORT: u16 = 53;
 
 /// The options of a pod. Unknown fields are errors, because one may restrict the pod.
@@ -67,6 +70,9 @@ pub struct PodOptions {
     /// The owner of the file that a `subPath` mounts from a ConfigMap or a Secret, by the volume's name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub file_owners: BTreeMap<String, FileOwner>,
+    /// The volumes in memory from which no program can be run, by name.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub no_exec_volumes: BTreeSet<String>,
     /// The options of each container, by its name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub containers: BTreeMap<String, ContainerOptions>,
@@ -103,6 +109,36 @@ pub struct ContainerOptions {
     /// `spec.containers`. It stops before them, within half of the pod's grace period.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub starts_after: BTreeMap<String, StartCondition>,
+    /// The commands of probes and hooks can refer to the variables that start with [`COMMAND_SECRET_PREFIX`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub secrets_in_commands: bool,
+    /// The size of the log, if it is not the default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub logs: Option<LogLimits>,
+}
+
+/// The files in which a node keeps the output of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct LogLimits {
+    /// The size in bytes at which a file is rotated.
+    pub max_size: u64,
+    /// The number of files, including the current one.
+    pub max_files: u32,
+}
+
+impl LogLimits {
+    /// The most files that a pod's monitor rotates.
+    pub const MAX_FILES: u32 = 16;
+
+    /// The most bytes of all files. No eviction counts them, so this bounds what one container takes of a disk.
+    pub const MAX_BYTES: u64 = 16 << 30;
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        Self { max_size: 10_000_000, max_files: 3 }
+    }
 }
 
 /// The state of a container for which another container of its pod waits.

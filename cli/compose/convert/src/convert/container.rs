@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{
     context::{Context, push},
     device_rules,
-    environment::Environment,
+    environment::{CommandKind, Environment},
     graph::Member,
     health_check, images, kernel_limits,
     pod::Pod,
@@ -32,21 +32,23 @@ pub(super) fn convert<'a>(
         "imagePullPolicy": images::container_policy(context, service, image)?,
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
-    let words_of = |key| service.get(key).map(words).transpose();
+    let mut environment = Environment::new(member);
+    let mut words_of = |key| {
+        let Some(node) = service.get(key) else { return Ok(None) };
+        Ok(Some(environment.conceal(context, node, &words(node)?, CommandKind::Main)))
+    };
     let (command, arguments) = match (words_of("entrypoint")?, words_of("command")?) {
         // An empty entrypoint removes that of the image, which only a `command` can do.
-        (Some(empty), command) if empty.is_empty() => {
-            if let Some(node) = service.get("entrypoint").filter(|_| command.is_none()) {
-                context.ignore(node, "an empty entrypoint needs a `command`");
-            }
-            (command, None)
+        (Some(empty), None) if empty == json!([]) => {
+            let error = service.require("entrypoint")?.problem("is empty, but the image's would still run");
+            return Err(error.hint("add the `command` that is to run"));
         }
+        (Some(empty), command) if empty == json!([]) => (command, None),
         both => both,
     };
-    let mut environment = Environment::new(member);
     for (field, words) in [("command", command), ("args", arguments)] {
-        if let Some(words) = words.filter(|words| !words.is_empty()) {
-            container[field] = words.iter().map(|word| environment.conceal(context, word)).collect();
+        if let Some(words) = words.filter(|words| *words != json!([])) {
+            container[field] = words;
         }
     }
     if let Some(directory) = service.text_of("working_dir")? {
@@ -67,11 +69,11 @@ pub(super) fn convert<'a>(
             push(&mut container["ports"], entry);
         }
     }
+    health_check::apply(context, pod, &mut container, &mut environment, member)?;
+    lifecycle(context, pod, &mut container, &mut environment, service)?;
     environment.apply(context, pod, &mut container)?;
-    health_check::apply(context, pod, &mut container, member)?;
     kernel_limits::apply(context, pod, member)?;
     device_rules::apply(context, pod, member)?;
-    lifecycle(context, pod, &mut container, service)?;
     resources(context, &mut container, service)?;
     Ok(container)
 }
@@ -90,7 +92,13 @@ fn words(node: &Node) -> Result<Vec<String>> {
     })
 }
 
-fn lifecycle(context: &mut Context<'_>, pod: &mut Pod, container: &mut Value, service: &Node) -> Result<()> {
+fn lifecycle(
+    context: &Context<'_>,
+    pod: &mut Pod,
+    container: &mut Value,
+    environment: &mut Environment<'_>,
+    service: &Node,
+) -> Result<()> {
     if let Some(signal) = service.text_of("stop_signal")? {
         let signal = signal.to_ascii_uppercase();
         container["lifecycle"]["stopSignal"] = json!(format!("SIG{}", signal.trim_start_matches("SIG")));
@@ -98,9 +106,16 @@ fn lifecycle(context: &mut Context<'_>, pod: &mut Pod, container: &mut Value, se
         pod.spec["os"] = json!({"name": "linux"});
     }
     for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
-        if let [first, others @ ..] = service.items_of(key)? {
-            container["lifecycle"][field] = json!({"exec": {"command": words(first.require("command")?)?}});
-            others.iter().for_each(|hook| context.ignore(hook, "only the first hook runs"));
+        match service.items_of(key)? {
+            [] => {}
+            [hook] => {
+                let command = hook.require("command")?;
+                container["lifecycle"][field]["exec"]["command"] =
+                    environment.conceal(context, command, &words(command)?, CommandKind::Hook);
+            }
+            [_, second, ..] => {
+                return Err(second.problem("can have only one hook").hint("join the commands with `sh -c`"));
+            }
         }
     }
     Ok(())
@@ -119,7 +134,10 @@ fn resources(context: &mut Context<'_>, container: &mut Value, service: &Node) -
         ),
     ];
     for (resource, limit, reservation, parse) in rows {
-        let limit = limit.map(parse).transpose()?.filter(|limit| limit != "0");
+        let mut limit = limit.map(parse).transpose()?.filter(|limit| limit != "0");
+        if resource == "cpu" && limit.is_none() {
+            limit = cpu_quota(service)?;
+        }
         // Kubernetes would reserve the whole limit if there were no request.
         let request = reservation.map(parse).transpose()?.or_else(|| limit.as_ref().map(|_| "0".to_owned()));
         for (section, amount) in [("limits", limit), ("requests", request)] {
@@ -142,6 +160,15 @@ fn resources(context: &mut Context<'_>, container: &mut Value, service: &Node) -
         container["resources"]["limits"]["nvidia.com/gpu"] = json!(gpus.to_string());
     }
     Ok(())
+}
+
+/// Converts `cpu_quota` and `cpu_period` to a Kubernetes quantity.
+fn cpu_quota(service: &Node) -> Result<Option<String>> {
+    const DEFAULT_PERIOD: i64 = 100_000;
+    let microseconds = |key| service.get(key).map_or(Ok(0), Node::number::<i32>).map(i64::from);
+    let (quota, period) = (microseconds("cpu_quota")?, microseconds("cpu_period")?);
+    let period = if period > 0 { period } else { DEFAULT_PERIOD };
+    Ok((quota > 0).then(|| format!("{}m", (quota * 1000 / period).max(1))))
 }
 
 fn gpu_count(context: &mut Context<'_>, device: &Node) -> Result<u64> {

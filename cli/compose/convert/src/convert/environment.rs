@@ -1,11 +1,12 @@
 //! The variables of a container.
 //!
-//! Invariant: a value from `.env`, from the shell or from an env file reaches the environment through a Secret, because
-//! every viewer of the project reads its workloads.
+//! Invariant: a value from `.env`, from the shell or from an env file reaches the environment and the commands
+//! through a Secret, because every viewer of the project reads its workloads.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use data_encoding::BASE64;
+use quorate_objects::pod::container_options::COMMAND_SECRET_PREFIX;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -15,54 +16,68 @@ use super::{
     pod::Pod,
 };
 use crate::{
-    diagnostic::Result, dotenv::EnvFile, files::resolve, interpolate::Variables, names::dns_label, node::Node,
+    diagnostic::Result,
+    dotenv::EnvFile,
+    files::resolve,
+    interpolate::Variables,
+    names::dns_label,
+    node::{self, Node},
 };
 
 /// The end of the name of the Secret with a container's interpolated values.
 pub const VARIABLES_SUFFIX: &str = "-variables";
 
-/// The parts of a variable's name that make its value a secret in a command too.
-const SECRET_WORDS: [&str; 6] = ["CREDENTIAL", "KEY", "PASS", "_PW", "SECRET", "TOKEN"];
+/// The characters that do not survive the splitting of a command into words.
+const WORD_SYNTAX: [char; 7] = [' ', '\t', '\n', '\r', '\'', '"', '\\'];
 
-/// The start of the variables through which a command gets its secrets.
-const COMMAND_PREFIX: &str = "COMPOSE_SECRET_";
+/// The use of a command, which decides how the node reads it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CommandKind {
+    Main,
+    Probe,
+    /// The node expands no other variables in it, so it needs no escaping.
+    Hook,
+}
 
 /// The environment of one container under construction.
 pub(super) struct Environment<'a> {
     member: &'a Member<'a>,
     /// The values that the template must not show.
     concealed: BTreeMap<String, String>,
+    /// Whether a probe or a hook refers to one of them.
+    has_secrets_in_commands: bool,
 }
 
 impl<'a> Environment<'a> {
     pub(super) const fn new(member: &'a Member<'a>) -> Self {
-        Self { member, concealed: BTreeMap::new() }
+        Self { member, concealed: BTreeMap::new(), has_secrets_in_commands: false }
     }
 
-    /// Escapes a word of the command. A secret in it becomes a reference, which the node expands.
-    pub(super) fn conceal(&mut self, context: &Context<'_>, word: &str) -> String {
-        let commands = ["entrypoint", "command"].into_iter().filter_map(|key| self.member.node.get(key));
-        let names = commands.flat_map(|node| node.items().unwrap_or_default()).flat_map(|item| &item.variables);
-        let is_secret = |name: &&String| {
-            context.secret_variables.contains(*name)
-                || SECRET_WORDS.iter().any(|part| name.to_ascii_uppercase().contains(part))
-        };
-        for name in names.filter(is_secret) {
-            let Some(value) = context.variables.get(name).filter(|value| !value.is_empty()) else { continue };
-            if let Some((before, after)) = word.split_once(value.as_str()) {
-                self.concealed.insert(format!("{COMMAND_PREFIX}{name}"), value.clone());
-                let (before, after) = (self.conceal(context, before), self.conceal(context, after));
+    /// Returns the `words` of the command `node` as the template has them: each value of a variable becomes a
+    /// reference, which the node expands.
+    pub(super) fn conceal(&mut self, context: &Context<'_>, node: &Node, words: &[String], kind: CommandKind) -> Value {
+        let is_possible = kind == CommandKind::Main || !context.site.lacks_confining_options;
+        let secrets = if is_possible { secrets_of(node) } else { Vec::new() };
+        let literal = |text: &str| if kind == CommandKind::Hook { text.to_owned() } else { escape(text) };
+        let conceal_word = |word: &String| {
+            let (mut result, mut rest) = (String::new(), word.as_str());
+            while let Some((before, (name, value))) = split_at_secret(rest, &secrets) {
                 // A `$` before the reference would escape it.
-                let guard = if before.ends_with('$') { "$" } else { "" };
-                return format!("{before}{guard}$({COMMAND_PREFIX}{name}){after}");
+                let guard = if before.ends_with('$') && kind != CommandKind::Hook { "$" } else { "" };
+                result.extend([&literal(before), guard, "$(", name, ")"]);
+                rest = &rest[before.len() + value.len()..];
+                self.concealed.insert(name.clone(), (*value).to_owned());
+                self.has_secrets_in_commands |= kind != CommandKind::Main;
             }
-        }
-        escape(word)
+            result + &literal(rest)
+        };
+        words.iter().map(conceal_word).collect()
     }
 
     /// Adds `environment` and `env_file` to the container, and their Secrets to the pod.
     pub(super) fn apply(mut self, context: &mut Context<'_>, pod: &mut Pod, container: &mut Value) -> Result<()> {
         let service = self.member.node;
+        pod.container_options(&self.member.label).secrets_in_commands = self.has_secrets_in_commands;
         let mut from_files = read_env_files(context, service)?;
         let secret = dns_label(&format!("{}{VARIABLES_SUFFIX}", self.member.label));
         let reference =
@@ -96,6 +111,32 @@ impl<'a> Environment<'a> {
         }
         Ok(())
     }
+}
+
+/// The name of a reference, and its value.
+type Secret<'a> = (String, &'a str);
+
+/// Returns the values that variables have given to a command, the longest first.
+fn secrets_of(command: &Node) -> Vec<Secret<'_>> {
+    let mut secrets = Vec::new();
+    // A command of another shape has been refused.
+    for (name, value) in command.items().unwrap_or_default().iter().flat_map(|item| &item.variables) {
+        secrets.push((format!("{COMMAND_SECRET_PREFIX}{name}"), value.as_str()));
+        if matches!(command.value, node::Value::Scalar(_)) && value.contains(WORD_SYNTAX) {
+            let parts = value.split(WORD_SYNTAX).filter(|part| !part.is_empty()).zip(1..);
+            secrets.extend(parts.map(|(part, number)| (format!("{COMMAND_SECRET_PREFIX}{number}_{name}"), part)));
+        }
+    }
+    secrets.sort_by_key(|(_, value)| Reverse(value.len()));
+    secrets
+}
+
+/// Returns the first secret in a text, and the text before it.
+fn split_at_secret<'t, 's>(text: &'t str, secrets: &'s [Secret<'s>]) -> Option<(&'t str, &'s Secret<'s>)> {
+    text.char_indices().find_map(|(at, _)| {
+        let secret = secrets.iter().find(|(_, value)| text[at..].starts_with(value))?;
+        Some((&text[..at], secret))
+    })
 }
 
 /// Returns the key of a variable in a Secret, whose keys allow fewer characters.

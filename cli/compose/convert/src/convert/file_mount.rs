@@ -1,6 +1,7 @@
-//! Files of the project as ConfigMaps and Secrets: relative bind mounts, `configs` and `secrets`.
+//! Files of the project as Secrets: relative bind mounts, `configs` and `secrets`.
 //!
-//! The nodes do not share the client's file system, so the files travel inside the objects.
+//! The nodes do not share the client's file system, so the files travel inside the objects. Any file may
+//! contain a password, which a viewer could read in a ConfigMap.
 
 use std::{
     collections::BTreeMap,
@@ -26,7 +27,7 @@ use crate::{
     units,
 };
 
-/// Maximum size of the files of one mount in bytes. A ConfigMap holds 1 MiB.
+/// Maximum size of the files of one mount in bytes. A Secret holds 1 MiB.
 const MAX_BYTES: usize = 900 << 10;
 
 /// Maximum number of files and directories in one mount.
@@ -38,7 +39,7 @@ const PLACEHOLDERS: [&str; 3] = [".gitignore", ".gitkeep", ".keep"];
 /// The mode of a config or a secret that sets none.
 const DEFAULT_MODE: u32 = 0o444;
 
-/// The outcome of reading a path for a ConfigMap or a Secret.
+/// The outcome of reading a path for a Secret.
 pub(super) enum CopyResult {
     Files(Rc<Content>),
     /// The path is missing, or is a directory without files.
@@ -50,7 +51,7 @@ pub(super) enum CopyResult {
 /// Reads the source of a bind mount. Fails only if the project exceeds its size limit.
 pub(super) fn copy(context: &mut Context<'_>, path: &Path, node: &Node) -> Result<CopyResult> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let mut content = Content { name, is_directory: false, is_secret: false, owner: None, files: BTreeMap::new() };
+    let mut content = Content { name, is_directory: false, owner: None, files: BTreeMap::new() };
     let collected = match context.files.find(path) {
         Ok(None) => return Ok(CopyResult::NoFiles),
         Ok(Some(metadata)) => collect(context.files, &mut content, path, metadata).map(|()| metadata),
@@ -119,7 +120,6 @@ fn collect(files: Files<'_>, content: &mut Content, root: &Path, metadata: Metad
                 if bytes > MAX_BYTES {
                     return Err(too_large());
                 }
-                content.is_secret |= is_sensitive(&path, metadata, &data) || has_encrypted_copy(files, &path);
                 // A copy without an owner belongs to root. Any user must be able to read what the owner could.
                 let owner = metadata.mode >> 6 & 0o5;
                 let mode = if metadata.uid == 0 { metadata.mode } else { metadata.mode | owner << 3 | owner };
@@ -134,17 +134,6 @@ fn collect(files: Files<'_>, content: &mut Content, root: &Path, metadata: Metad
         }
     }
     Ok(())
-}
-
-/// Returns whether a file belongs in a Secret, which fewer users can read than a ConfigMap.
-fn is_sensitive(path: &Path, metadata: Metadata, data: &[u8]) -> bool {
-    let is_env_file = path.file_name().is_some_and(|name| name.to_string_lossy().contains(".env"));
-    metadata.mode & 0o004 == 0 || is_env_file || String::from_utf8_lossy(data).contains("PRIVATE KEY-")
-}
-
-/// Returns whether a file is the plain text of an age file beside it.
-fn has_encrypted_copy(files: Files<'_>, path: &Path) -> bool {
-    files.system.metadata(&path.with_added_extension("age")).is_ok()
 }
 
 /// Resolves a service's reference to a top-level config or secret.
@@ -177,7 +166,7 @@ pub(super) fn definition<'a>(
     // The name matters only to other projects, which cannot use objects of this namespace.
     definition.text_of("name")?;
     let mut content =
-        Content { name: name.to_owned(), is_directory: false, is_secret, owner: Some(owner), files: BTreeMap::new() };
+        Content { name: name.to_owned(), is_directory: false, owner: Some(owner), files: BTreeMap::new() };
     let text = if let Some(file) = definition.get("file") {
         let path = local_path(context, file.text()?, file)?;
         let metadata = context.files.system.metadata(&path).map_err(|error| context.files.error(&path, &error));
@@ -205,7 +194,7 @@ pub(super) fn definition<'a>(
     Ok(Source::Files(Rc::new(content)))
 }
 
-/// Returns a valid ConfigMap key for a path.
+/// Returns a valid key of a Secret for a path.
 fn key_for(path: &str) -> String {
     let replace = |letter: char| if letter.is_ascii_alphanumeric() || "-._".contains(letter) { letter } else { '_' };
     let key: String = path.chars().take(200).map(replace).collect();
@@ -234,27 +223,17 @@ pub(super) fn add(
         while keys.contains(&key) {
             key = format!("{}_{key}", keys.len());
         }
-        let is_plain = |text: &&str| {
-            !text.contains(|letter: char| {
-                !letter.is_ascii_graphic() && !" \n\t".contains(letter) && !letter.is_alphanumeric()
-            })
-        };
-        match (content.is_secret, str::from_utf8(bytes).ok().filter(is_plain)) {
-            (true, _) => body["data"][&key] = json!(BASE64.encode(bytes)),
-            (false, Some(text)) => body["data"][&key] = json!(text),
-            (false, None) => body["binaryData"][&key] = json!(BASE64.encode(bytes)),
-        }
+        body["data"][&key] = json!(BASE64.encode(bytes));
         push(&mut items, json!({"key": key, "path": path, "mode": mode}));
         keys.push(key);
     }
-    let kind = if content.is_secret { "Secret" } else { "ConfigMap" };
     let mut name = dns_label(&format!("{}-{}", pod.service, content.name.trim_start_matches('.')));
-    while context.has_object(kind, &name) || name.ends_with("-env") {
+    while context.has_object("Secret", &name) || name.ends_with("-env") {
         name = dns_label(&format!("{name}-{}", pod.resources.len() + 1));
     }
-    pod.resources.push(context.object(kind, &name, Some(&pod.service), &node.location, body)?);
+    pod.resources.push(context.object("Secret", &name, Some(&pod.service), &node.location, body)?);
     let sub_path = content.files.keys().next().filter(|_| !content.is_directory).cloned();
-    let volume = pod.add_volume(&name, volume_source(content.is_secret, &name, &items));
+    let volume = pod.add_volume(&name, volume_source(true, &name, &items));
     if let Some(owner) = content.owner.filter(|owner| sub_path.is_some() && *owner != FileOwner::default()) {
         pod.options.file_owners.insert(volume.clone(), owner);
     }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{
     build::image_config,
     context::{Context, escape},
+    environment::{CommandKind, Environment},
     graph::Member,
     pod::Pod,
 };
@@ -50,7 +51,7 @@ impl Test {
             ["CMD-SHELL", script @ ..] if !script.is_empty() => [["/bin/sh", "-c"].as_slice(), script].concat(),
             _ => return None,
         };
-        Some(Self::Command(command.into_iter().map(escape).collect()))
+        Some(Self::Command(command.into_iter().map(str::to_owned).collect()))
     }
 
     fn of_service(check: &Node) -> Result<Self> {
@@ -85,6 +86,7 @@ pub(super) fn apply(
     context: &mut Context<'_>,
     pod: &mut Pod,
     container: &mut Value,
+    environment: &mut Environment<'_>,
     member: &Member<'_>,
 ) -> Result<()> {
     let own = member.node.get("healthcheck");
@@ -106,6 +108,10 @@ pub(super) fn apply(
     };
 
     let setting = |key: &str| own.and_then(|own| own.get(key));
+    let command = match setting("test") {
+        Some(test) => environment.conceal(context, test, &command, CommandKind::Probe),
+        None => command.iter().map(|word| escape(word)).collect(),
+    };
     let seconds = |key: &str| setting(key).map_or(Ok(0), units::seconds);
     let interval = first_set([seconds("interval")?, to_seconds(inherited.interval_millis)], DEFAULT_SECONDS);
     let timeout = first_set([seconds("timeout")?, to_seconds(inherited.timeout_millis)], DEFAULT_SECONDS);

@@ -12,7 +12,6 @@ pub(super) struct Content {
     /// The name of the file, directory, config or secret.
     pub(super) name: String,
     pub(super) is_directory: bool,
-    pub(super) is_secret: bool,
     /// The owner of a single file. Without one, it belongs to root.
     pub(super) owner: Option<FileOwner>,
     /// The contents and mode of each file, by its relative path.

@@ -262,6 +262,13 @@ fn service_with_address<'a>(root: &'a Node, address: &str) -> Result<Option<&'a 
     Ok(None)
 }
 
+/// Returns whether a variable is named like a secret, or is a URL with credentials.
+fn looks_secret(name: &str, value: &str) -> bool {
+    let name = name.to_ascii_uppercase();
+    ["CREDENTIAL", "KEY", "PASS", "_PW", "SECRET", "TOKEN"].iter().any(|word| name.contains(word))
+        || value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
+}
+
 /// Copies a service's labels to annotations, whose values are unrestricted. Traefik's labels are
 /// left to the Ingress conversion.
 pub(super) fn annotate(context: &mut Context<'_>, metadata: &mut Value, service: &Node, path: &[&str]) -> Result<()> {
@@ -270,7 +277,10 @@ pub(super) fn annotate(context: &mut Context<'_>, metadata: &mut Value, service:
         if key == container_options::ANNOTATION {
             return Err(node.problem("is derived from the service's other keys").hint("remove it"));
         }
-        if is_qualified_name(key) {
+        if node.variables.iter().any(|(name, value)| looks_secret(name, value)) {
+            context
+                .ignore(node, "every viewer could read the password in it, and no program sees a container's labels");
+        } else if is_qualified_name(key) {
             metadata["annotations"][key] = json!(if node.is_null() { "" } else { node.text()? });
         } else if path == ["annotations"] {
             context.ignore(node, "it is not valid as the key of an annotation");

@@ -24,12 +24,9 @@ fn check_node<'a>(context: &Context<'_>, node: &'a Node, path: &mut Vec<&'a str>
             path.pop();
             Ok(())
         }),
-        Value::Scalar(text) => {
-            let named = matches!(path[..], ["configs", _, "environment"]).then_some(text);
-            let mut used = node.variables.iter().chain(named).filter(|name| context.secret_variables.contains(*name));
-            let Some(name) = used.find(|name| !is_concealed(path, text, context.variables.get(*name))) else {
-                return Ok(());
-            };
+        Value::Scalar(_) => {
+            let mut used = node.variables.keys().filter(|name| context.secret_variables.contains(*name));
+            let Some(name) = used.next().filter(|_| !is_concealed(context, path)) else { return Ok(()) };
             let error = node.problem(format!("would show the encrypted variable `{name}` to every viewer"));
             Err(error.hint(format!(
                 "set it in `environment`, and write `$${name}` in a shell command; or move it to the plain `.env`"
@@ -38,14 +35,14 @@ fn check_node<'a>(context: &Context<'_>, node: &'a Node, path: &mut Vec<&'a str>
     }
 }
 
-fn is_concealed(path: &[&str], text: &str, value: Option<&String>) -> bool {
+fn is_concealed(context: &Context<'_>, path: &[&str]) -> bool {
     match path {
-        ["services", _, "environment", ..] | ["secrets", ..] => true,
-        // A command is split into words, and only a value that survives that whole becomes a reference.
-        // The variable of an included project has no value here, and so cannot become one.
-        ["services", _, "command" | "entrypoint"] => value.is_some_and(|value| {
-            text.contains(value) && !value.contains(|letter: char| letter.is_whitespace() || "'\"\\".contains(letter))
-        }),
+        ["services", _, "environment" | "command" | "entrypoint", ..] | ["secrets", ..] | ["configs", _, "content"] => {
+            true
+        }
+        ["services", _, "healthcheck", "test"] | ["services", _, "post_start" | "pre_stop", "command"] => {
+            !context.site.lacks_confining_options
+        }
         // These hold anchors, whose aliases are checked where they are.
         [extension, ..] => extension.starts_with("x-") && *extension != "x-quorate",
         [] => false,

@@ -18,13 +18,17 @@ const TEXT: &str = r#"[aA1 $(){}:#'"\\\n=é-]{0,12}"#;
 const FRAGMENTS: [&str; 16] =
     ["", "\n", ": ", "- ", "[", "{", "${", "$$", "&a ", "*a", "<<: ", "!reset ", "é", "/", "-1", "99999999999"];
 
-/// Expands text as the kubelet does if every variable is defined.
-fn expand(text: &str) -> String {
+/// Expands text as the kubelet does. `variables` are written as `NAME=VALUE`, and any other is defined too.
+fn expand(text: &str, variables: &[String]) -> String {
     let (mut expanded, mut letters) = (String::new(), text.chars().peekable());
     while let Some(letter) = letters.next() {
         match (letter, letters.peek()) {
             ('$', Some('$')) => expanded.extend(letters.next()),
-            ('$', Some('(')) => expanded.push_str("<variable>"),
+            ('$', Some('(')) => {
+                let name: String = letters.by_ref().skip(1).take_while(|letter| *letter != ')').collect();
+                let value = variables.iter().find_map(|variable| variable.strip_prefix(&format!("{name}=")));
+                expanded.push_str(value.unwrap_or("<variable>"));
+            }
             _ => expanded.push(letter),
         }
     }
@@ -41,8 +45,11 @@ proptest! {
         let compose = web(&format!("command: [{literal}, $FROM_FILE]\nenvironment: {{A: {literal}}}"));
         let files = [("compose.yaml", compose.as_str()), (".env", &format!("FROM_FILE=\"{quoted}\""))];
         let project = convert_files(&options(), &files).unwrap();
-        for pointer in ["/args/0", "/args/1", "/env/0/value"] {
-            prop_assert_eq!(&expand(container(&project).pointer(pointer).unwrap().as_str().unwrap()), &text);
+        let variables = environment(&project);
+        let plain = variables.iter().find_map(|variable| variable.strip_prefix("A=")).unwrap();
+        prop_assert_eq!(&expand(plain, &[]), &text);
+        for pointer in ["/args/0", "/args/1"] {
+            prop_assert_eq!(&expand(container(&project).pointer(pointer).unwrap().as_str().unwrap(), &variables), &text);
         }
     }
 

@@ -74,6 +74,22 @@ fn interpolated_password_is_only_in_a_secret() {
 }
 
 #[test]
+fn no_value_of_a_variable_or_a_file_is_outside_secrets() {
+    let keys = "command: sh -c 'run --at $URL' $FLAGS\nhealthcheck: {test: [CMD, check, '-p$PIN']}\n\
+        post_start: [{command: [login, $PIN]}]\nlabels: [widget.key=$API_KEY]\n\
+        volumes: ['./app.yml:/app.yml:ro']\nconfigs: [c, d]";
+    let text = format!("{}configs: {{c: {{content: 'pin $PIN'}}, d: {{environment: PIN}}}}", web(keys));
+    let variables = "URL=db://app:horse1@db\nFLAGS=--user admin --key \"horse 2\"\nPIN=horse3\nAPI_KEY=horse4";
+    let files = [("compose.yaml", text.as_str()), (".env", variables), ("app.yml", "password: horse5")];
+    let project = convert_files(&options(), &files).unwrap();
+    for resource in project.resources().filter(|resource| resource.object["kind"] != "Secret") {
+        assert!(!resource.object.to_string().contains("horse"), "{}", resource.object);
+    }
+    assert_eq!(container(&project)["args"][2], "run --at $(COMPOSE_SECRET_URL)");
+    assert_eq!(container(&project)["readinessProbe"]["exec"]["command"][1], "-p$(COMPOSE_SECRET_PIN)");
+}
+
+#[test]
 fn encrypted_variable_reaches_only_secrets() {
     let mut options = options();
     options.environment.extend([("PIN".to_owned(), "horse".to_owned()), ("PHRASE".to_owned(), "a horse".to_owned())]);
@@ -87,13 +103,7 @@ fn encrypted_variable_reaches_only_secrets() {
     for resource in project.resources().filter(|resource| resource.object["kind"] != "Secret") {
         assert!(!resource.object.to_string().contains("horse"), "{}", resource.object);
     }
-    for text in [
-        web("healthcheck: {test: 'check $PIN'}"),
-        web("labels: [pin=$PIN]"),
-        web("command: serve $PHRASE"),
-        format!("{}configs: {{c: {{environment: PIN}}}}", web("configs: [c]")),
-        format!("{}configs: {{c: {{content: 'pin $PIN'}}}}", web("configs: [c]")),
-    ] {
+    for text in [web("labels: [pin=$PIN]"), web("hostname: $PIN")] {
         let error = convert(&text).unwrap_err();
         assert!(error.contains("to every viewer") && !error.contains("horse"), "{text}: {error}");
     }

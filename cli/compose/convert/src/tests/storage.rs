@@ -33,21 +33,19 @@ fn services_are_pinned_only_if_no_claim_does_it() {
 }
 
 #[test]
-fn directory_becomes_a_config_map_with_its_mount_points() {
+fn directory_becomes_a_secret_with_its_mount_points() {
     let files = [("site/index.html", "<p>é</p>\n"), ("site/img/a b.png", "\u{1}")];
     let project = with_files(&web("volumes: ['./site:/www:ro', /www/cache]"), &files).unwrap();
-    let map = object(&project, "ConfigMap", "web-site");
-    assert_eq!(map["data"], json!({"index.html": "<p>é</p>\n", "cache_.keep": ""}));
-    assert_eq!(map["binaryData"], json!({"img_a_b.png": "AQ=="}));
-    let paths =
-        pod(&project, "web")["volumes"][0]["configMap"]["items"].as_array().unwrap().iter().map(|it| &it["path"]);
+    let expected = json!({"index.html": "PHA+w6k8L3A+Cg==", "cache_.keep": "", "img_a_b.png": "AQ=="});
+    assert_eq!(object(&project, "Secret", "web-site")["data"], expected);
+    let paths = pod(&project, "web")["volumes"][0]["secret"]["items"].as_array().unwrap().iter().map(|it| &it["path"]);
     assert_eq!(paths.collect::<Vec<_>>(), ["img/a b.png", "index.html", "cache/.keep"]);
     assert_eq!(project.services[0].claims[0].claim, "web-www-cache");
     assert!(project.warnings.is_empty());
 }
 
 #[test]
-fn sensitive_files_become_secrets() {
+fn single_file_keeps_its_owner_and_mode() {
     for (file, text) in [("private", "a"), ("prod.env", "A=1"), ("home/key", "-----BEGIN EC PRIVATE KEY-----")] {
         let source = file.strip_prefix("home").map_or(format!("./{file}"), |rest| format!("~{rest}"));
         let project = with_files(&web(&format!("volumes: ['{source}:/a:ro']")), &[(file, text)]).unwrap();
@@ -75,7 +73,7 @@ fn missing_or_empty_directory_becomes_a_claim() {
 #[test]
 fn writable_directory_keeps_its_files_in_objects_that_are_applied_without_up() {
     let project = with_files(&web("volumes: ['./site:/www:z']"), &[("site/index.html", "a")]).unwrap();
-    assert!(find(&project, "ConfigMap", "web-site").is_some());
+    assert!(find(&project, "Secret", "web-site").is_some());
     assert_eq!(warnings(&project), ["compose.yaml:4: this bind mount is copied to the cluster, where it is read-only"]);
 }
 

@@ -196,7 +196,7 @@ pub(super) fn stop_with_hook(
     if let Action::Stop { name, call, .. } = &mut action {
         let declared = bound.containers().find(|(of, _)| of.name == *name);
         let hook = declared.and_then(|(container, _)| lifecycle_hook::pre_stop(container));
-        *call = hook.and_then(|hook| super::hook_call(bound, observed, hook, context));
+        *call = hook.and_then(|hook| super::hook_call(bound, name, observed, hook, context));
     }
     action
 }

@@ -57,7 +57,11 @@ fn volumes() -> Volumes {
 async fn local_volumes_are_mounted_and_released_before_a_hanging_plugin() {
     let volumes = volumes();
     let pod = bound("web", json!({"containers": []})).reference;
-    let data = [Volume { name: "data".into(), source: VolumeSource::Empty { memory: false, size: None }, group: None }];
+    let data = [Volume {
+        name: "data".into(),
+        source: VolumeSource::Empty { memory: false, size: None, no_exec: false },
+        group: None,
+    }];
     let step = watch::Sender::new(String::new());
     assert!(volumes.set_up(&pod, &data, &step).now_or_never().is_none());
     assert_eq!(*step.borrow(), "waiting for volumes to be mounted: data");

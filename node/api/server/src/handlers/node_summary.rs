@@ -1,19 +1,23 @@
 //! The summary of the nodes, by which a client without access to them chooses what to deploy.
 
 use quorate_objects::{
+    capability::Capability,
+    feature_gate,
     node_role::{self, DOCKER_RUNTIME},
     snapshot::Snapshot,
 };
 use quorate_proto::{
-    error::{ApiError, Reason},
+    error::{ApiError, Reason, chain},
     kv::txn::Document,
     rpc::{Response, nodes::NodeSummary},
 };
 
 pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, ApiError> {
-    let encoded = serde_json::to_vec(&NodeSummary { user, ..summarize(snapshot) }).map_err(|error| {
-        ApiError::new(Reason::Internal, "failed to encode the summary of the nodes", error.to_string())
-    })?;
+    let failed = |cause: String| ApiError::new(Reason::Internal, "failed to summarize the nodes", cause);
+    let has_confining_options =
+        feature_gate::is_open(snapshot, Capability::ConfiningOptions).map_err(|error| failed(chain(&error)))?;
+    let summary = NodeSummary { user, has_confining_options, ..summarize(snapshot) };
+    let encoded = serde_json::to_vec(&summary).map_err(|error| failed(error.to_string()))?;
     Ok(Response::Overview(Document(encoded.into())))
 }
 

@@ -74,7 +74,7 @@ mod tests {
             files: [("key".to_owned(), File { content: "".into(), mode: 0o400, owner: 0 })].into(),
             secret: true,
         };
-        let [memory, disk] = [true, false].map(|memory| VolumeSource::Empty { memory, size: None });
+        let [memory, disk] = [true, false].map(|memory| VolumeSource::Empty { memory, size: None, no_exec: false });
         let kept = VolumeSource::Persistent { volume: "kept".into() };
         let sources = [("secret", secret), ("memory", memory), ("disk", disk), ("kept", kept)];
         for (group, expected) in [(None, 200_000), (Some(FsGroup { id: 4321, always: true }), 204_321)] {

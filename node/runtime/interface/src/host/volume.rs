@@ -209,9 +209,10 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
         }
         VolumeSource::Csi(_) => return Err(io::Error::other("only its driver can mount a CSI volume")),
         VolumeSource::HugePages { page_size, size } => mount_hugetlbfs(&path, *page_size, *size, volume.group, root)?,
-        VolumeSource::Empty { memory: true, size } => {
+        VolumeSource::Empty { memory: true, size, no_exec } => {
             let (mode, group) = volume.group.map_or((0o777, None), |group| (0o2777, Some(group.id)));
-            mount_tmpfs(&path, *size, mode, group, root)?;
+            let flags = if *no_exec { MsFlags::MS_NOEXEC } else { MsFlags::empty() };
+            mount_tmpfs(&path, *size, flags, mode, group, root)?;
         }
         // The directory is created atomically and never touched again, because containers may
         // change its permissions.
@@ -227,7 +228,7 @@ fn set_up(pod: &Path, volume: &Volume, root: RemappedRoot) -> io::Result<PathBuf
         }
         VolumeSource::Files { files, secret } => {
             if *secret {
-                mount_tmpfs(&path, Some(SECRET_SIZE), 0o755, None, root)?;
+                mount_tmpfs(&path, Some(SECRET_SIZE), MsFlags::empty(), 0o755, None, root)?;
             } else {
                 directory(&path, 0o755)?;
             }
@@ -246,13 +247,20 @@ fn directory(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Mounts a tmpfs owned by `group`, unless one is already mounted.
-fn mount_tmpfs(path: &Path, size: Option<u64>, mode: u32, group: Option<u32>, root: RemappedRoot) -> io::Result<()> {
+fn mount_tmpfs(
+    path: &Path,
+    size: Option<u64>,
+    flags: MsFlags,
+    mode: u32,
+    group: Option<u32>,
+    root: RemappedRoot,
+) -> io::Result<()> {
     fs::create_dir_all(path)?;
     if !is_mount(path)? {
         let size = size.map_or_else(String::new, |size| format!(",size={size}"));
         let group = group.map_or_else(String::new, |group| format!(",gid={group}"));
         let options = format!("mode={mode:o}{size}{group}");
-        let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        let flags = flags | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         nix::mount::mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options.as_str()))?;
         root.assign_owner(path)?;
     }

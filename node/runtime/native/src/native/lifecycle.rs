@@ -120,6 +120,7 @@ impl Containers {
             // A volume mount at the same path takes precedence over the termination message file.
             has_message_file: !spec.message_path.is_empty() && !mounts::has_volume_at(spec, &spec.message_path),
             message_from_log: spec.message_from_log,
+            logs: spec.options.logs.unwrap_or_default(),
         })
     }
 
@@ -249,7 +250,7 @@ impl Containers {
             bundle: self.config.bundle(id),
             record: self.config.monitor_record(id),
             log: self.config.log(id),
-            rotation: LogRotation::default(),
+            rotation: LogRotation { max_size: workload.logs.max_size, max_files: workload.logs.max_files },
             memory_cgroup: Some(self.cgroups.directory("memory", &entry.record.cgroup())),
             terminal: workload.terminal,
             stdin: workload.stdin || must_close_stdin,

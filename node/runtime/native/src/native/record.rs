@@ -14,6 +14,7 @@ use std::{
 use quorate_fs::if_exists;
 use quorate_image::digest::Digest;
 use quorate_monitor::{ProcessIdentity, protocol::USER_NAMESPACE_SIZE};
+use quorate_objects::pod::container_options::LogLimits;
 use quorate_oci::{Namespace, Namespaces, UserNamespace};
 use quorate_runtime::{Limits, PodRef, RuntimeError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -88,6 +89,8 @@ pub(super) struct Workload {
     pub(super) stdin_once: bool,
     pub(super) has_message_file: bool,
     pub(super) message_from_log: bool,
+    #[serde(default)]
+    pub(super) logs: LogLimits,
 }
 
 /// What the daemon learns after creation.

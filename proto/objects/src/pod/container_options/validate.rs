@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{ContainerOptions, Device, PodOptions, UNLIMITED, Ulimit};
+use super::{ContainerOptions, Device, LogLimits, PodOptions, UNLIMITED, Ulimit};
 use crate::quoting::{one_line, sanitize};
 
 /// Maximum number of DNS servers of a pod, as in Docker.
@@ -104,6 +104,9 @@ pub enum OptionsError {
     /// The limit on processes is zero.
     #[error("`pidsLimit` must be at least 1")]
     ZeroPidsLimit,
+    /// The limits of a log are zero or too large.
+    #[error("a log can have 1 to {} files, with up to {} GiB in all", LogLimits::MAX_FILES, LogLimits::MAX_BYTES >> 30)]
+    LogLimits,
     /// The options name a container that the spec lacks.
     #[error("the pod has no container `{0}`")]
     UnknownContainer(String),
@@ -164,7 +167,19 @@ fn check_container(options: &ContainerOptions) -> Result<(), OptionsError> {
     if options.pids_limit == Some(0) {
         return Err(OptionsError::ZeroPidsLimit);
     }
-    Ok(())
+    options.logs.map_or(Ok(()), LogLimits::check)
+}
+
+impl LogLimits {
+    /// Checks that a node can keep such a log.
+    ///
+    /// # Errors
+    /// Fails if a limit is zero or too large.
+    pub fn check(self) -> Result<(), OptionsError> {
+        let total = self.max_size.saturating_mul(self.max_files.into());
+        let is_valid = self.max_files <= Self::MAX_FILES && (1..=Self::MAX_BYTES).contains(&total);
+        if is_valid { Ok(()) } else { Err(OptionsError::LogLimits) }
+    }
 }
 
 /// Checks that the options can take effect in a pod with this spec.

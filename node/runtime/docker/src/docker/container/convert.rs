@@ -16,6 +16,7 @@ use bollard::{
         HostConfigLogConfig, Mount, MountType, NetworkingConfig, RestartPolicy, RestartPolicyNameEnum, SystemInfo,
     },
 };
+use quorate_objects::pod::container_options::LogLimits;
 use quorate_proto::clock::Timestamp;
 use quorate_runtime::{
     CPU_PERIOD, Container, ContainerSpec, Credentials, Limits, PodRef, RESERVED_CPU, Role, RunState, RuntimeError,
@@ -65,8 +66,6 @@ const POD_CONTAINER: &str = "POD";
 const SANDBOX_STOP_TIMEOUT: i64 = 10;
 /// The minimum CPU shares, since a sandbox is idle.
 const SANDBOX_CPU_SHARES: i64 = 2;
-/// Log rotation options. By default, the engine does not limit log size.
-const LOG_OPTIONS: [(&str, &str); 2] = [("max-size", "10m"), ("max-file", "3")];
 
 fn labels(config: &Config, pod: &PodRef, attempt: u32, grace: Duration) -> HashMap<String, String> {
     let labels = [
@@ -81,8 +80,10 @@ fn labels(config: &Config, pod: &PodRef, attempt: u32, grace: Duration) -> HashM
     labels.into_iter().map(|(label, value)| (label.to_owned(), value)).collect()
 }
 
-fn host_config() -> HostConfig {
-    let log = LOG_OPTIONS.map(|(option, value)| (option.to_owned(), value.to_owned()));
+fn host_config(logs: LogLimits) -> HostConfig {
+    // By default, the engine does not limit the size of a log.
+    let log = [("max-size", logs.max_size), ("max-file", logs.max_files.into())];
+    let log = log.map(|(option, value)| (option.to_owned(), value.to_string()));
     HostConfig {
         log_config: Some(HostConfigLogConfig { typ: Some("json-file".to_owned()), config: Some(log.into()) }),
         restart_policy: Some(RestartPolicy { name: Some(RestartPolicyNameEnum::NO), maximum_retry_count: None }),
@@ -137,7 +138,7 @@ pub(crate) fn sandbox_body(
         cpu_shares: Some(SANDBOX_CPU_SHARES),
         oom_score_adj: Some(SANDBOX_OOM_SCORE.max(oom_floor)),
         readonly_rootfs: Some(true),
-        ..host_config()
+        ..host_config(LogLimits::default())
     };
     let (mut arguments, mut endpoints) = (None, None);
     match network {
@@ -220,7 +221,7 @@ pub(crate) fn anchor_body(config: &Config, address: Ipv4Addr, oom_floor: i64) ->
             cpu_shares: Some(SANDBOX_CPU_SHARES),
             oom_score_adj: Some(SANDBOX_OOM_SCORE.max(oom_floor)),
             readonly_rootfs: Some(true),
-            ..host_config()
+            ..host_config(LogLimits::default())
         }),
         networking_config: Some(endpoint(config, address)),
         ..ContainerCreateBody::default()
@@ -343,7 +344,7 @@ pub(crate) fn container_body(
             cap_add: non_empty(container.add_capabilities.clone()),
             cap_drop: non_empty(container.drop_capabilities.clone()),
             security_opt: non_empty(no_new_privileges.into_iter().chain(profiles).collect()),
-            ..host_config()
+            ..host_config(container.options.logs.unwrap_or_default())
         }),
         ..ContainerCreateBody::default()
     }

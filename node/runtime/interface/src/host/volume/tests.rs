@@ -80,7 +80,11 @@ fn unmount_removes_own_volumes_but_not_host_paths() {
     fs::create_dir(&host).unwrap();
     fs::write(host.join("kept"), "1").unwrap();
     let volumes = [
-        Volume { name: "empty".into(), source: VolumeSource::Empty { memory: false, size: None }, group: None },
+        Volume {
+            name: "empty".into(),
+            source: VolumeSource::Empty { memory: false, size: None, no_exec: false },
+            group: None,
+        },
         Volume {
             name: "host".into(),
             source: VolumeSource::Host { path: host.display().to_string(), kind: "Directory".into() },
@@ -102,7 +106,7 @@ fn root_nested_mount_contents_survive_volume_removal() {
     let share = dir.path().join("share");
     fs::create_dir(&share).unwrap();
     fs::write(share.join("kept"), "1").unwrap();
-    let own = mounted_at(dir.path(), VolumeSource::Empty { memory: false, size: None });
+    let own = mounted_at(dir.path(), VolumeSource::Empty { memory: false, size: None, no_exec: false });
     let lasting = mounted_at(dir.path(), VolumeSource::Persistent { volume: "rows".into() });
     for volume in [&own, &lasting] {
         let mount_point = volume.join("my share");
@@ -120,7 +124,7 @@ fn root_empty_dir_gets_fs_group_and_keeps_changed_modes() {
     let dir = tempfile::tempdir().unwrap();
     for memory in [false, true] {
         let result = || {
-            let source = VolumeSource::Empty { memory, size: None };
+            let source = VolumeSource::Empty { memory, size: None, no_exec: false };
             let volume = Volume { name: "data".into(), source, group: Some(FsGroup { id: 4321, always: true }) };
             PathBuf::from(&mount(dir.path(), "uid-1", &[volume]).unwrap()["data"])
         };

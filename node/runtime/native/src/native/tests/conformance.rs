@@ -122,8 +122,11 @@ async fn root_native_container_gets_what_its_spec_asks_for() {
         let main = node.run(&named("main", SLEEPS)).await;
         run_to_completion(runtime, &named("writer", "echo shared > /dev/shm/note")).await;
 
-        let volume =
-            Volume { name: "data".into(), source: VolumeSource::Empty { memory: false, size: None }, group: None };
+        let volume = Volume {
+            name: "data".into(),
+            source: VolumeSource::Empty { memory: false, size: None, no_exec: false },
+            group: None,
+        };
         let source = runtime.mount(&pod("web"), &[volume]).await.unwrap().remove("data").unwrap();
         let options = serde_json::json!({
             "devices": [{"hostPath": "/dev/zero", "containerPath": "/dev/source", "permissions": "r"}],

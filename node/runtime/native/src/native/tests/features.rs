@@ -105,7 +105,11 @@ async fn root_user_namespace_keeps_the_owners_of_files() {
         let web = node.start_pod(&SandboxSpec { sysctls, ..isolated("web") }).await;
         let files = BTreeMap::from([("token".to_owned(), File { content: "secret\n".into(), mode: 0o400, owner: 0 })]);
         let volumes = [
-            Volume { name: "disk".into(), source: VolumeSource::Empty { memory: false, size: None }, group: None },
+            Volume {
+                name: "disk".into(),
+                source: VolumeSource::Empty { memory: false, size: None, no_exec: false },
+                group: None,
+            },
             Volume { name: "secret".into(), source: VolumeSource::Files { files, secret: true }, group: None },
         ];
         let paths = node.runtime.mount(&web.pod, &volumes).await.unwrap();
