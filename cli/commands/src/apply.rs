@@ -53,7 +53,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let input = manifests::collect_with_compose(&arguments.files, stdin, mode.verb(), session.console.err)?;
     if let Some(project) = &input.project {
-        apply_guard::ensure_data_stays(session, project).await?;
+        Box::pin(apply_guard::check(session, project, arguments.trial.dry_run)).await?;
     }
     write_all(session, mode, input.objects, arguments.trial.dry_run).await.map(drop)
 }

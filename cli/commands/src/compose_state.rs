@@ -1,6 +1,7 @@
 //! The state of a Compose project in the cluster, which `quorate apply` and `quorate compose` read.
 
 pub mod apply_guard;
+mod image_volumes;
 pub mod inventory;
 pub mod observed_storage;
 pub mod record;

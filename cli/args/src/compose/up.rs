@@ -55,6 +55,9 @@ pub struct ComposeUp {
     /// Copy the project's volumes from this machine's Docker Engine into new claims
     #[arg(long)]
     pub import_volumes: bool,
+    /// Start with empty volumes, although this machine's Docker Engine has data for them
+    #[arg(long, conflicts_with = "import_volumes")]
+    pub no_import_volumes: bool,
     /// Run a service even if another project, or another replica, runs it on the same data
     #[arg(long)]
     pub share_data: bool,

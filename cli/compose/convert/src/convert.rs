@@ -21,8 +21,9 @@ mod host_gateway;
 mod host_path;
 mod images;
 mod kernel_limits;
-mod keys;
-mod known_keys;
+pub(crate) mod keys;
+pub(crate) mod known_keys;
+mod logging;
 mod mount_source;
 mod mount_syntax;
 mod mounts;
@@ -106,7 +107,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     proxy::warn(&mut context, &storage, &plans)?;
     traefik::warn_about_middlewares(&mut context, &groups)?;
     images::warn_missing_health_checks(&mut context, &groups)?;
-    keys::warn_unread(&mut context, &groups)?;
+    keys::check_unread(&mut context, &groups)?;
 
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
     let (volumes, mut storage) = storage.finish();

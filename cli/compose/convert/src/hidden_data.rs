@@ -9,6 +9,15 @@ use crate::{
     project::Project,
 };
 
+/// Returns a relative path that a service may write to, but of which it would get a read-only copy.
+#[must_use]
+pub fn unwritable_copy(project: &Project) -> Option<&str> {
+    let mut directories = project.storage.record.directories.iter();
+    directories
+        .find(|(_, directory)| directory.place == Place::Copy && directory.is_written)
+        .map(|(key, _)| key.as_str())
+}
+
 /// Describes the first data in `cluster` that the services of `project` would no longer see.
 ///
 /// A named volume does not count, because only an edit of the file unmounts it.

@@ -42,7 +42,7 @@ pub use convert::{
 };
 pub use diagnostic::{Diagnostic, Location};
 pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata, decode as decode_text};
-pub use hidden_data::hidden_data;
+pub use hidden_data::{hidden_data, unwritable_copy};
 pub use load::{FileVariables, Options, default_file, file_paths, identify, parse_env_file, read_variables};
 pub use names::dns_label;
 pub use project::{

@@ -27,8 +27,16 @@ pub struct Site {
 
 impl Site {
     /// Returns the claim of that name, if the cluster has one.
-    pub(crate) fn claim(&self, name: &str) -> Option<&ExistingClaim> {
+    #[must_use]
+    pub fn claim(&self, name: &str) -> Option<&ExistingClaim> {
         self.cluster.as_ref()?.claims.get(name)
+    }
+
+    /// Returns whether this machine's Docker Engine may have the project's data. Once the project is deployed, that on a
+    /// machine that is no node is a copy for development.
+    #[must_use]
+    pub fn may_take_over(&self) -> bool {
+        self.record().is_none() || self.local_node.is_some()
     }
 
     /// Returns whether the project may get new volumes in place, and real paths in place of read-only copies.

@@ -2,6 +2,7 @@
 
 mod bind_mounts;
 mod docker_socket;
+mod ignored_keys;
 mod images;
 mod loading;
 mod networking;

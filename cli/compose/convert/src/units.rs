@@ -34,13 +34,22 @@ pub(crate) fn parse_seconds(text: &str) -> Option<u32> {
     (!text.is_empty() && total <= f64::from(i32::MAX)).then(|| total.ceil() as u32)
 }
 
-/// Converts a size such as `512m` to a Kubernetes quantity. Docker's units are binary.
-pub(crate) fn parse_size(text: &str) -> Option<String> {
+/// Parses a size such as `512m`. Docker's units are binary.
+fn parse_bytes(text: &str) -> Option<u64> {
     let (number, unit) = split_number(text)?;
     let unit = unit.trim_start().to_ascii_lowercase();
     let prefix = unit.strip_suffix("ib").or(unit.strip_suffix('b')).unwrap_or(&unit);
     let power = ["", "k", "m", "g", "t"].iter().position(|name| *name == prefix)?;
-    let bytes = Some(number * (1_u64 << (10 * power)) as f64).filter(|bytes| *bytes < 1e18)? as u64;
+    Some(number * (1_u64 << (10 * power)) as f64).filter(|bytes| *bytes < 1e18).map(|bytes| bytes as u64)
+}
+
+pub(crate) fn bytes(node: &Node) -> Result<u64> {
+    node.parse("a size such as `10m`", parse_bytes)
+}
+
+/// Converts a size to a Kubernetes quantity.
+pub(crate) fn parse_size(text: &str) -> Option<String> {
+    let bytes = parse_bytes(text)?;
     let unit =
         [(30, "Gi"), (20, "Mi"), (10, "Ki")].into_iter().find(|(bits, _)| bytes > 0 && bytes.trailing_zeros() >= *bits);
     Some(unit.map_or_else(|| bytes.to_string(), |(bits, name)| format!("{}{name}", bytes >> bits)))

@@ -1,4 +1,4 @@
-//! The warning about a volume that Docker would share with a project in another namespace.
+//! The refusal of a volume that Docker would share with a project in another namespace.
 //!
 //! Docker has one set of volume names for all projects, but a claim belongs to its namespace.
 
@@ -10,10 +10,10 @@ use quorate_client::{
 };
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, Project, Service, dns_label};
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
-use quorate_proto::error::Reason;
+use quorate_proto::error::{ApiError, Reason};
 
-/// Warns about each new volume of `services` whose name another project already uses.
-pub(crate) async fn warn(session: &mut Session<'_>, project: &Project, services: &[&Service]) -> Result<(), CliError> {
+/// Fails for each new volume of `services` whose name another project already uses.
+pub(crate) async fn check(session: &Session<'_>, project: &Project, services: &[&Service]) -> Result<(), CliError> {
     let mounts = services.iter().flat_map(|service| &service.claims);
     let mounts: Vec<&ClaimMount> = mounts.filter(|mount| has_own_name(&mount.origin, &project.engine_name)).collect();
     if mounts.is_empty() {
@@ -25,12 +25,7 @@ pub(crate) async fn warn(session: &mut Session<'_>, project: &Project, services:
         listed => listed?,
     };
     let names: BTreeSet<&str> = mounts.iter().map(|mount| mount.claim.as_str()).collect();
-    for name in names {
-        if let Some(text) = warning(name, &project.id.namespace, &claims) {
-            writeln!(session.console.err, "warning: {text}")?;
-        }
-    }
-    Ok(())
+    CliError::if_any(names.into_iter().filter_map(|name| refusal(name, &project.id.namespace, &claims)).collect())
 }
 
 /// Returns whether Docker's name for a volume is independent of the project's name.
@@ -42,8 +37,8 @@ fn has_own_name(origin: &ClaimOrigin, project: &str) -> bool {
     }
 }
 
-/// Returns the warning for the claim `name`, if `namespace` lacks it and a project elsewhere has it.
-fn warning(name: &str, namespace: &str, claims: &[Object]) -> Option<String> {
+/// Returns the error for the claim `name`, if `namespace` lacks it and a project elsewhere has it.
+fn refusal(name: &str, namespace: &str, claims: &[Object]) -> Option<ApiError> {
     let is_here = |claim: &Object| claim.namespace() == Some(namespace);
     if claims.iter().any(|claim| is_here(claim) && claim.name() == name) {
         return None;
@@ -54,10 +49,14 @@ fn warning(name: &str, namespace: &str, claims: &[Object]) -> Option<String> {
         // Docker calls the volume `data` of project `shop` `shop_data`.
         let is_same = other_name == name || dns_label(&format!("{owner}_{other_name}")) == name;
         is_same.then(|| {
-            format!(
-                "volume {name} does not get the data of volume {other_name} of project {owner}, which is in another \
-                 namespace (to share it, make it `external` with the name {other_name}, and use `-n {other_namespace}`)"
-            )
+            let because = format!(
+                "Docker would share volume {other_name} of project {owner}, but that is in another namespace, so this \
+                 one would start empty"
+            );
+            ApiError::new(Reason::Conflict, format!("failed to create volume {name}"), because).hint(format!(
+                "to share it, make it `external` with the name {other_name}, and use `-n {other_namespace}`; for a \
+                 volume of its own, give it another `name`"
+            ))
         })
     })
 }
@@ -77,15 +76,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_new_claim_with_a_namesake_elsewhere_gets_a_warning() {
+    fn only_a_new_claim_with_a_namesake_elsewhere_is_refused() {
         let metadata = json!({"name": "data", "namespace": "team", "labels": {PROJECT_LABEL: "shop"}});
         let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata});
         let claims = [Object::from_value(claim).unwrap()];
         for name in ["data", "shop_data"] {
-            let text = warning(&dns_label(name), "blog", &claims).unwrap();
+            let text = format!("{:?}", refusal(&dns_label(name), "blog", &claims).unwrap());
             assert!(text.contains("volume data of project shop") && text.contains("`-n team`"), "{text}");
         }
-        assert_eq!(warning("data", "team", &claims), None);
-        assert_eq!(warning("other", "blog", &claims), None);
+        assert_eq!(refusal("data", "team", &claims), None);
+        assert_eq!(refusal("other", "blog", &claims), None);
     }
 }

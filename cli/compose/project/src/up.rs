@@ -66,6 +66,7 @@ pub(crate) struct UpSettings {
     pub(crate) force_recreate: bool,
     pub(crate) renew_anon_volumes: bool,
     pub(crate) import_volumes: bool,
+    pub(crate) no_import_volumes: bool,
     pub(crate) shares_data: bool,
     pub(crate) waits_for_health: bool,
     pub(crate) wait_timeout: Duration,
@@ -111,6 +112,7 @@ impl UpSettings {
             force_recreate: arguments.force_recreate,
             renew_anon_volumes: arguments.renew_anon_volumes,
             import_volumes: arguments.import_volumes,
+            no_import_volumes: arguments.no_import_volumes,
             shares_data: arguments.share_data,
             waits_for_health: arguments.wait || !arguments.detach,
             wait_timeout: arguments.wait_timeout,
@@ -215,6 +217,8 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     let definitions = Definitions::read(session, &draft.id.name).await?;
     let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
     Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
+    Box::pin(namesakes::check(session, &draft, &prepare::selected(&draft))).await?;
+    Box::pin(check_new_volumes(&draft, &options, settings)).await?;
     write::create_namespace(session, &draft).await?;
     Box::pin(site::check_volumes_in_place(session, &mut options.site)).await?;
     Box::pin(storage::check(session, &draft)).await?;
@@ -243,7 +247,8 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     let spared: Vec<&str> = kept.keys().chain(&orphans).map(String::as_str).collect();
     let selected = prepare::selected(&project);
     let updated: Vec<&Service> = selected.iter().copied().filter(|it| !kept.contains_key(&it.name)).collect();
-    Box::pin(namesakes::warn(session, &project, &updated)).await?;
+    // The images may have added volumes.
+    Box::pin(check_new_volumes(&project, &options, settings)).await?;
     write::preflight(session, &project, &updated).await?;
 
     let contents = before.next(&project, &updated, &spared, &resolver);
@@ -304,6 +309,15 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         Box::pin(print_addresses(session, &project.id.name, &selected, settings.checks_domains)).await?;
     }
     Ok(project)
+}
+
+/// Fails if a new volume would start without the data that Docker has for it, unless the user has decided about that.
+async fn check_new_volumes(project: &Project, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
+    let is_decided = settings.import_volumes || settings.no_import_volumes;
+    if is_decided || options.recorded_files.is_some() || !options.site.may_take_over() {
+        return Ok(());
+    }
+    volume_population::refuse_takeover(project, &options.site).await
 }
 
 /// Writes the objects of the services, and the workloads that are new, whose containers wait for `start`.

@@ -4,7 +4,6 @@
 //! it is interrupted, and follows the cluster's membership so that it can fail over.
 
 mod connector;
-mod image_volumes;
 mod pasted_compose;
 mod project;
 mod runner;

@@ -7,7 +7,7 @@ use super::{
     device_rules,
     environment::{CommandKind, Environment},
     graph::Member,
-    health_check, images, kernel_limits,
+    health_check, images, kernel_limits, logging,
     pod::Pod,
     ports::{Port, Publication},
 };
@@ -72,6 +72,7 @@ pub(super) fn convert<'a>(
     health_check::apply(context, pod, &mut container, &mut environment, member)?;
     lifecycle(context, pod, &mut container, &mut environment, service)?;
     environment.apply(context, pod, &mut container)?;
+    logging::apply(context, pod, member)?;
     kernel_limits::apply(context, pod, member)?;
     device_rules::apply(context, pod, member)?;
     resources(context, &mut container, service)?;

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     cluster::{ClaimRole, Directory, Place, RECORD_LABEL},
-    diagnostic::Result,
+    diagnostic::{Diagnostic, Result},
     files::{FileKind, Files, resolve},
     names::dns_label,
     node::Node,
@@ -154,6 +154,10 @@ impl Directories {
         let is_unchanged = previous.as_ref().is_some_and(|previous| previous.place == place);
         if let Some(previous) = previous.as_ref().filter(|_| !is_unchanged) {
             context.warn(usage.node.report(format!("`{}` changes from {} to {place}", usage.given, previous.place)));
+        }
+        // One that is deployed already stays. `convert` deploys nothing, and `apply` makes this check itself.
+        if !is_unchanged && place == Place::Copy && usage.is_writable && context.site.cluster.is_some() {
+            return Err(unwritable_copy(usage.node, usage.given));
         }
         if !is_unchanged {
             self.adopt_children(context, usage, previous.as_ref().map(|previous| &previous.place), &place)?;
@@ -561,10 +565,18 @@ fn warn_about_place(context: &mut Context<'_>, usage: &Usage<'_>, local: Local, 
     }
 }
 
+fn unwritable_copy(node: &Node, given: &str) -> Diagnostic {
+    let error = node.report(format!("`{given}` would be copied to the cluster, where the service cannot write to it"));
+    error.hint("add `:ro`; if the service does write to it, mount its directory or a named volume")
+}
+
 /// Returns the storage of a global service's mount, which cannot be on one node.
 fn on_every_node<'a>(context: &mut Context<'_>, path: &Path, entry: &Entry<'a>) -> Result<Source<'a>> {
     match file_mount::copy(context, path, entry.node)? {
         CopyResult::Files(content) => {
+            if !entry.options.is_read_only && context.site.cluster.is_some() {
+                return Err(unwritable_copy(entry.node, entry.source));
+            }
             if !entry.options.is_read_only {
                 let warning = format!("`{}` is copied to every node, where it is read-only", entry.source);
                 context.warn(entry.node.report(warning).hint("add `:ro`, or use a named volume"));

@@ -5,7 +5,7 @@ use crate::{diagnostic::Result, node::Node};
 const TOP_LEVEL_KEYS: &str = "configs include models name networks secrets services version volumes";
 
 /// The service keys of the Compose Specification and of the older formats 2 and 3.
-const SERVICE_KEYS: &str = "annotations attach blkio_config build cap_add cap_drop cgroup cgroup_parent command \
+pub(crate) const SERVICE_KEYS: &str = "annotations attach blkio_config build cap_add cap_drop cgroup cgroup_parent command \
     configs container_name cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares cpus \
     cpuset credential_spec depends_on deploy develop device_cgroup_rules devices dns dns_opt dns_search domainname \
     entrypoint env_file environment expose extends external_links extra_hosts gpus group_add healthcheck hostname \

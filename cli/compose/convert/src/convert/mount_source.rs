@@ -41,7 +41,10 @@ pub(super) enum Source<'a> {
         node: Option<String>,
     },
     /// A tmpfs with an optional size limit.
-    Memory(Option<String>),
+    Memory {
+        size: Option<String>,
+        no_exec: bool,
+    },
     /// Files of the project.
     Files(Rc<Content>),
     /// The only key of a ConfigMap or Secret that exists in the namespace.

@@ -29,7 +29,7 @@ use crate::{
 /// The directory for the volumes of global services, which Swarm creates on each node.
 const PER_NODE_VOLUMES: &str = "/var/lib/quorate-compose";
 
-/// The tmpfs options whose loss a service does not notice, because the mount allows every user everything.
+/// The tmpfs options that need no warning. The mount has `nosuid` and `nodev`, and is open to every user of its container.
 const HARMLESS_TMPFS_OPTIONS: [&str; 12] =
     ["", "rw", "exec", "noexec", "dev", "nodev", "suid", "nosuid", "noatime", "mode", "uid", "gid"];
 
@@ -83,13 +83,10 @@ pub(super) fn parse<'a>(
     let mut mounts = Vec::new();
     for (target, (owner, mut entry)) in by_target {
         let source = match (&entry.kind, entry.source) {
-            (EntryKind::Tmpfs(size), _) => Source::Memory(size.clone()),
+            (EntryKind::Tmpfs(size), _) => Source::Memory { size: size.clone(), no_exec: false },
             (EntryKind::Volume | EntryKind::ImageVolume, "") => {
                 let is_per_pod = is_global || replication.replicas > 1 && owner.name == member.name;
-                match anonymous_volume(context, &mut sources.anonymous, owner, &entry, &target, is_per_pod) {
-                    Some(source) => source,
-                    None => continue,
-                }
+                anonymous_volume(context, &mut sources.anonymous, owner, &entry, &target, is_per_pod)?
             }
             (EntryKind::Volume | EntryKind::ImageVolume, key) => {
                 named_volume(context, sources.engine_name, key, entry.node)?
@@ -105,7 +102,7 @@ pub(super) fn parse<'a>(
         add(tmpfs(context, node, options)?, container_path(node, target)?, node);
     }
     if let Some(node) = service.get("shm_size") {
-        add(Source::Memory(Some(units::size(node)?)), "/dev/shm".to_owned(), node);
+        add(Source::Memory { size: Some(units::size(node)?), no_exec: false }, "/dev/shm".to_owned(), node);
     }
     for (section, directory) in [("configs", "/"), ("secrets", "/run/secrets")] {
         for node in service.items_of(section)? {
@@ -118,7 +115,7 @@ pub(super) fn parse<'a>(
     Ok(by_target.into_values().collect())
 }
 
-/// Returns the storage of an anonymous volume, or `None` to leave it to the node's engine.
+/// Returns the storage of an anonymous volume.
 fn anonymous_volume<'a>(
     context: &mut Context<'_>,
     claims: &mut AnonymousClaims,
@@ -126,8 +123,13 @@ fn anonymous_volume<'a>(
     entry: &Entry<'a>,
     target: &str,
     is_per_pod: bool,
-) -> Option<Source<'a>> {
+) -> Result<Source<'a>> {
     let declaration = if entry.kind == EntryKind::ImageVolume { Declaration::Image } else { Declaration::File };
+    if is_per_pod && declaration == Declaration::Image {
+        let error = format!("the image keeps data in its VOLUME {target}, which several replicas lose with each pod");
+        let hint = format!("mount a named volume there; if each pod may start empty, list `{target}` under `volumes`");
+        return Err(entry.node.report(error).hint(hint));
+    }
     if is_per_pod {
         let message = format!("the anonymous volume {target} of several replicas starts anew in each pod");
         let hint = match claims.find(&owner.label, target) {
@@ -135,11 +137,9 @@ fn anonymous_volume<'a>(
             None => "mount a named volume there to keep the data, or a tmpfs if it is not needed".to_owned(),
         };
         context.warn(entry.node.report(message).hint(hint));
-        // The engine gives each container a volume with the image's files.
-        return (declaration == Declaration::File)
-            .then(|| Source::PerPod(dns_label(&format!("{}{target}", owner.label))));
+        return Ok(Source::PerPod(dns_label(&format!("{}{target}", owner.label))));
     }
-    Some(Source::Claim(Claim {
+    Ok(Source::Claim(Claim {
         name: claims.name(context, &owner.label, target, declaration),
         origin: ClaimOrigin::Anonymous { service: owner.name.to_owned() },
         role: Some(ClaimRole::Anonymous { service: owner.label.clone(), path: target.to_owned() }),
@@ -270,5 +270,6 @@ fn tmpfs<'a>(context: &mut Context<'_>, node: &Node, options: &str) -> Result<So
             None => context.warn(node.report(format!("the tmpfs option `{option}` is not supported and is ignored"))),
         }
     }
-    Ok(Source::Memory(size))
+    let no_exec = options.rsplit(',').find(|option| option.ends_with("exec")) == Some("noexec");
+    Ok(Source::Memory { size, no_exec: no_exec && !context.site.lacks_confining_options })
 }

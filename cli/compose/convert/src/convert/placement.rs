@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use quorate_objects::{
     json_list::items,
-    node_role::{NATIVE_RUNTIME, RUNTIME_LABEL},
+    node_role::{NATIVE_RUNTIME, NodeRole, ROLE_LABEL, RUNTIME_LABEL},
 };
 use serde_json::{Value, json};
 
@@ -29,10 +29,9 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, group: &Group<'_>)
     }
     if let Some(placement) = group.node().at(&["deploy", "placement"]) {
         for node in placement.items_of("constraints")? {
-            match constraint(node)? {
-                Some(requirement) => push(&mut expressions, requirement.to_expression()),
-                None => context.ignore(node, "all nodes have the same role"),
-            }
+            let requirement = constraint(node)?;
+            check_role(context, node, &requirement)?;
+            push(&mut expressions, requirement.to_expression());
         }
         let own_pods = json!({"matchLabels": context.selector(group.name())});
         for preference in placement.items_of("preferences")? {
@@ -56,6 +55,17 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, group: &Group<'_>)
     if !expressions.is_null() {
         pod.spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!({"nodeSelectorTerms": [{"matchExpressions": expressions}]});
+    }
+    Ok(())
+}
+
+/// Refuses a constraint that asks for a worker in a cluster that has none. The service would stop for good.
+fn check_role(context: &Context<'_>, node: &Node, requirement: &Requirement<'_>) -> Result<()> {
+    let Some(nodes) = context.site.cluster.as_ref().map(|cluster| &cluster.nodes) else { return Ok(()) };
+    let has_worker = nodes.values().any(|labels| labels.contains_key(ROLE_LABEL));
+    if requirement.key == ROLE_LABEL && requirement.is_equal && !nodes.is_empty() && !has_worker {
+        let error = node.problem("asks for a worker, but every node of the cluster is a member");
+        return Err(error.hint("remove the constraint, or join a machine with a token of the role `worker`"));
     }
     Ok(())
 }
@@ -143,7 +153,7 @@ impl<'a> Constraints<'a> {
         let mut requirements = Vec::new();
         if let Some(placement) = group.node().at(&["deploy", "placement"]) {
             for node in placement.items_of("constraints")? {
-                requirements.extend(constraint(node)?);
+                requirements.push(constraint(node)?);
             }
         }
         Ok(Self(requirements))
@@ -176,8 +186,7 @@ impl<'a> Constraints<'a> {
     }
 }
 
-/// Parses a constraint. Returns `None` for `node.role`.
-fn constraint(node: &Node) -> Result<Option<Requirement<'_>>> {
+fn constraint(node: &Node) -> Result<Requirement<'_>> {
     let text = node.text()?;
     let (attribute, is_equal, value) = match (text.split_once("=="), text.split_once("!=")) {
         (Some((attribute, value)), _) => (attribute.trim(), true, value.trim()),
@@ -185,7 +194,15 @@ fn constraint(node: &Node) -> Result<Option<Requirement<'_>>> {
         _ => return Err(node.problem("must have the form `ATTRIBUTE == VALUE` or `ATTRIBUTE != VALUE`")),
     };
     let (key, value) = match attribute {
-        "node.role" => return Ok(None),
+        "node.role" => {
+            let wants_worker = match value.to_ascii_lowercase().as_str() {
+                "worker" => is_equal,
+                "manager" => !is_equal,
+                _ => return Err(node.problem("must compare `node.role` with `manager` or `worker`")),
+            };
+            // A manager is a member, which has no such label.
+            return Ok(Requirement { key: ROLE_LABEL, is_equal: wants_worker, value: NodeRole::Worker.name() });
+        }
         "node.platform.os" => (OPERATING_SYSTEM, value),
         "node.platform.arch" => (ARCHITECTURE, architecture(value)),
         _ => {
@@ -194,7 +211,7 @@ fn constraint(node: &Node) -> Result<Option<Requirement<'_>>> {
             (node_label(attribute).ok_or_else(error)?, value)
         }
     };
-    Ok(Some(Requirement { key, is_equal, value }))
+    Ok(Requirement { key, is_equal, value })
 }
 
 fn node_label(attribute: &str) -> Option<&str> {

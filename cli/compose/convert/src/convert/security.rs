@@ -5,9 +5,10 @@ use serde_json::{Value, json};
 
 use super::{
     context::{Context, push},
+    keys::is_text,
     pod::{Pod, invalid_option},
 };
-use crate::{diagnostic::Result, node::Node};
+use crate::{diagnostic::Result, names::dns_label, node::Node};
 
 pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, container: &mut Value, service: &Node) -> Result<()> {
     let name = container["name"].as_str().unwrap_or_default().to_owned();
@@ -37,9 +38,25 @@ pub(super) fn apply(context: &mut Context<'_>, pod: &mut Pod, container: &mut Va
     for node in service.items_of("security_opt")? {
         security_option(context, &mut security, node)?;
     }
+    runtime_class(pod, service)?;
     if !security.is_null() {
         container["securityContext"] = security;
     }
+    Ok(())
+}
+
+/// Selects the RuntimeClass with the name of a runtime that may isolate more than the default one. Admission refuses
+/// the pod if the cluster has no such class.
+fn runtime_class(pod: &mut Pod, service: &Node) -> Result<()> {
+    const ORDINARY_RUNTIMES: [&str; 5] = ["", "crun", "io.containerd.runc.v2", "nvidia", "runc"];
+    let is_ordinary = |node: &&Node| ORDINARY_RUNTIMES.iter().any(|name| is_text(node, name));
+    let Some(node) = service.get("runtime").filter(|node| !is_ordinary(node)) else { return Ok(()) };
+    node.mark_read();
+    let class = json!(dns_label(node.text()?));
+    if pod.spec.get("runtimeClassName").is_some_and(|other| *other != class) {
+        return Err(node.problem("differs from that of a service with the same network").hint("use one runtime"));
+    }
+    pod.spec["runtimeClassName"] = class;
     Ok(())
 }
 
@@ -76,10 +93,18 @@ fn security_option(context: &mut Context<'_>, security: &mut Value, node: &Node)
     match text.split_once(['=', ':']).unwrap_or((text, "true")) {
         ("no-new-privileges", "false") => {}
         ("no-new-privileges", "true") if security.get("privileged").is_some() => {
+            if security.get("runAsUser").is_some_and(|user| *user != 0) {
+                return Err(node.problem("cannot confine the user of a privileged container").hint("use `cap_add`"));
+            }
             context.ignore(node, "a privileged container can always gain privileges");
         }
         ("no-new-privileges", "true") => security["allowPrivilegeEscalation"] = json!(false),
         ("seccomp", "unconfined") => security["seccompProfile"] = json!({"type": "Unconfined"}),
+        ("seccomp", "builtin") => security["seccompProfile"] = json!({"type": "RuntimeDefault"}),
+        ("seccomp", _) => {
+            let hint = "remove it to get the runtime's default profile, or write a manifest with a `Localhost` profile";
+            return Err(node.problem("cannot use a seccomp profile from a file").hint(hint));
+        }
         ("apparmor", "unconfined") => security["appArmorProfile"] = json!({"type": "Unconfined"}),
         ("apparmor", profile) => {
             security["appArmorProfile"] = json!({"type": "Localhost", "localhostProfile": profile});
@@ -91,7 +116,8 @@ fn security_option(context: &mut Context<'_>, security: &mut Value, node: &Node)
             }
             _ => context.ignore(node, "this SELinux option is not supported"),
         },
-        _ => context.ignore(node, "this option is not supported"),
+        ("systempaths" | "writable-cgroups", _) => context.ignore(node, "the container stays more confined"),
+        _ => return Err(node.problem("has an unknown option").hint("check its spelling, or remove it")),
     }
     Ok(())
 }

@@ -186,12 +186,14 @@ impl<'a> Storage<'a> {
                     }
                     pod.add_volume(&format!("host{path}"), source)
                 }
-                Source::Memory(size) => {
+                Source::Memory { size, no_exec } => {
                     let mut source = json!({"emptyDir": {"medium": "Memory"}});
                     if let Some(size) = size.as_ref().filter(|size| *size != "0") {
                         source["emptyDir"]["sizeLimit"] = json!(size);
                     }
-                    pod.add_volume(&format!("tmpfs{target}"), source)
+                    let volume = pod.add_volume(&format!("tmpfs{target}"), source);
+                    pod.options.no_exec_volumes.extend(no_exec.then(|| volume.clone()));
+                    volume
                 }
                 Source::Files(content) => {
                     let volume;

@@ -128,7 +128,6 @@ fn first_up_decides_by_machine_and_an_unchanged_project_keeps_its_pods() {
         (DATA, "/shop/data compose-home @n1", "bind-data compose-home"),
         ("a: <volumes: ['./conf:/c']>", "/shop/conf compose-home @n1", "bind-conf compose-home"),
         ("a: <volumes: ['./conf:/c:ro', './conf/a:/a:ro']>", "copy copy", "copy copy"),
-        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home @n1", "copy"),
         ("a: <volumes: ['./large:/l:ro']>", "/shop/large compose-home @n1", "bind-large compose-home"),
         (
             "a: <volumes: ['./conf:/c:ro']>, b: <volumes: ['./conf/new:/n']>",
@@ -298,10 +297,17 @@ fn project_of_release_0_2_keeps_its_claims_copies_and_node() {
 }
 
 #[test]
+fn writable_file_is_mounted_on_a_node_and_refused_on_another_machine() {
+    let services = "a: <volumes: ['./conf/a:/a']>";
+    assert_eq!(World::new(&["conf/a"]).storage("n1", services), "/shop/conf/a compose-home @n1");
+    assert!(World::new(&["conf/a"]).up("laptop", services).unwrap_err().contains("cannot write to it"));
+}
+
+#[test]
 fn image_volume_keeps_its_claim() {
     let mut world = World::new(&[]);
     world.image_volumes = Some(vec!["/data/".to_owned(), "/sys/fs/cgroup".to_owned()]);
-    assert!(has_warning(&world.up("n1", "db: <scale: 2>").unwrap(), "/data of several replicas starts anew"));
+    assert!(world.up("n1", "db: <scale: 2>").unwrap_err().contains("which several replicas lose"));
     assert_eq!(world.storage("n1", "db: <volumes: ['x:/data']>"), "x compose-home");
     // The preferred name belongs to a named volume.
     assert_eq!(
@@ -309,7 +315,7 @@ fn image_volume_keeps_its_claim() {
         "db-data-2 compose-home; db-data-2 compose-home"
     );
     assert_eq!(world.storage("n1", "db: <volumes: [/data]>"), "db-data-2 compose-home");
-    let project = world.up("n1", "db: <scale: 2>").unwrap();
+    let project = world.up("n1", "db: <scale: 2, volumes: [/data]>").unwrap();
     assert!(
         describe(&project).is_empty() && has_warning(&project, "/data of several replicas starts anew in each pod")
     );

@@ -99,7 +99,7 @@ fn extends_and_include_resolve_paths_in_their_own_directory() {
         "include: [db/compose.yaml]\nservices: {web: {extends: {file: lib/base.yaml, service: b}, user: '2'}}";
     let files = [
         ("compose.yaml", compose),
-        ("lib/base.yaml", "services:\n  a: {build: ., user: '1', cpuset: '0'}\n  b: {extends: a}"),
+        ("lib/base.yaml", "services:\n  a: {build: ., user: '1', cpu_shares: 10}\n  b: {extends: a}"),
         ("db/compose.yaml", "services: {db: {image: $IMAGE, build: .}}"),
         ("db/.env", "IMAGE=postgres"),
     ];
@@ -107,7 +107,7 @@ fn extends_and_include_resolve_paths_in_their_own_directory() {
     let builds = project.services.iter().map(|it| format!("{} {}", it.builds[0].image, it.builds[0].context.display()));
     assert_eq!(builds.collect::<Vec<_>>(), ["postgres /shop/db", "shop-web /shop/lib"]);
     assert_eq!(container(&project)["securityContext"]["runAsUser"], 2);
-    assert_eq!(warnings(&project), ["lib/base.yaml:2: `cpuset` is not supported and is ignored"]);
+    assert_eq!(warnings(&project), ["lib/base.yaml:2: `cpu_shares` is not supported and is ignored"]);
 }
 
 #[test]
@@ -139,13 +139,13 @@ fn profiles_and_names_select_services_with_their_dependencies() {
 #[test]
 fn unknown_keys_are_errors_and_unused_keys_are_warnings() {
     assert_eq!(error(&web("enviroment: {}")), "compose.yaml:4: unknown key `enviroment`");
+    assert!(error(&web("deploy: {resources: big}")).contains("`deploy.resources` is not supported"));
     let keys =
-        "x-own: 1\nlogging: {driver: none}\ndeploy:\n  resources: big\n  rollback_config: {delay: 1s}\nnetworks: [n]";
+        "x-own: 1\nlogging: {driver: syslog}\ndeploy:\n  replicas: 1\n  rollback_config: {delay: 1s}\nnetworks: [n]";
     assert_eq!(
         warnings(&project(&(web(keys) + "networks:\n  n: {ipam: {driver: a}}\n  unused: {driver: macvlan}"))),
         [
             "compose.yaml:5: `logging` is not supported and is ignored",
-            "compose.yaml:7: `deploy.resources` is not supported and is ignored",
             "compose.yaml:8: `deploy.rollback_config` is not supported and is ignored",
             "compose.yaml:11: `networks.n.ipam` is not supported and is ignored",
         ]

@@ -27,8 +27,6 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-use super::image_volumes;
-
 /// The memory that one conversion may use, in bytes. A node runs several commands at once, and
 /// aliases can expand a short text to any size.
 const MEMORY_LIMIT: usize = 8 << 20;
@@ -45,7 +43,12 @@ pub(super) struct PastedProject {
 ///
 /// # Errors
 /// Fails if the file is invalid, or if its objects would take over another project's or hide data.
-pub(super) async fn read(session: &mut Session<'_>, given: &Manifests, name: &str) -> Result<PastedProject, CliError> {
+pub(super) async fn read(
+    session: &mut Session<'_>,
+    given: &Manifests,
+    name: &str,
+    is_review: bool,
+) -> Result<PastedProject, CliError> {
     let project = convert(given, name, session.console.err)?;
     Box::pin(check_name(session, given, &project)).await?;
     let namespace = compose::to_manifest(&project.namespace, "create")?;
@@ -67,8 +70,7 @@ pub(super) async fn read(session: &mut Session<'_>, given: &Manifests, name: &st
     }
     CliError::if_any(errors)?;
     // The workloads show neither the node of a path, nor anything after `down`.
-    apply_guard::ensure_data_stays(session, &project).await?;
-    Box::pin(image_volumes::warn(session, &project)).await?;
+    Box::pin(apply_guard::check(session, &project, is_review)).await?;
     if creates_namespace {
         objects.insert(0, namespace);
     }

@@ -186,7 +186,7 @@ async fn write_manifests(session: &mut Session<'_>, given: &Manifests, only_diff
     }
     let is_compose_file = !given.replace && quorate_compose::is_compose_file(given.text.as_bytes());
     let (mut objects, creates_namespace) = if is_compose_file {
-        let project = pasted_compose::read(session, given, EDITOR).await?;
+        let project = pasted_compose::read(session, given, EDITOR, only_diff).await?;
         (project.objects, project.creates_namespace)
     } else {
         (read_manifests(&given.text)?, false)

@@ -33,7 +33,7 @@ fn claims_take_the_place_of_a_pin_unless_something_cannot_move() {
         ("a: <volumes: ['./conf:/c:ro']>", "/shop/conf bind-conf compose-home", "copy"),
         ("a: <volumes: ['./conf/a:/a:ro']>", "copy", "copy"),
         ("a: <volumes: ['./conf/a:/a:ro', 'x:/x']>", "/shop/conf/a x compose-home", "copy x compose-home"),
-        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home", "copy"),
+        ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home", ""),
         ("a: <volumes: ['./conf/new:/n', './conf:/c']>", "/shop/conf /shop/conf/new bind-conf compose-home", ""),
         ("a: <volumes: ['./a_b:/1', './a-b:/2']>", "/shop/a_b /shop/a-b bind-a-b bind-a-b-2 compose-home", ""),
         ("a: <volumes: ['/srv/m:/m', 'x:/x']>", "/srv/m x compose-home @n1", ""),

@@ -1,7 +1,7 @@
-//! The warnings about the `VOLUME` instructions that the objects of a pasted Compose file do not keep.
+//! The refusal of the `VOLUME` instructions that the objects of an applied or pasted Compose file do not keep.
 //!
 //! A claim at such a path would hide the image's files there, and the data of a running container.
-//! Only `quorate compose up` copies them, so a pasted file gets no claim that it does not ask for.
+//! Only `quorate compose up` copies them, so such a file gets no claim that it does not ask for.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -10,7 +10,6 @@ use quorate_client::{
     error::CliError,
     session::Session,
 };
-use quorate_commands::{image::wait_for_result, resource::compose};
 use quorate_compose::{Diagnostic, Project, image_volume_paths};
 use quorate_objects::json_list::items;
 use quorate_proto::{
@@ -24,37 +23,56 @@ use quorate_proto::{
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-/// Time in which all images of a project are looked up. The user waits for the review meanwhile.
+use crate::{image::wait_for_result, resource::compose};
+
+/// Time in which all images of a project are looked up, if none is pulled. The user waits for a review meanwhile.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The same, if they are pulled.
+const PULL_TIMEOUT: Duration = Duration::from_mins(30);
 
 const LOOKUP_FAILED: &str = "failed to look up the image";
 
-const HINT: &str = "mount a named volume there, or run `quorate compose up`, which creates one";
+const HINT: &str = "mount a named volume or a tmpfs there, or run `quorate compose up`, which creates one";
 
-/// Warns of each service whose image has, or may have, a `VOLUME` that the file does not mount.
-pub(super) async fn warn(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
-    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+/// Fails for each service whose image has, or may have, a `VOLUME` that the file does not mount. A trial changes
+/// nothing, so it pulls no image, and only warns of one that the cluster lacks.
+pub(super) async fn check(session: &mut Session<'_>, project: &Project, is_trial: bool) -> Result<(), CliError> {
+    let deadline = Instant::now() + if is_trial { LOOKUP_TIMEOUT } else { PULL_TIMEOUT };
+    let mut errors = Vec::new();
     let mut configs = BTreeMap::new();
     let mut warnings = Vec::new();
     for workload in project.services.iter().map(|service| &service.workload) {
         for container in items(&workload.object["spec"]["template"]["spec"]["containers"]) {
             let image = container["image"].as_str().unwrap_or_default();
             if !configs.contains_key(image) {
-                let config = look_up(&session.client, &project.id.namespace, image, deadline).await;
+                let mut config = look_up(&session.client, query(project, image, false), deadline).await;
+                if config.is_err() && !is_trial {
+                    config = look_up(&session.client, query(project, image, true), deadline).await;
+                }
                 configs.insert(image.to_owned(), config);
             }
             if let Some(message) = describe_loss(container, configs[image].as_ref()) {
                 let location = Some(workload.location.clone());
-                warnings.push(Diagnostic { location, message, hint: Some(HINT.to_owned()) });
+                let loss = Diagnostic { location, message, hint: Some(HINT.to_owned()) };
+                if is_trial && configs[image].is_err() {
+                    warnings.push(loss);
+                } else {
+                    errors.push(compose::load_error(loss));
+                }
             }
         }
     }
-    Ok(compose::warn(&warnings, session.console.err)?)
+    compose::warn(&warnings, session.console.err)?;
+    CliError::if_any(errors)
 }
 
-/// Returns the configuration of an image that the cluster has. A review changes nothing, so it pulls none.
-async fn look_up(client: &Client, namespace: &str, image: &str, deadline: Instant) -> Result<ImageConfig, ApiError> {
-    let query = ImageQuery { namespace: namespace.to_owned(), name: image.to_owned(), pull: false };
+fn query(project: &Project, image: &str, pull: bool) -> ImageQuery {
+    ImageQuery { namespace: project.id.namespace.clone(), name: image.to_owned(), pull }
+}
+
+/// Returns the configuration of an image.
+async fn look_up(client: &Client, query: ImageQuery, deadline: Instant) -> Result<ImageConfig, ApiError> {
     let request = Request::Image(ImageRequest::Resolve(query));
     let Ok(response) = timeout_at(deadline, wait_for_result(client, &request, |_| ())).await else {
         return Err(ApiError::new(Reason::Timeout, LOOKUP_FAILED, "the nodes did not respond in time"));
@@ -89,7 +107,7 @@ fn describe_loss(container: &Value, config: Result<&ImageConfig, &ApiError>) -> 
         return None;
     }
     Some(format!(
-        "service {service} loses its data in {} whenever its pod is replaced, because the file does not mount that \
+        "service {service} would lose its data in {} whenever its pod is replaced, because the file does not mount that \
          VOLUME of {image}",
         lost.join(", ")
     ))
@@ -110,7 +128,7 @@ mod tests {
         };
         assert_eq!(loss(&["/srv", "/srv/cache", "/dev/shm"]), None);
         let message = loss(&["/data/", "/srv", "/srv2"]).unwrap();
-        assert!(message.starts_with("service db loses its data in /data, /srv2 whenever"), "{message}");
+        assert!(message.starts_with("service db would lose its data in /data, /srv2 whenever"), "{message}");
 
         let error = ApiError::new(Reason::NotFound, LOOKUP_FAILED, "no node has it");
         let message = describe_loss(&container, Err(&error)).unwrap();
