@@ -155,6 +155,12 @@ impl Store {
             }
             RpcRequest::Install { vote, .. } => self.inner.compare_history(from, Some(*vote)).await,
             RpcRequest::AckHistory(_) => self.inner.shares_history_with(from).await,
+            // A member that has no vote would otherwise take this leader's index for one of its own history.
+            RpcRequest::Propose(_) | RpcRequest::ProposeBatch(_) | RpcRequest::ReadIndex | RpcRequest::Lease { .. }
+                if self.is_member(from) =>
+            {
+                self.inner.shares_history_with(from).await
+            }
             _ => true,
         };
         if !is_admitted {

@@ -88,6 +88,16 @@ async fn reverted_quorum_and_intact_node_keep_and_report_their_histories() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leader_serves_no_request_of_a_member_with_another_history() {
+    use crate::transport::rpc::{self, RpcRejection, RpcRequest, RpcResponse};
+    let cluster = forked(20, 3).await;
+    sleep(SETTLE_TIME).await;
+    let request = rpc::encode(&RpcRequest::ReadIndex).unwrap();
+    let response = cluster.store(cluster.leader().await).handle_rpc(NodeId::from(3_u64), request).await;
+    assert!(matches!(rpc::decode(&response), Ok(RpcResponse::Rejected(RpcRejection::Stopped))));
+}
+
+#[tokio::test(start_paused = true)]
 async fn copies_that_took_no_write_catch_up_by_themselves() {
     let cluster = forked(5, 0).await;
     sleep(SETTLE_TIME).await;
