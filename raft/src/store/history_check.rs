@@ -7,12 +7,13 @@
 //! Only agreement is remembered, so a node whose newer disk returns is accepted again. A reverted node
 //! has restarted and remembers nothing, so at least one side of a fork always checks.
 
-use std::{collections::BTreeMap, io, ops::ControlFlow, sync::atomic::Ordering};
+use std::{collections::BTreeMap, io, ops::ControlFlow, sync::atomic::Ordering, time::Duration};
 
 use futures_util::StreamExt as _;
 use openraft::{async_runtime::watch::WatchReceiver as _, raft::WriteOption};
 use parking_lot::Mutex;
 use quorate_proto::ids::NodeId;
+use tokio::time::Instant;
 
 use super::{Inner, Store};
 use crate::{
@@ -30,6 +31,9 @@ use crate::{
         rpc::{self, RpcRejection, RpcRequest, RpcResponse},
     },
 };
+
+/// The time for which the fork with a node that only its own history has as a member outlasts its last request.
+const STRANGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// What this node knows about its peers' histories, and about its own leadership.
 #[derive(Default)]
@@ -55,7 +59,10 @@ enum Relation {
     Shared {
         leads_with: Option<Vote>,
     },
-    Forked(Fork),
+    Forked {
+        fork: Fork,
+        compared: Instant,
+    },
 }
 
 impl Store {
@@ -65,13 +72,15 @@ impl Store {
         self.inner.writes_new_state.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the forks between this node's history and those of other members.
+    /// Returns the forks between this node's history and those of other members, of either history.
     #[must_use]
     pub fn forks(&self) -> Vec<Fork> {
         let members = self.inner.other_members();
         let peers = self.inner.history_check.peers.lock();
-        let forks = members.iter().filter_map(|member| match peers.get(member)? {
-            Relation::Forked(fork) => Some(fork.clone()),
+        let forks = peers.iter().filter_map(|(peer, relation)| match relation {
+            Relation::Forked { fork, compared } => {
+                (members.contains(peer) || compared.elapsed() < STRANGER_TIMEOUT).then(|| fork.clone())
+            }
             Relation::Shared { .. } => None,
         });
         forks.collect()
@@ -166,8 +175,9 @@ impl Inner {
     pub(super) fn record_fork(&self, peer: NodeId, theirs: &History) -> bool {
         let Ok(own) = self.history() else { return false };
         let Some(fork) = Fork::between((self.node, &own), (peer, theirs)) else { return false };
-        let before = self.history_check.peers.lock().insert(peer, Relation::Forked(fork.clone()));
-        if !matches!(before, Some(Relation::Forked(_))) {
+        let relation = Relation::Forked { fork: fork.clone(), compared: Instant::now() };
+        let before = self.history_check.peers.lock().insert(peer, relation);
+        if !matches!(before, Some(Relation::Forked { .. })) {
             tracing::error!(%peer, ?fork, "a member has another history, and is ignored: see `quorate problems`");
         }
         true

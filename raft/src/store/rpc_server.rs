@@ -154,13 +154,12 @@ impl Store {
                 self.inner.may_follow(from, append.vote).await
             }
             RpcRequest::Install { vote, .. } => self.inner.compare_history(from, Some(*vote)).await,
-            RpcRequest::AckHistory(_) => self.inner.shares_history_with(from).await,
             // A member that has no vote would otherwise take this leader's index for one of its own history.
-            RpcRequest::Propose(_) | RpcRequest::ProposeBatch(_) | RpcRequest::ReadIndex | RpcRequest::Lease { .. }
-                if self.is_member(from) =>
-            {
-                self.inner.shares_history_with(from).await
-            }
+            RpcRequest::AckHistory(_)
+            | RpcRequest::Propose(_)
+            | RpcRequest::ProposeBatch(_)
+            | RpcRequest::ReadIndex
+            | RpcRequest::Lease { .. } => self.inner.shares_history_with(from).await,
             _ => true,
         };
         if !is_admitted {

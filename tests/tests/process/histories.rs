@@ -117,3 +117,29 @@ fn deleted_store_is_repaired_and_a_store_that_was_set_aside_is_reported() {
     }
     cluster.wait_for_output("n1", "problems -o json", |problems| !problems.contains("StoreSetAside"));
 }
+
+#[test]
+fn members_that_joined_after_the_image_are_another_history() {
+    let mut cluster = LoopbackCluster::new();
+    cluster.start("n1", None);
+    cluster.wait_for_output("n1", "upgrade status", |status| status.contains("Release:"));
+    put(&cluster, "n1", "shared");
+    cluster.kill("n1");
+    take_image(&cluster, "n1");
+    cluster.bootstrap();
+    put(&cluster, "n1", "newer");
+    for node in MEMBERS {
+        cluster.kill(node);
+    }
+    boot_image(&mut cluster, "n1");
+    for number in 0..30 {
+        put(&cluster, "n1", &format!("reverted-{number}"));
+    }
+    for node in ["n2", "n3"] {
+        cluster.start(node, None);
+    }
+    for node in ["n1", "n2"] {
+        wait_for_texts(&cluster, node, "problems -o json", &["TwoHistories", "n1 started from an older copy"]);
+    }
+    assert!(cluster.wait_for_output("n2", "kv get /kv/shop/_/newer", |_| true).contains('x'));
+}

@@ -1,6 +1,7 @@
 //! Peer transport over the QUIC mesh, and the tasks that maintain the mesh's view of its peers.
 
 mod allow_list;
+mod lost_join;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -18,7 +19,7 @@ use quorate_peer::{
     Upstream, Writer,
 };
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, release::StepTooLong};
-use quorate_raft::Status;
+use quorate_raft::Store;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::{
     sync::{SetOnce, watch},
@@ -230,11 +231,11 @@ impl Task for RejectionWatch {
 pub(crate) fn spawn_allow_list(
     mesh: Mesh,
     links: Arc<dyn PeerTransport>,
-    status: watch::Receiver<Status>,
+    store: Store,
     snapshots: Snapshots,
     runner: &Runner,
 ) {
-    runner.spawn_server("allow_list", |_| async move { allow_list::run(&mesh, &*links, status, &snapshots).await });
+    runner.spawn_server("allow_list", |_| async move { allow_list::run(&mesh, &*links, &store, &snapshots).await });
 }
 
 /// Queries every peer for the addresses of disconnected members while there is no leader.

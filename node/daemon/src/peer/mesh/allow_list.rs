@@ -6,7 +6,7 @@
 //! knew about it.
 //!
 //! Invariant: an unknown node is admitted only with proof that it was registered at a later revision
-//! than this node knows. IDs are never reused, so no node that this one knows as removed has any.
+//! than this node knows, or in another history. IDs are never reused, so no node that this one knows as removed has any.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,6 +17,8 @@ use std::{
 use futures_util::{FutureExt as _, future::join_all};
 use quorate_mesh::{Mesh, RegisteredAt};
 use quorate_objects::{
+    capability::Capability,
+    feature_gate,
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
@@ -27,9 +29,10 @@ use quorate_proto::{
     kv::txn::Revision,
     rpc::{ClusterStatus, Request, Response},
 };
-use quorate_raft::Status;
+use quorate_raft::{Status, Store};
 use tokio::{sync::watch, time::sleep};
 
+use super::lost_join;
 use crate::{cache::Snapshots, membership::roster::OwnRegistration, peer::api_call};
 
 /// Time without a leader before an isolated node admits unknown nodes. It exceeds an election even
@@ -129,14 +132,12 @@ fn may_vouch(snapshot: &Snapshot, own: OwnRegistration, peer: NodeId) -> bool {
 }
 
 /// Maintains the mesh's allow list. Runs until dropped.
-pub(super) async fn run(
-    mesh: &Mesh,
-    links: &dyn PeerTransport,
-    status: watch::Receiver<Status>,
-    snapshots: &Snapshots,
-) {
+pub(super) async fn run(mesh: &Mesh, links: &dyn PeerTransport, store: &Store, snapshots: &Snapshots) {
     let lead = watch::Sender::new(LeaderState { leader: None, since: mesh.clock().now() });
-    tokio::join!(watch_raft_status(mesh, status, &lead), admit_unknown_nodes(mesh, links, snapshots, &lead));
+    tokio::join!(
+        watch_raft_status(mesh, store.status(), &lead),
+        admit_unknown_nodes(mesh, links, store, snapshots, &lead)
+    );
 }
 
 /// Passes the Raft membership to the mesh and tracks the leader.
@@ -160,6 +161,7 @@ async fn watch_raft_status(mesh: &Mesh, mut status: watch::Receiver<Status>, lea
 async fn admit_unknown_nodes(
     mesh: &Mesh,
     links: &dyn PeerTransport,
+    store: &Store,
     snapshots: &Snapshots,
     lead: &watch::Sender<LeaderState>,
 ) {
@@ -167,6 +169,8 @@ async fn admit_unknown_nodes(
     let mut admitted: BTreeMap<NodeId, RegisteredAt> = BTreeMap::new();
     // A refused node keeps calling, and is logged only once.
     let mut logged: BTreeSet<NodeId> = BTreeSet::new();
+    // Whether the join of a node belongs to another history.
+    let mut is_lost: BTreeMap<NodeId, bool> = BTreeMap::new();
     loop {
         let mut strangers = match admitted.is_empty() {
             true => mesh.take_rejected().await,
@@ -188,10 +192,23 @@ async fn admit_unknown_nodes(
         for (node, registered_at) in strangers {
             // Its join has arrived in the meantime.
             if own.is_reached_by(&snapshot) && snapshot.node_by_id(node).is_some() {
+                is_lost.remove(&node);
                 continue;
             }
             let is_admitted = admitted.contains_key(&node);
-            match decide(Stranger { node, registered_at, is_admitted }, &evidence) {
+            let mut verdict = decide(Stranger { node, registered_at, is_admitted }, &evidence);
+            // The stores can then compare their histories, and keep them apart. Older ones have no identity.
+            if let Some(registered_at) = registered_at.filter(|at| at.epoch == evidence.epoch)
+                && matches!(feature_gate::is_open(&snapshot, Capability::StoreRecords), Ok(true))
+            {
+                if evidence.leader.is_some() && !is_lost.contains_key(&node) {
+                    is_lost.extend(lost_join::is_lost(store, node, registered_at).await.map(|found| (node, found)));
+                }
+                if is_lost.get(&node) == Some(&true) {
+                    verdict = Verdict::Admit(registered_at);
+                }
+            }
+            match verdict {
                 Verdict::Admit(registered_at) => {
                     if !is_admitted {
                         tracing::info!(%node, "admitting a node that is not yet in the local state");
