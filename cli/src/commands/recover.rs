@@ -44,7 +44,7 @@ pub(crate) async fn recover(arguments: &Recover, console: &mut Console<'_>) -> R
     if best.last > own.last {
         let because = format!("{} has a more recent log: {}", best.name, format_last_entry(&best));
         return Err(ApiError::new(Reason::Conflict, RECOVER_FAILED, because)
-            .hint("recover on that node instead; if it is lost, omit its --compare line")
+            .hint("recover on that node instead; if it is lost or has another history, omit its --compare line")
             .into());
     }
     let after = quorum_loss::recover(data_dir, cut)?;
@@ -81,6 +81,10 @@ fn print_comparison(
         true => writeln!(err, "{} has the most recent log: recover on that node instead.", best.name)?,
         false => writeln!(err, "This node, {}, has the most recent log.", own.name)?,
     }
+    writeln!(
+        err,
+        "If `quorate problems` has reported TwoHistories, ignore this: a longer log need not contain the others."
+    )?;
     let compared = |name: &String| [own].into_iter().chain(others).any(|survivor| survivor.name == *name);
     let voters = survey.survivor.voters.iter().map(|node| node_name(survey, *node));
     let missing: BTreeSet<_> = voters.filter(|name| !compared(name)).collect();

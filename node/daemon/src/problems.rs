@@ -34,7 +34,7 @@ pub(crate) const UNSUPPORTED_RELEASE: &str = "UnsupportedRelease";
 pub(crate) const TWO_HISTORIES: &str = "TwoHistories";
 
 const CHOOSE_A_HISTORY: &str = "both are kept until you choose: stop Quorate on all members, run `quorate cluster recover` \
-    on a node with the history to keep, start it, and run `quorate join TOKEN --fresh` on the others; see \
+    without --compare on a node with the history to keep, start it, and run `quorate join TOKEN --fresh` on the others; see \
     docs/reference/recovery.md";
 
 /// The name of the background task that sends a node's heartbeats to the leader.
