@@ -11,10 +11,13 @@ use quorate_objects::node_fault::NodeFault;
 use quorate_peer::Upstream;
 use quorate_proto::kv::query::ReadConsistency;
 use quorate_raft::{DiskSpace, Status, Store};
-use quorate_task::{Closed, Next, Pass, PassResult, Task};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::time::{Instant, timeout};
 
-use crate::{backend::objects::RaftObjectStore, local::faults::NodeFaults};
+use crate::{
+    backend::objects::RaftObjectStore,
+    local::{faults::NodeFaults, network::NetworkSetup},
+};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,8 +40,18 @@ pub(crate) struct FreshnessCheck {
 }
 
 impl FreshnessCheck {
-    pub(crate) const fn new(source: StateSource, upstream: Upstream, faults: NodeFaults) -> Self {
-        Self { source, upstream, faults, failing_since: None }
+    /// Starts the check on a node that has a pod network. It shares the runtime of the floating addresses, because a
+    /// disk that hangs can block every thread of the other one.
+    pub(crate) fn spawn(
+        source: StateSource,
+        upstream: Upstream,
+        network: Option<&NetworkSetup>,
+        faults: NodeFaults,
+        runner: &Runner,
+    ) {
+        let Some(network) = network else { return };
+        let _runtime = network.kernel.as_ref().map(|kernel| kernel.runtime.enter());
+        runner.spawn("state_freshness", Self { source, upstream, faults, failing_since: None });
     }
 
     /// Returns why the state is not known to be current, or `None` if it is.

@@ -318,10 +318,8 @@ impl Node {
         runner.spawn(HEARTBEAT_TASK, sender);
         runner.spawn("store_gate", StoreGate { store: store.clone(), snapshots: snapshots.clone() });
         let faults = deps.faults.clone();
-        if deps.pod_network.is_some() {
-            let source = StateSource::Replica { store: store.clone(), objects: objects.clone() };
-            runner.spawn("state_freshness", FreshnessCheck::new(source, upstream.clone(), faults.clone()));
-        }
+        let source = StateSource::Replica { store: store.clone(), objects: objects.clone() };
+        FreshnessCheck::spawn(source, upstream.clone(), deps.pod_network.as_ref(), faults.clone(), runner);
 
         let pods = PodStreams {
             api: api.clone(),

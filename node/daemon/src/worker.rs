@@ -108,10 +108,8 @@ impl Worker {
         if let Some(data_dir) = &deps.data_dir {
             volume_usage::spawn(&reports, data_dir, Arc::clone(&client) as _, &deps.faults, runner);
         }
-        if deps.pod_network.is_some() {
-            let check = FreshnessCheck::new(StateSource::Subscription, upstream.clone(), deps.faults.clone());
-            runner.spawn("state_freshness", check);
-        }
+        let network = deps.pod_network.as_ref();
+        FreshnessCheck::spawn(StateSource::Subscription, upstream.clone(), network, deps.faults.clone(), runner);
         let volume_host = Arc::clone(&host.volume_host);
         let calls = VolumeCalls::for_worker(Arc::clone(&links), upstream.clone());
         let (overlay, routes) =
