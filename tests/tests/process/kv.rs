@@ -61,3 +61,20 @@ fn lock_runs_commands_one_at_a_time_with_growing_tokens() {
     assert!(tokens.is_sorted() && turns == [2, 2, 2], "{tokens:?}");
     assert_eq!(cluster.run_on("n1", "kv get /kv/ --prefix").expect_success(), "");
 }
+
+#[test]
+fn step_that_leaves_the_process_group_ends_with_the_lock() {
+    let mut cluster = LoopbackCluster::new();
+    cluster.start("n1", None);
+    cluster.wait_for_voters("n1", 1);
+    let directory = tempfile::tempdir().unwrap();
+    let (script, pid) = (directory.path().join("script"), directory.path().join("pid"));
+    let step = format!("setsid sh -c 'echo $$ >{}; exec sleep 600' >/dev/null 2>&1 &", pid.display());
+    std::fs::write(&script, format!("{step}\nuntil [ -s {} ]; do sleep 0.1; done", pid.display())).unwrap();
+    let _ = cluster.run_on("n1", &format!("kv lock /kv/shop/_/migration -- sh {}", script.display())).expect_success();
+    // A process that nobody has reaped yet has no command line.
+    let command_line = format!("/proc/{}/cmdline", std::fs::read_to_string(pid).unwrap().trim());
+    quorate_tests::e2e::wait::wait_for("the step to end", quorate_tests::loopback::WAIT_TIMEOUT, || {
+        quorate_tests::e2e::wait::ensure(std::fs::read(&command_line).unwrap_or_default().is_empty(), "it runs")
+    });
+}

@@ -7,7 +7,7 @@
 //! machine's clock is 10% slower than the leader's.
 
 use std::{
-    io,
+    io::{self, IsTerminal as _},
     os::unix::process::ExitStatusExt as _,
     pin::{Pin, pin},
     process::Stdio,
@@ -48,8 +48,10 @@ const RENEWAL_PERCENT: u32 = 70;
 /// The further part of the TTL, in percent, until it gets `SIGKILL`.
 const GRACE_PERCENT: u32 = 15;
 
-/// Kills the process group `$0` at the end of its input, which comes even if this process is killed.
-const WATCHDOG: &str = r#"read -r line; kill -s KILL -- "-$0""#;
+/// Kills the process group `$0` at the end of its input, which comes even if this process is killed. Programs such as
+/// `timeout` leave the group, but keep the variable `$1`.
+const WATCHDOG: &str = r#"read -r line; kill -s KILL -- "-$0"
+for file in $(grep -lsxz "$1" /proc/[0-9]*/environ); do file=${file%/*}; kill -s KILL "${file#/proc/}"; done"#;
 
 pub(super) async fn run(session: &mut Session<'_>, arguments: KvLock) -> Result<(), CliError> {
     let key = parse_key(&arguments.key, LOCK_FAILED)?;
@@ -70,12 +72,13 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: KvLock) -> Result<
         token = acquire(client, &key, lease) => token,
     };
     let outcome = match token {
-        Ok(token) => match supervise(&arguments.command, token, ttl * GRACE_PERCENT / 100, lost).await {
+        Ok(token) => match supervise(&arguments.command, token, lease, ttl * GRACE_PERCENT / 100, lost).await {
             Ok(Ending::Exited(0)) => Ok(()),
             Ok(Ending::Exited(code)) => Err(CliError::Exit(code)),
             Ok(Ending::LockLost(error)) => {
                 writeln!(session.console.err, "The command was stopped, because the lock {key} may be lost.")?;
-                return Err(error);
+                // A revoked lease has the same exit code as an unreachable cluster.
+                return Err(ApiError::new(Reason::Unavailable, "failed to keep the lock", error.cause()).into());
             }
             Err(error) => {
                 let what = format!("failed to run `{}`", arguments.command.join(" "));
@@ -133,10 +136,11 @@ enum Ending {
     LockLost(CliError),
 }
 
-/// Runs the command until it exits or `lost` completes. No process of its group is left afterwards.
+/// Runs the command until it exits or `lost` completes. None of its processes is left afterwards.
 async fn supervise(
     command: &[String],
     token: Revision,
+    lease: LeaseId,
     grace: Duration,
     mut lost: Pin<&mut impl Future<Output = CliError>>,
 ) -> io::Result<Ending> {
@@ -144,9 +148,13 @@ async fn supervise(
     // Ctrl-Z would suspend the renewals, but not the command.
     let _no_suspension = signal(SignalKind::from_raw(Signal::SIGTSTP as i32))?;
     let program = Program::new(name).args(arguments).env("QUORATE_LOCK_TOKEN", token.to_string());
+    let program = program.env("QUORATE_LOCK_LEASE", lease.to_string());
+    // A read from the terminal would suspend a process of a background group.
+    let program = if io::stdin().is_terminal() { program.stdin(Stdio::null()) } else { program };
     let mut child = program.foreground().own_process_group().spawn()?;
     let group = Pid::from_raw(child.id().ok_or(io::ErrorKind::NotFound)?.cast_signed());
-    let _watchdog = Program::new("sh").args(["-c", WATCHDOG]).arg(group.to_string()).stdin(Stdio::piped()).spawn()?;
+    let watchdog = Program::new("sh").args(["-c", WATCHDOG]).arg(group.to_string());
+    let mut watchdog = watchdog.arg(format!("QUORATE_LOCK_LEASE={lease}")).stdin(Stdio::piped()).spawn()?;
     let send = |signal: Signal| match killpg(group, signal) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(error) => Err(io::Error::from(error)),
@@ -169,9 +177,13 @@ async fn supervise(
             received = wait_for_termination_signal() => {
                 received?;
                 send(Signal::SIGTERM)?;
+                // A suspended process handles no signal.
+                send(Signal::SIGCONT)?;
             }
         }
     };
     send(Signal::SIGKILL)?;
+    // This closes its input.
+    watchdog.wait().await?;
     Ok(ending)
 }
