@@ -26,6 +26,7 @@ use quorate_objects::{
 use quorate_offload::{offload, offload_if};
 use quorate_proto::{
     clock::Instant,
+    clock::Timestamp,
     error::{ApiError, chain},
     limits::backoff::Backoff,
 };
@@ -103,6 +104,8 @@ struct IssuerLoop {
     tracker: Option<DependencyTracker<()>>,
     /// When to plan again even if nothing changes.
     wake_at: Option<Instant>,
+    /// The time of the last plan. After the clock has been set back, its certificates may not be valid yet.
+    planned_at: Timestamp,
     schedule: RenewalSchedule,
     /// Only ACME orders are charged to it.
     budget: OrderBudget,
@@ -137,12 +140,15 @@ impl Task for IssuerLoop {
             self.tracker = None;
             return Ok(Next::OnWork);
         }
-        let is_due = self.tracker.is_none() || self.wake_at.is_some_and(|at| at <= clock.now());
+        let is_due = self.tracker.is_none()
+            || clock.wall() < self.planned_at
+            || self.wake_at.is_some_and(|at| at <= clock.now());
         let tracker = self.tracker.get_or_insert_default();
         let outdated = offload_if(tracker.is_far_behind(&snapshot), || tracker.advance(&snapshot, |_| {}));
         if is_due || !outdated.is_empty() {
             let plan =
                 offload(|| tracker.run(&(), |snapshot| Plan::new(snapshot, self.issuer, &self.schedule, clock.wall())));
+            self.planned_at = clock.wall();
             // If the plan fails, the retry must plan again.
             self.wake_at = Some(clock.now());
             self.wake_at = Box::pin(self.execute(plan)).await?;
@@ -159,6 +165,7 @@ impl IssuerLoop {
             snapshots: leader.snapshots.clone(),
             tracker: None,
             wake_at: None,
+            planned_at: Timestamp::MIN,
             schedule: RenewalSchedule::default(),
             budget: OrderBudget::default(),
             attempts: BTreeMap::new(),
