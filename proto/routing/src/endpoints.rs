@@ -40,8 +40,8 @@ pub use self::{
     external_ips::{ExternalPort, MAX_EXTERNAL_IPS, MAX_EXTERNAL_PORTS, external_ports, has_builtin_ingress},
     floating_addresses::{FloatingAddressError, SharingError, floating_addresses},
     load_balancer::{
-        LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports,
-        pending_on_metallb,
+        LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, keeps_client_address,
+        load_balancer_ports, pending_on_metallb,
     },
     port_holder::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
@@ -110,6 +110,8 @@ pub struct Routing {
     pub internal_local: bool,
     /// Connections to a node IP use only that node's endpoints (`externalTrafficPolicy: Local`).
     pub external_local: bool,
+    /// The pods must see the addresses of outside clients, whichever node those enter at.
+    pub keeps_client_address: bool,
     /// The idle time, in seconds, for which a client's connections keep going to the same pod
     /// (`sessionAffinity: ClientIP`).
     pub affinity_seconds: Option<u32>,
@@ -365,6 +367,7 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     found.external_ips = external_ips::addresses(&stored.object);
     found.dns_names = DnsNames::of(&stored.object);
     found.routing.all_ports = stored.object.annotation(ALL_PORTS) == Some("true");
+    found.routing.keeps_client_address = keeps_client_address(&stored.object);
     found.refused_external_ports = external_ports(&stored.object);
     found.refused_external_ports.retain(|port| check_external_port(&stored.object, *port, snapshot).is_err());
     found.load_balancer = LoadBalancer::of(stored, snapshot);
@@ -404,6 +407,7 @@ fn service_endpoints(
             seconds.and_then(|seconds| u32::try_from(seconds).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS).max(1)
         }),
         preference: Preference::parse(spec.traffic_distribution.as_deref()),
+        keeps_client_address: false,
         all_ports: false,
         is_foreign: service.metadata.labels.iter().flatten().any(|(key, _)| FOREIGN_LABELS.contains(&key.as_str())),
     };

@@ -24,8 +24,8 @@ use quorate_routing::{
     address_conflict::{AddressConflict, ConflictCheck, reported_by},
     cluster_dns::selects_cluster_dns,
     endpoints::{
-        PortHolder, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers, load_balancer_ports,
-        pending_on_metallb, requested_api_port, service_port_conflict,
+        PortHolder, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers,
+        keeps_client_address, load_balancer_ports, pending_on_metallb, requested_api_port, service_port_conflict,
     },
 };
 use serde_json::{Value, json};
@@ -181,7 +181,7 @@ fn pod_host_ports(objects: &Snapshot) -> Vec<((Protocol, u16), &Object)> {
 /// Returns the addresses of the nodes that accept traffic for a Service and have its ports free.
 fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> bool) -> Vec<Value> {
     let is_local = service.as_service().external_traffic_policy() == Some("Local");
-    let endpoint_nodes: Option<BTreeSet<&str>> = is_local.then(|| {
+    let endpoint_nodes: Option<BTreeSet<&str>> = (is_local || keeps_client_address(service)).then(|| {
         let selector = Selector::from_labels(service.as_service().selector());
         let pods = objects
             .select(&PODS, service.namespace().unwrap_or_default(), &selector)
@@ -194,7 +194,13 @@ fn addresses(objects: &Snapshot, service: &Object, is_free: impl Fn(&Object) -> 
     // Every node is an endpoint of cluster DNS.
     let endpoint_nodes = endpoint_nodes.filter(|nodes| !nodes.is_empty() || !selects_cluster_dns(service));
     let has_pod = |node: &Object| endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(node.name()));
-    node_addresses(objects, &Family::of_service(service), |node| is_free(node) && has_pod(node))
+    let accepts = |node: &Object| has_pod(node) || (!is_local && !bypasses_tunnel(node));
+    node_addresses(objects, &Family::of_service(service), |node| is_free(node) && accepts(node))
+}
+
+/// Returns whether a node is in direct or relay mode, in which it cannot pass on a client's address.
+fn bypasses_tunnel(node: &Object) -> bool {
+    node.condition("PodNetworkRelayed").is_some_and(|condition| condition["reason"] != "Tunnel")
 }
 
 /// Returns the addresses of the ready nodes that accept external traffic and pass a filter: one for

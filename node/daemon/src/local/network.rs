@@ -107,8 +107,11 @@ impl NetworkSetup {
     ) -> io::Result<(DataPlane, Proxy, NetworkStatus)> {
         let tasks = &runner.tracker;
         let network = self.network.clone();
+        let kernel = self.kernel.as_ref().ok();
+        let mode = kernel.map_or(Mode::Relay, |kernel| kernel.mode);
         let services = ServiceConfig {
             node: local.name.clone(),
+            mode,
             service_range: network.services,
             dual_stack: network.dual_stack,
             reserved: vec![
@@ -118,10 +121,9 @@ impl NetworkSetup {
         };
         let config = proxy::Config { services, limits: proxy::Limits::default() };
         let proxy = Proxy::start(config, Arc::new(streams), random, runner);
-        let kernel = self.kernel.as_ref().ok();
         let host_config = HostConfig {
             network: network.clone(),
-            mode: kernel.map_or(Mode::Relay, |kernel| kernel.mode),
+            mode,
             mtu: self.mtu,
             address: local.addresses.first().map(SocketAddr::ip),
         };

@@ -51,6 +51,13 @@ pub(crate) const SERVICE_MARK_MASK: u32 = 0xff00_0000;
 /// The socket mark with which a connection of the daemon leaves the node without a translation.
 pub const UNTRANSLATED_MARK: u32 = 0x5300_0000;
 
+/// The socket mark of the proxy's connections for IPv6 clients.
+pub(crate) const IPV6_CLIENT_MARK: u32 = 0x5400_0000;
+
+/// The source of those connections: the IPv4 dummy address of RFC 7600. Many programs would trust the
+/// gateway's private address.
+const IPV6_CLIENT_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
+
 /// The inputs of a ruleset.
 pub(crate) struct Inputs<'a> {
     pub(crate) network: &'a PodNetwork,
@@ -146,18 +153,17 @@ fn add_nat_chains(
     let forwarder = own.network();
     let mut translate = Vec::from_iter(exemption);
     translate.push(format!("{} vmap @services", services::port_key(family)));
-    let mut source = vec![
-        "oif lo accept".to_owned(),
-        // A pod would not accept a packet from its own address, or respond to the service range.
-        format!("{ip} saddr . {ip} daddr @hairpin snat to {gateway}"),
-        format!("{ip} daddr {own} {ip} saddr {services} snat to {gateway}"),
-    ];
+    let mut source = vec!["oif lo accept".to_owned()];
     if family == Family::Ipv4 {
         translate.push(format!("ip daddr @relaying_nodes meta l4proto tcp dnat to {redirect}"));
         source.push(format!("ip daddr {own} ip saddr 127.0.0.0/8 snat to {gateway}"));
+        source.push(format!("ip daddr {own} meta mark {IPV6_CLIENT_MARK:#x} snat to {IPV6_CLIENT_ADDRESS}"));
     }
     translate.push(format!("{ip} daddr {services} {ip} daddr vmap @all_ports"));
     source.extend([
+        // A pod would not accept a packet from its own address, or respond to the service range.
+        format!("{ip} saddr . {ip} daddr @hairpin snat to {gateway}"),
+        format!("{ip} daddr {own} {ip} saddr {services} snat to {gateway}"),
         format!("{ip} daddr {own} accept"),
         // A translation to the same address keeps Docker from masquerading traffic between pods.
         format!("{ip} daddr {pods} {ip} saddr {own} snat to {ip} saddr"),

@@ -22,11 +22,15 @@ use quorate_objects::{
 use quorate_routing::endpoints::{HostPort, PodPort, ServiceEndpoints};
 use thiserror::Error;
 
+use crate::topology::Mode;
+
 /// The settings of a node that determine its service table.
 #[derive(Debug, Clone)]
 pub struct ServiceConfig {
     /// This node's name, as it appears in endpoints.
     pub node: String,
+    /// This node's mode.
+    pub mode: Mode,
     /// The service CIDR. Services with addresses outside it are not served.
     pub service_range: Ipv4Net,
     /// The IPv6 ranges of pods and Services.

@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use quorate_proto::ids::NodeId;
+use quorate_routing::endpoints::Routing;
 
 /// The name of the device that leads to the tunnel.
 pub(crate) const TUN_DEVICE: &str = "quoratetun";
@@ -22,6 +23,15 @@ pub enum Mode {
     Direct,
     /// The userspace proxy relays connections.
     Relay,
+}
+
+impl Mode {
+    /// Returns whether a node in this mode sends a Service's outside clients only to its own pods. Only
+    /// the tunnel can pass a client's address to another node.
+    #[must_use]
+    pub fn is_external_local(self, routing: Routing) -> bool {
+        routing.external_local || (routing.keeps_client_address && self != Self::Tunnel)
+    }
 }
 
 /// A node of the cluster.

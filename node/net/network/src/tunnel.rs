@@ -7,16 +7,26 @@
 //! Invariant: a packet from another node enters the kernel only if its source is in that node's pod
 //! CIDR, and its destination is in this node's.
 
+mod client_address;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
 mod salvage;
 
-use std::{collections::BTreeMap, future::pending, io, net::Ipv4Addr, os::fd::AsRawFd as _, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    io,
+    net::Ipv4Addr,
+    os::fd::AsRawFd as _,
+    sync::Arc,
+    time::Duration,
+};
 
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use quorate_objects::dual_stack::DualStack;
 use quorate_proto::ids::NodeId;
+use quorate_routing::endpoints::ServiceEndpoints;
 use tokio::{
     io::{Interest, unix::AsyncFd},
     sync::watch,
@@ -25,8 +35,9 @@ use tokio::{
 };
 use tun_rs::{VIRTIO_NET_HDR_GSO_UDP_L4, VIRTIO_NET_HDR_LEN, VirtioNetHdr, gso_split};
 
+use self::client_address::Opening;
 use crate::{
-    kernel::tun::TunDevice,
+    kernel::{conntrack::Conntrack, tun::TunDevice},
     metrics::{RECEIVED, TRANSMITTED},
     topology::{Mode, NodeInfo},
 };
@@ -82,6 +93,10 @@ pub struct Tunnel {
     dual_stack: DualStack,
     transport: Box<dyn PacketTransport>,
     routes: watch::Sender<Routes>,
+    /// The pods of all nodes that must see the addresses of outside clients.
+    keeps_clients: Mutex<BTreeSet<Ipv4Addr>>,
+    /// Opened on first use, and again after a failure.
+    conntrack: Mutex<Option<Conntrack>>,
     /// Each node's last advertisement that has not been taken, with its time.
     advertisements: Mutex<BTreeMap<NodeId, (Instant, Vec<u8>)>>,
 }
@@ -101,6 +116,8 @@ impl Tunnel {
             dual_stack,
             transport,
             routes: watch::Sender::default(),
+            keeps_clients: Mutex::default(),
+            conntrack: Mutex::default(),
             advertisements: Mutex::default(),
         })
     }
@@ -113,6 +130,12 @@ impl Tunnel {
         let peers = nodes.iter().filter(|node| node.mode != Mode::Relay && node.pod_range != self.own_range);
         let routes = peers.map(|peer| (peer.pod_range.network(), Route { pod_range: peer.pod_range, node: peer.id }));
         self.routes.send_replace(routes.collect());
+    }
+
+    pub(crate) fn set_services(&self, services: &[Arc<ServiceEndpoints>]) {
+        let keeping = services.iter().filter(|service| service.routing.keeps_client_address);
+        let pods = keeping.flat_map(|service| &service.pods).map(|pod| pod.address).collect();
+        *self.keeps_clients.lock() = pods;
     }
 
     /// Passes a packet from an authenticated node to the kernel.
@@ -130,7 +153,7 @@ impl Tunnel {
             RECEIVED.dropped.inc();
             return;
         }
-        let sent = self.device.borrow().0.send(packet);
+        let sent = self.restore_client(packet).and_then(|()| self.device.borrow().0.send(packet));
         match sent {
             Ok(_) => RECEIVED.record(ip_length(packet)),
             Err(error) => {
@@ -138,6 +161,34 @@ impl Tunnel {
                 tracing::debug!(%from, %error, "failed to write a packet to the TUN device");
             }
         }
+    }
+
+    /// Restores the source of a connection whose packet names a client.
+    fn restore_client(&self, packet: &[u8]) -> io::Result<()> {
+        let Some(opening) = Opening::parse(packet) else { return Ok(()) };
+        let Some(client) = opening.client else { return Ok(()) };
+        // A node must not pose as a pod of another node, or as a process of this one.
+        let is_pod = self.own_range.contains(&client) || node_of(&self.routes.borrow(), client).is_some();
+        if is_pod || client.is_loopback() || !self.is_for_keeping_pod(packet) {
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                format!("it may not name the client {client}"),
+            ));
+        }
+        self.with_conntrack(|table| opening.restore(client, table))
+    }
+
+    fn is_for_keeping_pod(&self, packet: &[u8]) -> bool {
+        let addresses = addresses(packet, &self.dual_stack);
+        addresses.is_some_and(|addresses| self.keeps_clients.lock().contains(&addresses.destination))
+    }
+
+    fn with_conntrack<T>(&self, operation: impl FnOnce(&Conntrack) -> io::Result<T>) -> io::Result<T> {
+        let mut opened = self.conntrack.lock();
+        let table = opened.take().map_or_else(Conntrack::open, Ok)?;
+        let result = operation(&table)?;
+        *opened = Some(table);
+        Ok(result)
     }
 
     /// Like [`Self::deliver`], for the `bytes` at `offset` of an incomplete packet that starts with `head`.
@@ -203,12 +254,30 @@ impl Tunnel {
         // A kernel before 6.2 would reject an unsegmented UDP packet.
         if header.gso_type == VIRTIO_NET_HDR_GSO_UDP_L4 {
             for segment in segment_udp(header, &mut packet[VIRTIO_NET_HDR_LEN..])? {
-                self.transport.send(node, &segment);
+                self.send(node, &segment);
             }
         } else {
-            self.transport.send(node, packet);
+            self.send(node, packet);
         }
         Ok(length)
+    }
+
+    /// Queues a packet for a node, followed by its client's address if the pod must see that.
+    fn send(&self, node: NodeId, packet: &[u8]) {
+        let forwarder = self.own_range.network();
+        let is_forwarded = addresses(packet, &self.dual_stack).is_some_and(|addresses| addresses.source == forwarder);
+        let needs_client = is_forwarded && self.is_for_keeping_pod(packet);
+        let Some(opening) = needs_client.then(|| Opening::parse(packet)).flatten() else {
+            return self.transport.send(node, packet);
+        };
+        match self.with_conntrack(|table| opening.original_client(table)) {
+            Ok(client) => self.transport.send(node, &[packet, &client.octets()].concat()),
+            // The pod would take the client for a member of the cluster.
+            Err(error) => {
+                TRANSMITTED.dropped.inc();
+                tracing::debug!(%node, %error, "dropped a packet whose client is unknown");
+            }
+        }
     }
 
     fn destination_node(&self, packet: &[u8]) -> Option<NodeId> {

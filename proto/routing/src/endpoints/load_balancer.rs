@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use quorate_objects::{
+    compose::SERVICE_LABEL,
     object::Object,
     ports::{Protocol, protocol},
     snapshot::{Snapshot, Stored},
@@ -82,6 +83,14 @@ pub fn pending_on_metallb(service: &Object, snapshot: &Snapshot) -> Option<&'sta
 /// Returns whether a Service has the type `LoadBalancer` and names no `loadBalancerClass`.
 fn has_default_class(service: &Object) -> bool {
     service.as_service().is_load_balancer() && service.as_service().load_balancer_class().is_none_or(str::is_empty)
+}
+
+/// Returns whether a Service publishes ports of a Compose service. Programs that are set up for Docker
+/// often trust private addresses, so their clients must not appear with one of the cluster's.
+#[must_use]
+pub fn keeps_client_address(service: &Object) -> bool {
+    let is_published = matches!(service.as_service().type_(), Some("LoadBalancer" | "NodePort"));
+    is_published && service.label(SERVICE_LABEL).is_some()
 }
 
 /// Returns whether a node has the label that keeps external traffic away from it.

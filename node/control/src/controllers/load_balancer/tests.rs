@@ -71,6 +71,27 @@ fn local_traffic_policy_lists_only_nodes_with_pods() {
 }
 
 #[test]
+fn compose_port_omits_nodes_that_cannot_pass_on_the_client() {
+    let mut cluster = nodes(3);
+    for (node, mode) in [("n1", "Tunnel"), ("n2", "Direct"), ("n3", "Direct")] {
+        let conditions = json!([
+            {"type": "Ready", "status": "True"},
+            {"type": "PodNetworkRelayed", "status": "False", "reason": mode},
+        ]);
+        cluster.patch(&NODES.key(None, node).unwrap(), &json!({"status": {"conditions": conditions}}));
+    }
+    let mut published = service("web", "LoadBalancer");
+    published["metadata"]["labels"] = json!({quorate_objects::compose::SERVICE_LABEL: "web"});
+    let key = cluster.apply(published);
+    let mut web = pod("web");
+    web["metadata"]["labels"] = json!({"app": "web"});
+    web["spec"]["nodeName"] = json!("n2");
+    cluster.apply(web);
+    cluster.run();
+    assert_eq!(ingress_ips(&cluster, &key), ["10.99.0.1", "10.99.0.2"]);
+}
+
+#[test]
 fn host_port_excludes_node_unless_pod_is_selected() {
     let mut cluster = nodes(2);
     let mut proxy = pod("proxy");

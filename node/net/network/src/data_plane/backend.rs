@@ -113,6 +113,7 @@ impl KernelBackend {
         plan: KernelPlan,
         host: &mut HostReconciler,
     ) -> Result<(), NetworkError> {
+        self.tunnel.set_services(&desired.services);
         self.tunnel.set_nodes(&desired.nodes);
         let ruleset = self.sync_ruleset(plan.ruleset, &plan.script, host).await;
         let flows =

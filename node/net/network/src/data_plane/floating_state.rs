@@ -60,7 +60,7 @@ fn services_by_address(desired: &Desired) -> BTreeMap<IpAddr, Vec<&ServiceEndpoi
 }
 
 fn fitness(service: &ServiceEndpoints, node: &NodeInfo) -> Option<Fitness> {
-    if !service.routing.external_local {
+    if !node.mode.is_external_local(service.routing) {
         return Some(Fitness::Ready);
     }
     let local = service.pods.iter().filter(|pod| pod.node == node.name);

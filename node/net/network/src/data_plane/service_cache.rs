@@ -135,7 +135,13 @@ mod tests {
     fn cached_translations_equal_a_full_pass_and_cost_only_the_change() {
         let [service_range, pods] = ["10.213.0.0/16", "10.214.0.0/16"].map(|range| range.parse().unwrap());
         let dual_stack = DualStack::default();
-        let config = ServiceConfig { node: "n1".to_owned(), service_range, dual_stack, reserved: Vec::new() };
+        let config = ServiceConfig {
+            node: "n1".to_owned(),
+            mode: Mode::Tunnel,
+            service_range,
+            dual_stack,
+            reserved: Vec::new(),
+        };
         let (addresses, zones, built) = ([[192, 168, 0, 1].into()], BTreeMap::new(), Cell::new(0));
         let build = |services: &[Arc<ServiceEndpoints>]| {
             built.set(built.get() + services.len());

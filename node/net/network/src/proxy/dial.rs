@@ -12,10 +12,11 @@ use std::{
 use quorate_objects::ports::Protocol;
 use quorate_proto::random::Random;
 use quorate_routing::endpoints::PodPort;
+use socket2::SockRef;
 use thiserror::Error;
 use tokio::{
     io::AsyncReadExt as _,
-    net::{TcpStream, UdpSocket},
+    net::{TcpSocket, TcpStream, UdpSocket},
     sync::watch,
     time::timeout,
 };
@@ -35,6 +36,7 @@ use crate::{
             header::{self, Flow, Header, HeaderError, TunnelStatus},
         },
     },
+    ruleset::IPV6_CLIENT_MARK,
     service_table::ListenAddr,
 };
 
@@ -206,7 +208,7 @@ impl Dialler {
         if node.is_empty() || *node == self.config.services.node {
             let limit = self.config.limits.dial;
             let deadline = |_| DialError::Timeout { node: node.clone(), endpoint, limit };
-            let dialled = timeout(limit, dial_pod(protocol, endpoint)).await.map_err(deadline)?;
+            let dialled = timeout(limit, dial_pod(protocol, endpoint, flow.source)).await.map_err(deadline)?;
             return dialled.map_err(|source| DialError::Pod { endpoint, source });
         }
         let header = match protocol {
@@ -237,16 +239,22 @@ impl Dialler {
     }
 }
 
-/// Connects to a pod on this node.
-pub(crate) async fn dial_pod(protocol: Protocol, endpoint: SocketAddrV4) -> io::Result<Backend> {
+/// Connects to a pod on this node, on behalf of `client`.
+pub(crate) async fn dial_pod(protocol: Protocol, endpoint: SocketAddrV4, client: SocketAddr) -> io::Result<Backend> {
+    let client = client.ip().to_canonical();
+    let needs_mark = client.is_ipv6() && !client.is_loopback();
+    let mark = |socket: SockRef<'_>| if needs_mark { socket.set_mark(IPV6_CLIENT_MARK) } else { Ok(()) };
     match protocol {
         Protocol::Tcp => {
-            let stream = TcpStream::connect(endpoint).await?;
+            let socket = TcpSocket::new_v4()?;
+            mark(SockRef::from(&socket))?;
+            let stream = socket.connect(endpoint.into()).await?;
             configure_socket(&stream)?;
             Ok(Backend::Tcp(stream))
         }
         Protocol::Udp => {
             let socket = UdpSocket::bind("0.0.0.0:0").await?;
+            mark(SockRef::from(&socket))?;
             socket.connect(endpoint).await?;
             Ok(Backend::Udp(socket))
         }

@@ -189,7 +189,7 @@ impl<'a> Builder<'a> {
         // Outside clients reach a floating address only at a node with endpoints. The other nodes serve
         // it for their own pods.
         let has_local = || port.endpoints.iter().any(|end| end.endpoint.node == self.config.node && end.endpoint.ready);
-        let local_only = service.routing.external_local && (exposure.is_own || has_local());
+        let local_only = self.config.mode.is_external_local(service.routing) && (exposure.is_own || has_local());
         let mut entry = self.entry(service, port, local_only);
         if local_only {
             entry.internal_endpoints = select_endpoints(self.config, self.sources, service, port, false);

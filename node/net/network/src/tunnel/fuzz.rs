@@ -1,14 +1,16 @@
-//! Fuzz target for the recovery of partly lost TCP packets.
+//! Fuzz target for the tunnel's parsers of packets.
 
 use tun_rs::{VIRTIO_NET_HDR_GSO_TCPV4, VIRTIO_NET_HDR_GSO_TCPV6};
 
-use super::salvage;
+use super::{client_address::Opening, salvage};
 
 /// Salvages the whole input and its second half, as parts of a packet with a virtio header.
 ///
 /// # Panics
-/// If a part is longer than the packet.
+/// If a part is longer than the packet, or a client's address is not taken from its end.
 pub fn salvage_packet(packet: &[u8]) {
+    let client = Opening::parse(packet).and_then(|opening| opening.client);
+    assert!(client.is_none_or(|client| packet.ends_with(&client.octets())));
     for offset in [0, packet.len() / 2] {
         let part = salvage::tcp_packet(packet, offset, &packet[offset..]);
         assert!(part.is_none_or(|part| part.len() <= packet.len()));

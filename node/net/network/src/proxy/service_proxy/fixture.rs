@@ -145,6 +145,7 @@ impl TestCluster {
 
     fn start(&self, name: &str, services: [u8; 4]) -> TestNode {
         let services = ServiceConfig {
+            mode: crate::topology::Mode::Relay,
             node: name.to_owned(),
             service_range: Ipv4Net::new_assert(services.into(), 16),
             dual_stack: quorate_objects::dual_stack::DualStack::default(),

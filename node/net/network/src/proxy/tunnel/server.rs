@@ -113,7 +113,7 @@ pub(crate) async fn serve_tunnel(
     } else if !pods.borrow().allows(source.ip(), protocol, endpoint, config) {
         Err((TunnelStatus::Refused, Some(io::ErrorKind::PermissionDenied.into())))
     } else {
-        match timeout(limits.dial, dial_pod(protocol, endpoint)).await {
+        match timeout(limits.dial, dial_pod(protocol, endpoint, source)).await {
             Ok(Ok(far)) => Ok(far),
             Ok(Err(error)) => Err((TunnelStatus::Refused, Some(error))),
             Err(_) => Err((TunnelStatus::Refused, Some(io::ErrorKind::TimedOut.into()))),

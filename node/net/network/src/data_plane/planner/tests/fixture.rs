@@ -208,6 +208,7 @@ impl TestNode {
         let network = network();
         let config = ServiceConfig {
             node: "n1".to_owned(),
+            mode: self.desired.nodes.first().map_or(Mode::Tunnel, |own| own.mode),
             service_range: network.services,
             dual_stack: network.dual_stack,
             reserved: vec![DNS.parse().unwrap()],

@@ -114,6 +114,24 @@ fn readiness_selects_the_endpoints() {
 }
 
 #[test]
+fn port_that_keeps_its_clients_needs_the_tunnel_or_a_local_pod() {
+    for (mode, pods, expected) in [
+        (Mode::Tunnel, "b", "b"),
+        (Mode::Tunnel, "ab", "a b"),
+        (Mode::Direct, "b", "untranslated"),
+        (Mode::Direct, "ab", "a"),
+    ] {
+        let mut node = TestNode::new([]);
+        node.desired.nodes[0].mode = mode;
+        node.set_services([with(load_balancer(pods), |service| service.routing.keeps_client_address = true)]);
+        for port in [NODE_PORT, BALANCER] {
+            assert_eq!(node.tcp(OUTSIDER, port), expected, "{mode:?} {pods} {port}");
+            assert!(node.tcp(CLIENT, port).ends_with('b'), "the node's own pods reach all: {mode:?} {pods} {port}");
+        }
+    }
+}
+
+#[test]
 fn local_traffic_policies_apply_to_their_own_addresses() {
     const NO: &str = "untranslated";
     for (pods, internal_local, external_local, expected) in [
