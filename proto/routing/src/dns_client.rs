@@ -52,7 +52,13 @@ impl DnsClient {
         client.servers.retain(|server| {
             // The rules for a pod's IPv4 address also cover IPv6 peers.
             let source = self.address.into();
-            let query = Connection { source, destination: server.ip(), transport: Protocol::Udp, port: server.port() };
+            let query = Connection {
+                source,
+                destination: server.ip(),
+                transport: Protocol::Udp,
+                port: server.port(),
+                is_to_host_port: false,
+            };
             policies.blocker(query).is_none()
         });
         client
@@ -94,7 +100,8 @@ mod tests {
         let server = IpAddr::from([192, 0, 2, 1]);
         let peers = Arc::new(Peers { id: "shop/egress".to_owned(), ranges: vec![server..=server] });
         for (port, expected) in [(53, "192.0.2.1:53 10.214.1.5:53"), (123, "10.214.1.5:53")] {
-            let rule = Rule { peers: Arc::clone(&peers), ports: Some((Protocol::Udp, port..=port)) };
+            let rule =
+                Rule { peers: Arc::clone(&peers), ports: Some((Protocol::Udp, port..=port)), needs_host_port: false };
             let isolation = Isolation { policies: Vec::new(), rules: vec![rule] };
             let policies = PolicyTable(BTreeMap::from([((IpAddr::V4(address), Direction::Egress), isolation)]));
             let allowed: Vec<_> = client.restricted_by(&policies).servers.iter().map(ToString::to_string).collect();

@@ -30,6 +30,10 @@ use serde_json::{Value, json};
 
 use crate::{cluster_dns::DNS_NAMESPACE, endpoints::pod_ports, namespace_limits::Limit};
 
+/// The annotation with the index of the ingress rule that admits only connections to a port of the pod's node.
+/// A port that is published on one address of the node must stay closed at the pod's and its Services' addresses.
+pub const HOST_PORT_RULE: &str = "quorate.dev/host-port-rule";
+
 /// The direction of a connection, as seen from the pod that a policy selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
@@ -85,6 +89,8 @@ pub struct Rule {
     pub peers: Arc<Peers>,
     /// The destination ports. `None` allows every port and protocol.
     pub ports: Option<(Protocol, RangeInclusive<u16>)>,
+    /// Whether it allows only connections to a port of the pod's node ([`HOST_PORT_RULE`]).
+    pub needs_host_port: bool,
 }
 
 impl Rule {
@@ -114,6 +120,8 @@ pub struct Connection {
     pub transport: Protocol,
     /// The server's port.
     pub port: u16,
+    /// Whether the client has connected to a port of the server's node.
+    pub is_to_host_port: bool,
 }
 
 /// The restrictions on a set of pods, by pod address. A pod without an entry is not isolated.
@@ -144,13 +152,11 @@ impl PolicyTable {
                     let name = policy.namespaced_name();
                     let isolation = table.entry((address, direction)).or_default();
                     let rules = if is_refused { &[] } else { policy.items(&["spec", field]) };
+                    let host_port_rule = policy.annotation(HOST_PORT_RULE).and_then(|index| index.parse().ok());
                     for (index, rule) in rules.iter().enumerate() {
-                        isolation.rules.extend(resolver.rules(
-                            &format!("{name}/{field}/{index}"),
-                            rule,
-                            direction,
-                            pod,
-                        ));
+                        let needs_host_port = direction == Direction::Ingress && host_port_rule == Some(index);
+                        let resolved = resolver.rules(&format!("{name}/{field}/{index}"), rule, direction, pod);
+                        isolation.rules.extend(resolved.into_iter().map(|rule| Rule { needs_host_port, ..rule }));
                     }
                     isolation.policies.push(name);
                 }
@@ -172,11 +178,11 @@ impl PolicyTable {
     /// always connect to itself.
     #[must_use]
     pub fn blocker(&self, connection: Connection) -> Option<(Direction, &Isolation)> {
-        let Connection { source, destination, transport, port } = connection;
+        let Connection { source, destination, transport, port, is_to_host_port } = connection;
         let ends = [(Direction::Egress, source, destination), (Direction::Ingress, destination, source)];
         ends.into_iter().filter(|_| source != destination).find_map(|(direction, pod, peer)| {
             let isolation = self.0.get(&(pod, direction))?;
-            let allows = |rule: &Rule| rule.allows(peer, transport, port);
+            let allows = |rule: &Rule| rule.allows(peer, transport, port) && (is_to_host_port || !rule.needs_host_port);
             (!isolation.rules.iter().any(allows)).then_some((direction, isolation))
         })
     }
@@ -198,6 +204,7 @@ impl ApiService {
         let cluster_ip = Rule {
             peers: Peers::new(identity::API_SERVICE.to_owned(), vec![ip..=ip]),
             ports: Some((Protocol::Tcp, address.port()..=address.port())),
+            needs_host_port: false,
         };
         Some(Self { endpoints: identity::api_endpoints(snapshot), cluster_ip })
     }
@@ -306,7 +313,7 @@ impl Resolver<'_> {
         let [_, _, peers_field] = direction.names();
         let peers = self.peers(id, items(&rule[peers_field]), pod.namespace().unwrap_or_default());
         if items(&rule["ports"]).is_empty() {
-            return vec![Rule { peers, ports: None }];
+            return vec![Rule { peers, ports: None, needs_host_port: false }];
         }
         let mut rules = Vec::new();
         for entry in items(&rule["ports"]) {
@@ -321,7 +328,9 @@ impl Resolver<'_> {
                 (first, _) => port_number(first.as_u64())
                     .map(|first| first..=port_number(entry["endPort"].as_u64()).unwrap_or(first).max(first)),
             };
-            rules.extend(ports.map(|ports| Rule { peers: Arc::clone(&peers), ports: Some((transport, ports)) }));
+            if let Some(ports) = ports {
+                rules.push(Rule { peers: Arc::clone(&peers), ports: Some((transport, ports)), needs_host_port: false });
+            }
         }
         rules
     }
@@ -376,6 +385,7 @@ impl Resolver<'_> {
                 }
             }
             let rule = |(port, ranges)| Rule {
+                needs_host_port: false,
                 peers: Peers::new(format!("{id}/{port}"), ranges),
                 ports: Some((transport, port..=port)),
             };
@@ -414,7 +424,9 @@ mod tests {
         }
         let table = PolicyTable::build(&snapshot, snapshot.list(&PODS).map(|pod| &pod.object), Ipv4Addr::UNSPECIFIED);
         let (source, destination) = (IpAddr::from([10, 214, 1, 2]), IpAddr::from([10, 213, 0, 1]));
-        table.blocker(Connection { source, destination, transport: Protocol::Tcp, port }).is_none()
+        table
+            .blocker(Connection { source, destination, transport: Protocol::Tcp, port, is_to_host_port: false })
+            .is_none()
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! and the ConfigMaps, Secrets and Ingresses that it needs.
 
 pub(crate) mod anonymous;
+mod attachments;
 mod build;
 mod claim_class;
 mod container;
@@ -147,7 +148,7 @@ impl<'a> Plan<'a> {
     fn new(context: &mut Context<'a>, group: &'a Group<'a>, groups: &'a [Group<'a>]) -> Result<Self> {
         let (mut ports, mut routes) = (Vec::new(), Vec::new());
         for member in &group.members {
-            let own = ports::parse(context, member.node)?;
+            let own = ports::parse(context, member.node, group.node())?;
             routes.extend(traefik::routes(context, member, &own, groups)?);
             routes.extend(domain::routes(context, member, &own)?);
             ports.push(own);

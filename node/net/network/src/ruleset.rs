@@ -126,7 +126,7 @@ fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {
     ruleset.add_set("relayed_ports", services::PORT_SET, inputs.relayed.iter().filter_map(key));
     ruleset.add_set("builtin_ports", services::PORT_SET, inputs.builtin.iter().filter_map(key));
     services::add(&mut ruleset, inputs.frontends, ranges.own);
-    policies::add(&mut ruleset, inputs.policies);
+    policies::add(&mut ruleset, inputs.policies, ranges.services);
     inputs.guard.add_sets(&mut ruleset);
     let replicates = family == Family::Ipv4 && !inputs.replication_peers.is_empty();
     if replicates {
@@ -182,7 +182,13 @@ fn add_nat_chains(
 fn add_filter_chains(ruleset: &mut Ruleset, Ranges { pods, own, services, .. }: Ranges, bridge: &str) {
     let ip = keyword(ruleset.family);
     let port = services::port_key(ruleset.family);
+    let loopback = match ruleset.family {
+        Family::Ipv4 => "127.0.0.0/8",
+        Family::Ipv6 => "::1",
+    };
     let before_translation = vec![
+        // The kernel refuses such a packet only when it routes it, and by then its port would be translated.
+        format!("ct state new iif != lo {ip} daddr {loopback} drop"),
         format!("iif != lo {ip} saddr {pods} fib saddr . iif oif missing drop"),
         // Policies name the public ports of DNS and the API server, not the private ones.
         format!("ct state new {port} @builtin_ports {ip} saddr vmap @egress_policies"),

@@ -4,8 +4,9 @@
 //! it. A key that the CLI writes through the API cannot belong to [`Writer::Cluster`].
 
 use quorate_objects::kinds::{
-    CONFIGMAPS, CONTROLLERREVISIONS, DAEMONSETS, DEPLOYMENTS, INGRESSCLASSES, INGRESSES, JOBS, NAMESPACES, NODES,
-    PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, SECRETS, SERVICES, STATEFULSETS, STORAGECLASSES,
+    CONFIGMAPS, CONTROLLERREVISIONS, DAEMONSETS, DEPLOYMENTS, INGRESSCLASSES, INGRESSES, JOBS, NAMESPACES,
+    NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS, SECRETS, SERVICES,
+    STATEFULSETS, STORAGECLASSES,
 };
 
 use super::{Entry, Location, Permission, Writer};
@@ -330,6 +331,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "With `true`, the cluster IP also forwards the ports and protocols that the Service does not list.",
+    },
+    Entry {
+        key: "quorate.dev/host-port-rule",
+        kinds: &[&NETWORKPOLICIES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The index of the ingress rule that admits only connections to a port of the pod's node.",
     },
     Entry {
         key: "quorate.dev/dns-names",

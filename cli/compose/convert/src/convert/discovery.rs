@@ -13,9 +13,9 @@ use quorate_routing::endpoints::ALL_PORTS;
 use serde_json::{Value, json};
 
 use super::{
+    attachments,
     context::Context,
     graph::{Group, Member},
-    network,
     ports::{MAX_LISTED_PORTS, Port, Publication},
 };
 use crate::{diagnostic::Result, names::dns_label, node::Node, project::Resource};
@@ -50,7 +50,7 @@ pub(super) fn is_headless(context: &mut Context<'_>, group: &Group<'_>) -> Resul
     let parse = |text: &str| ["dnsrr", "vip"].contains(&text).then_some(text == "vip");
     let is_vip = mode.map(|mode| mode.parse("`vip` or `dnsrr`", parse)).transpose()?;
     // A process in the host network can only bind to its name if that is the node's address.
-    let is_on_host = network::networks(context, group.node())?.is_none();
+    let is_on_host = attachments::networks(context, group.node())?.is_none();
     Ok(!is_vip.unwrap_or(!is_on_host))
 }
 
@@ -124,8 +124,8 @@ fn annotate_names(
         return Err(error.hint("remove aliases; a name with `_` or `.` counts twice"));
     }
     annotations[DNS_NAMES] = json!(Vec::from_iter(names).join(","));
-    if let Some(networks) = network::networks(context, group.node())? {
-        annotations[DNS_NETWORKS] = json!(network::dns_networks(&networks));
+    if let Some(networks) = attachments::networks(context, group.node())? {
+        annotations[DNS_NETWORKS] = json!(attachments::dns_networks(&networks));
     }
     Ok(())
 }

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use quorate_objects::dns_names::{DNS_NETWORKS, MAX_ENTRIES, SHARED_PREFIX};
+use quorate_objects::dns_names::DNS_NETWORKS;
+use quorate_routing::network_policy::HOST_PORT_RULE;
 use serde_json::{Value, json};
 
 use super::{
+    attachments::{are_internal, dns_networks, networks},
     context::{Context, push},
     external::external_name,
     graph::Group,
@@ -14,21 +16,10 @@ use super::{
     ports::{MAX_LISTED_PORTS, Port, Publication},
     traefik_labels,
 };
-use crate::{diagnostic::Result, names::dns_label, node::Node, project::Resource};
+use crate::{diagnostic::Result, project::Resource};
 
 /// The prefix of the label that marks the members of a network.
 const LABEL_PREFIX: &str = "network.compose.quorate.dev/";
-
-/// A network that a service is attached to.
-pub(super) struct Network {
-    /// Its key in the file.
-    key: String,
-    /// Its name in Docker, as a DNS label.
-    name: String,
-    /// Whether pods of other namespaces can join.
-    is_shared: bool,
-    is_internal: bool,
-}
 
 /// Attaches a pod to its networks, and returns its policy. A pod on the host's network has none.
 pub(super) fn policy(
@@ -57,30 +48,50 @@ pub(super) fn policy(
         if network.is_shared {
             peer["namespaceSelector"] = json!({});
         }
-        push(&mut peers, peer);
+        if network.connects_members {
+            push(&mut peers, peer);
+        }
     }
     let mut spec = json!({"podSelector": {"matchLabels": context.selector(group.name())}, "policyTypes": ["Ingress"]});
-    if !networks.is_empty() {
+    // A rule without peers would admit everyone.
+    if !peers.is_null() {
         push(&mut spec["ingress"], json!({"from": peers}));
     }
-    let published = ports.iter().filter(|port| port.publication != Publication::None);
-    let published: BTreeSet<_> = published.map(|port| (port.target, port.protocol)).collect();
-    if !published.is_empty() {
-        push(&mut spec["ingress"], json!({"ports": policy_ports(published)}));
+    let (mut open, mut on_one_address) = (BTreeSet::new(), BTreeSet::new());
+    for port in ports {
+        let admitted = match port.publication {
+            Publication::None => continue,
+            // Policies always admit the node's own processes, and no other client has its loopback.
+            Publication::Host { address: Some(address), .. } if address.is_loopback() => continue,
+            Publication::Host { address: Some(_), .. } => &mut on_one_address,
+            Publication::Host { address: None, .. } | Publication::Cluster(_) | Publication::Random => &mut open,
+        };
+        admitted.insert((port.target, port.protocol));
     }
-    if networks.iter().all(|network| network.is_internal) {
+    if !open.is_empty() {
+        push(&mut spec["ingress"], json!({"ports": policy_ports(open)}));
+    }
+    let mut body = json!({});
+    if !on_one_address.is_empty() {
+        let index = spec["ingress"].as_array().map_or(0, Vec::len);
+        body["metadata"]["annotations"][HOST_PORT_RULE] = json!(index.to_string());
+        push(&mut spec["ingress"], json!({"ports": policy_ports(on_one_address)}));
+    }
+    if are_internal(&networks) {
         push(&mut spec["policyTypes"], json!("Egress"));
+        if !peers.is_null() {
+            push(&mut spec["egress"], json!({"to": peers}));
+        }
         if !networks.is_empty() {
             let dns = json!({
                 "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
                 "podSelector": {"matchLabels": {"k8s-app": "kube-dns"}},
             });
-            spec["egress"] = json!([{"to": peers}, {"to": [dns]}]);
+            push(&mut spec["egress"], json!({"to": [dns]}));
         }
     }
-    context
-        .object("NetworkPolicy", group.name(), Some(group.name()), &service.location, json!({"spec": spec}))
-        .map(Some)
+    body["spec"] = spec;
+    context.object("NetworkPolicy", group.name(), Some(group.name()), &service.location, body).map(Some)
 }
 
 /// Returns the entries of a policy for these ports. Too many for a list become ranges.
@@ -96,55 +107,6 @@ fn policy_ports(ports: BTreeSet<(u16, &str)>) -> Vec<Value> {
         Some(json!({"port": first, "endPort": last, "protocol": protocol}))
     };
     ranges.filter_map(entry).collect()
-}
-
-/// Returns the networks of a service, or `None` if it is on the host's network.
-pub(super) fn networks(context: &Context<'_>, service: &Node) -> Result<Option<Vec<Network>>> {
-    let mut keys = service.entries_of("networks")?;
-    match (service.get("network_mode"), service.text_of("network_mode")?) {
-        (Some(mode), Some(_)) if !keys.is_empty() => return Err(mode.problem("cannot be combined with `networks`")),
-        (_, Some("host")) => return Ok(None),
-        (_, Some("none")) => {}
-        (_, None | Some("bridge" | "default")) if keys.is_empty() => keys.push(("default", service)),
-        (Some(mode), Some(_)) => return Err(mode.problem("must be `host`, `none`, `bridge` or `service:NAME`")),
-        _ => {}
-    }
-    if keys.len() > MAX_ENTRIES {
-        return Err(service.problem(format!("exceeds the limit of {MAX_ENTRIES} networks per service")));
-    }
-    keys.into_iter().map(|(key, reference)| network(context, key, reference)).collect()
-}
-
-/// Returns the value of [`DNS_NETWORKS`].
-pub(super) fn dns_networks(networks: &[Network]) -> String {
-    let entry = |network: &Network| {
-        let prefix = if network.is_shared { SHARED_PREFIX } else { "" };
-        format!("{prefix}{}", network.name)
-    };
-    networks.iter().map(entry).collect::<Vec<_>>().join(",")
-}
-
-/// Resolves a service's reference to a network. Returns `None` for the host's network.
-fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<Network>> {
-    let name = dns_label(&format!("{}_{key}", context.id.name));
-    let mut network = Network { key: key.to_owned(), name, is_shared: false, is_internal: false };
-    match context.root.definition("networks", key) {
-        None if key == "default" => {}
-        None => return Err(reference.report(format!("network `{key}` is not defined under the top-level `networks`"))),
-        Some(definition) => {
-            let external = external_name(key, definition)?;
-            let given_name = external.or(definition.text_of("name")?);
-            network.is_shared = definition.flag("attachable")? || given_name.is_some();
-            network.is_internal = definition.flag("internal")?;
-            if external == Some("host") {
-                return Ok(None);
-            }
-            if let Some(name) = given_name {
-                network.name = dns_label(name);
-            }
-        }
-    }
-    Ok(Some(network))
 }
 
 /// Warns about the parts of a network's definition that do not work as in Docker.

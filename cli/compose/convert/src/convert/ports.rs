@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, ops::RangeInclusive};
 
-use super::context::Context;
+use super::{attachments, context::Context};
 use crate::{diagnostic::Result, node::Node};
 
 /// Maximum number of ports of a service. It has room for the 16,384 dynamic ports, which relays of media use.
@@ -47,7 +47,8 @@ struct Entry<'a> {
     is_host_mode: bool,
 }
 
-pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<Vec<Port<'a>>> {
+/// Returns the ports of a service. `owner` is the service whose networks it uses, usually itself.
+pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node, owner: &Node) -> Result<Vec<Port<'a>>> {
     let mut ports = Vec::new();
     let mut unsplit = 0;
     let mut published = service.items_of("ports")?;
@@ -57,9 +58,19 @@ pub(super) fn parse<'a>(context: &mut Context<'_>, service: &'a Node) -> Result<
         context.ignore(node, "a service on the host's network listens on the node itself");
         published = &[];
     }
+    let networks = attachments::networks(context, owner)?;
+    let is_closed = networks.as_deref().is_some_and(attachments::are_internal);
+    if let Some(node) = service.get("ports").filter(|_| is_closed && !published.is_empty()) {
+        let warning = node.problem("publishes nothing, as in Docker: the service has no network that leads outside");
+        context.warn(warning.hint("to publish them, add a network that is not `internal`"));
+    }
+    let default_address = networks.iter().flatten().find_map(|network| network.host_address.as_deref());
     let exposed = service.items_of("expose")?.iter().map(|node| (node, false));
-    for (node, is_published) in published.iter().map(|node| (node, true)).chain(exposed) {
-        let entry = if node.is_map() { long_syntax(node)? } else { short_syntax(node.text()?.trim()) };
+    for (node, is_published) in published.iter().map(|node| (node, !is_closed)).chain(exposed) {
+        let mut entry = if node.is_map() { long_syntax(node)? } else { short_syntax(node.text()?.trim()) };
+        if let Some(address) = default_address.filter(|_| entry.address.is_empty()) {
+            entry.address = address;
+        }
         let protocol = match entry.protocol.to_ascii_lowercase().as_str() {
             "" | "tcp" => "TCP",
             "udp" => "UDP",
@@ -140,7 +151,7 @@ fn publication(
             text.parse::<IpAddr>().map_err(|_| node.problem(format!("has `{text}`, which is not an IP address")))?,
         ),
     };
-    let address = address.filter(|address| !address.is_unspecified());
+    let address = address.map(|address| address.to_canonical()).filter(|address| !address.is_unspecified());
     let port = match entry.published {
         "" | "0" => None,
         text => {

@@ -1,7 +1,7 @@
 //! Tests of names, ports and network isolation.
 
 use quorate_objects::dns_names::{DNS_NAMES, DNS_NETWORKS};
-use quorate_routing::endpoints::ALL_PORTS;
+use quorate_routing::{endpoints::ALL_PORTS, network_policy::HOST_PORT_RULE};
 use serde_json::json;
 
 use super::*;
@@ -44,6 +44,46 @@ fn every_port_syntax_is_published() {
     for entry in ["0", "70000", "a:80", "2-1", "1-3:1-2", "80/sctp", "nas:80:80", "'80:81', '80:82'"] {
         assert!(error(&web(&format!("ports: [{entry}]"))).starts_with("compose.yaml:4: `ports` "), "{entry}");
     }
+}
+
+#[test]
+fn policy_opens_a_port_no_wider_than_its_address() {
+    let ports = "ports: ['127.0.0.1:81:1', '[::1]:82:2', '[::ffff:127.0.0.2]:83:3', '10.0.0.5:84:4/udp', '85:5']";
+    let project = project(&web(ports));
+    let policy = object(&project, "NetworkPolicy", "web");
+    let rule = |port: u16, protocol: &str| json!({"ports": [{"port": port, "protocol": protocol}]});
+    assert_eq!(policy["spec"]["ingress"].as_array().unwrap()[1..], [rule(5, "TCP"), rule(4, "UDP")]);
+    assert_eq!(policy["metadata"]["annotations"][HOST_PORT_RULE], "2");
+}
+
+#[test]
+fn service_without_a_way_outside_publishes_nothing() {
+    const NETWORKS: &str = "networks: {back: {internal: true}}";
+    for (keys, is_published) in
+        [("networks: [back]", false), ("network_mode: none", false), ("networks: [back, default]", true)]
+    {
+        let project = project(&(web(&format!("ports: [80, '81:81', '127.0.0.1:82:82']\n{keys}")) + NETWORKS));
+        let found = [
+            find(&project, "Service", "web-published").is_some(),
+            find(&project, "Service", "web-node-ports").is_some(),
+            container(&project).to_string().contains("hostPort"),
+            object(&project, "NetworkPolicy", "web")["spec"]["ingress"].to_string().contains("ports"),
+            !warnings(&project).iter().any(|warning| warning.contains("publishes nothing")),
+        ];
+        assert_eq!(found, [is_published; 5], "{keys}");
+    }
+    let member = web("ports: ['81:81']\nnetwork_mode: service:vpn") + "  vpn: {image: vpn, networks: [back]}\n";
+    assert!(find(&project(&(member + NETWORKS)), "Service", "vpn-published").is_none());
+}
+
+#[test]
+fn bridge_options_that_restrict_access_are_honoured() {
+    let options =
+        "com.docker.network.bridge.host_binding_ipv4: 127.0.0.1, com.docker.network.bridge.enable_icc: 'false'";
+    let project = project(&format!("{}networks: {{default: {{driver_opts: {{{options}}}}}}}", web("ports: ['81:80']")));
+    assert_eq!(container(&project)["ports"][0]["hostIP"], "127.0.0.1");
+    assert!(find(&project, "Service", "web-published").is_none());
+    assert_eq!(object(&project, "NetworkPolicy", "web")["spec"].get("ingress"), None);
 }
 
 fn annotation<'a>(project: &'a Project, service: &str, key: &str) -> &'a Value {

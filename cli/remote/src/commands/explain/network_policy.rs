@@ -55,8 +55,13 @@ pub(super) fn explain(objects: &Snapshot, server: &Object, client: Option<&Objec
         let mut verdicts = BTreeMap::<String, usize>::new();
         for (pod, port) in backends {
             let Some(destination) = pod.as_pod().ip() else { continue };
-            let blocker =
-                table.blocker(Connection { source: source.into(), destination: destination.into(), transport, port });
+            let blocker = table.blocker(Connection {
+                source: source.into(),
+                destination: destination.into(),
+                transport,
+                port,
+                is_to_host_port: false,
+            });
             // Policies admit the processes of every node.
             let verdict = blocker.filter(|_| !client.as_pod().spec().host_network()).map_or_else(
                 || "allowed".to_owned(),

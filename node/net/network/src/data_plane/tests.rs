@@ -75,7 +75,11 @@ fn generate(random: &SeededRandom, family: Family) -> Vec<Ruleset> {
         let first = pod();
         let peers =
             Arc::new(Peers { id: format!("rule \"{}\"; drop", below(3)), ranges: vec![first..=first.max(pod())] });
-        Rule { peers, ports: (below(2) == 0).then(|| (Protocol::Sctp, 80..=80 + u16::from(below(2)))) }
+        Rule {
+            peers,
+            ports: (below(2) == 0).then(|| (Protocol::Sctp, 80..=80 + u16::from(below(2)))),
+            needs_host_port: below(2) == 0,
+        }
     };
     let isolation =
         |direction| ((pod(), direction), Isolation { policies: Vec::new(), rules: (0..below(3)).map(rule).collect() });

@@ -11,7 +11,7 @@ use std::{
 
 use quorate_objects::ports::Protocol;
 use quorate_proto::random::Random;
-use quorate_routing::endpoints::PodPort;
+use quorate_routing::{endpoints::PodPort, network_policy::Connection};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::{
@@ -166,7 +166,7 @@ impl Dialler {
                 endpoint,
             };
             let load = self.active.add(endpoint);
-            match self.dial(listen.protocol, target, flow).await {
+            match self.dial(listen, target, flow).await {
                 Ok(far) => return Ok(BackendConnection { far, endpoint, _load: load }),
                 Err(error) => {
                     drop(dial);
@@ -188,7 +188,7 @@ impl Dialler {
     ) -> Result<BackendConnection, DialError> {
         let node = self.pods.borrow().node_of(*endpoint.ip()).map(str::to_owned);
         let node = node.filter(|node| *node != self.config.services.node).ok_or(DialError::UnknownPodIp(endpoint))?;
-        self.check_policies(source, Protocol::Tcp, endpoint)?;
+        self.check_policies(source, endpoint, connection(source, Protocol::Tcp, endpoint))?;
         let (id, port) = (self.random.number(), endpoint.port());
         let flow = Flow { id, source, namespace: String::new(), service: String::new(), port, endpoint };
         let load = self.active.add(endpoint);
@@ -196,14 +196,21 @@ impl Dialler {
         Ok(BackendConnection { far, endpoint, _load: load })
     }
 
-    fn check_policies(&self, client: SocketAddr, protocol: Protocol, target: SocketAddrV4) -> Result<(), DialError> {
-        let is_allowed = self.pods.borrow().allows(client.ip(), protocol, target, &self.config);
+    fn check_policies(
+        &self,
+        client: SocketAddr,
+        target: SocketAddrV4,
+        connection: Connection,
+    ) -> Result<(), DialError> {
+        let is_allowed = self.pods.borrow().allows(connection, &self.config);
         if is_allowed { Ok(()) } else { Err(DialError::Forbidden { client, target: target.into() }) }
     }
 
-    async fn dial(&self, protocol: Protocol, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {
-        let endpoint = flow.endpoint;
-        self.check_policies(flow.source, protocol, endpoint)?;
+    async fn dial(&self, listen: ListenAddr, target: &PodPort, flow: Flow) -> Result<Backend, DialError> {
+        let (protocol, endpoint) = (listen.protocol, flow.endpoint);
+        let is_to_host_port = !self.config.services.is_service_address(listen.address.ip());
+        let checked = Connection { is_to_host_port, ..connection(flow.source, protocol, endpoint) };
+        self.check_policies(flow.source, endpoint, checked)?;
         let node = &target.endpoint.node;
         if node.is_empty() || *node == self.config.services.node {
             let limit = self.config.limits.dial;
@@ -237,6 +244,12 @@ impl Dialler {
             status => Err(DialError::Refused { node: node.to_owned(), endpoint, status }),
         }
     }
+}
+
+/// Describes a connection to a pod for its network policies.
+pub(crate) fn connection(client: SocketAddr, transport: Protocol, pod: SocketAddrV4) -> Connection {
+    let destination = (*pod.ip()).into();
+    Connection { source: client.ip(), destination, transport, port: pod.port(), is_to_host_port: false }
 }
 
 /// Connects to a pod on this node, on behalf of `client`.

@@ -2,14 +2,9 @@
 //!
 //! Invariant: the node's own addresses never count as local pods, whatever a pod's status reports.
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, SocketAddrV4},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
-use quorate_objects::ports::Protocol;
 use quorate_routing::network_policy::{Connection, PolicyTable};
 
 use crate::proxy::config::Config;
@@ -41,12 +36,12 @@ impl PodAddresses {
     /// Returns whether the policies of local pods allow a relayed connection. The kernel cannot check
     /// it, because it sees the proxy as the client. A node's own processes are always allowed: their
     /// address is a loopback address, a gateway, or in the service range.
-    pub(crate) fn allows(&self, source: IpAddr, protocol: Protocol, to: SocketAddrV4, config: &Config) -> bool {
+    pub(crate) fn allows(&self, connection: Connection, config: &Config) -> bool {
+        let source = connection.source;
         let is_gateway = |source| self.cidr_of(source).is_some_and(|(_, cidr)| cidr.hosts().next() == Some(source));
         let is_node = source.is_loopback()
             || config.services.is_service_address(source)
             || config.services.dual_stack.to_ipv4(source).is_some_and(is_gateway);
-        let connection = Connection { source, destination: (*to.ip()).into(), transport: protocol, port: to.port() };
         is_node || self.policies.blocker(connection).is_none()
     }
 

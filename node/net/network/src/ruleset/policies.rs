@@ -5,20 +5,26 @@
 
 use std::ops::RangeInclusive;
 
+use ipnet::IpNet;
 use quorate_objects::{dual_stack::Family, ports::Protocol};
 use quorate_routing::network_policy::{Direction, Peers, PolicyTable, Rule};
 use ring::digest::{SHA256, digest};
 
 use super::script::{Ruleset, in_name, keyword};
 
-pub(super) fn add(ruleset: &mut Ruleset, policies: &PolicyTable) {
+pub(super) fn add(ruleset: &mut Ruleset, policies: &PolicyTable, services: IpNet) {
     let (family, ip) = (ruleset.family, keyword(ruleset.family));
+    // The address of a Service is the only other destination that a node translates for its own pods.
+    let to_host_port = format!("ct status dnat ct original {ip} daddr != {services} ");
     for (direction, name, peer) in [(Direction::Ingress, "ingress", "saddr"), (Direction::Egress, "egress", "daddr")] {
         let mut verdicts = Vec::new();
         for ((pod, _), isolation) in
             policies.0.iter().filter(|((pod, own), _)| (Family::of(*pod), *own) == (family, direction))
         {
-            let allow = |rule: &Rule| format!("{ip} {peer} @{} {}return", add_peers(ruleset, &rule.peers), ports(rule));
+            let allow = |rule: &Rule| {
+                let condition = if rule.needs_host_port { to_host_port.as_str() } else { "" };
+                format!("{condition}{ip} {peer} @{} {}return", add_peers(ruleset, &rule.peers), ports(rule))
+            };
             let rules = isolation.rules.iter().map(allow).chain(["drop".to_owned()]).collect();
             let chain = ruleset.add_chain(format!("{name}_{}", in_name(*pod)), || rules);
             verdicts.push((pod.to_string(), format!("jump {chain}")));

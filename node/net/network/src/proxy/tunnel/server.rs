@@ -12,7 +12,7 @@ use tokio::{io::AsyncWriteExt as _, sync::watch, time::timeout};
 use crate::proxy::{
     config::Config,
     copy::copy_both_ways,
-    dial::{Backend, dial_pod},
+    dial::{Backend, connection, dial_pod},
     pod_table::PodAddresses,
     published_table::PublishedTable,
     tunnel::{
@@ -110,7 +110,7 @@ pub(crate) async fn serve_tunnel(
         Err((TunnelStatus::TooMany, None))
     } else if !is_local.await {
         Err((TunnelStatus::NotHere, None))
-    } else if !pods.borrow().allows(source.ip(), protocol, endpoint, config) {
+    } else if !pods.borrow().allows(connection(source, protocol, endpoint), config) {
         Err((TunnelStatus::Refused, Some(io::ErrorKind::PermissionDenied.into())))
     } else {
         match timeout(limits.dial, dial_pod(protocol, endpoint, source)).await {

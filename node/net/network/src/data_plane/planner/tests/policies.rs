@@ -23,7 +23,7 @@ pub(super) fn rule(peers: &[&str], ports: Option<(Protocol, RangeInclusive<u16>)
         ranges.extend(first.starts_with("10.214.").then(|| ipv6(first)..=ipv6(last)));
     }
     ranges.sort_by_key(|range| *range.start());
-    Rule { peers: Arc::new(Peers { id: peers.join(" "), ranges }), ports }
+    Rule { peers: Arc::new(Peers { id: peers.join(" "), ranges }), ports, needs_host_port: false }
 }
 
 /// Replaces the node's policies with one that isolates a pod in both families.
@@ -74,7 +74,7 @@ fn rules_allow_what_the_policy_table_allows() {
                     let outcome =
                         Packet::new(protocol, source, SocketAddr::new(destination, port)).send(&mut node.nftables);
                     let passes = matches!(outcome, Outcome::Delivered { .. });
-                    let connection = Connection { source, destination, transport, port };
+                    let connection = Connection { source, destination, transport, port, is_to_host_port: false };
                     assert_eq!(passes, node.desired.policies.blocker(connection).is_none(), "{name}: {connection:?}");
                     passes
                 };
@@ -165,4 +165,26 @@ fn pod_address_on_the_wrong_interface_is_dropped() {
         packet.input = input;
         assert_eq!(node.fates(&packet), "dropped", "{source} on {input}");
     }
+}
+
+#[test]
+fn host_port_rule_admits_only_clients_of_that_port() {
+    const HOST_PORT: &str = "192.168.0.1:81";
+    let mut node = TestNode::new([service("a")]);
+    node.desired.host_ports = vec![host_port(Some(NODE), 81)];
+    let rule = Rule { needs_host_port: true, ..rule(&["0.0.0.0-255.255.255.255"], Some((Protocol::Tcp, 8080..=8080))) };
+    isolate(&mut node, POD_A, Direction::Ingress, vec![rule]);
+    for client in [OUTSIDER, CLIENT] {
+        let fates = [HOST_PORT, CLUSTER_IP, "10.214.1.2:8080"].map(|address| node.tcp(client, address));
+        assert_eq!(fates, ["a", "dropped", "dropped"], "{client}");
+    }
+}
+
+#[test]
+fn loopback_port_is_closed_to_packets_that_are_routed_to_the_node() {
+    let mut node = TestNode::new([]);
+    node.desired.host_ports = vec![host_port(Some("127.0.0.1"), 81)];
+    node.sync();
+    let fates = ["127.0.0.1", OUTSIDER, CLIENT].map(|client| node.tcp(client, "127.0.0.1:81"));
+    assert_eq!(fates, ["a", "dropped", "dropped"]);
 }

@@ -158,7 +158,12 @@ fn text_that_users_wrote_never_reaches_a_script() {
     node.desired.host_ports = vec![host_port];
     let mut scripts = node.set_services([service]);
     let peers = Arc::new(Peers { id: TEXT.to_owned(), ranges: vec![ip(OUTSIDER)..=ip(OUTSIDER)] });
-    scripts += &isolate(&mut node, "10.214.1.2", Direction::Ingress, vec![Rule { peers, ports: None }]);
+    scripts += &isolate(
+        &mut node,
+        "10.214.1.2",
+        Direction::Ingress,
+        vec![Rule { peers, ports: None, needs_host_port: false }],
+    );
 
     assert!(!scripts.contains("users") && !scripts.contains(['"', '$', '#']), "{scripts}");
     assert_eq!([OUTSIDER, CLIENT].map(|client| node.tcp(client, BALANCER)), ["a b", "b dropped"]);
