@@ -29,7 +29,7 @@ pub use self::{
     authentication::{BasicAuth, ClientCertificates, VerifyClient},
     cors::Cors,
     expressions::may_use_regex,
-    forward_auth::{AuthHost, AuthUrl, ForwardAuth, RESERVED_HEADERS},
+    forward_auth::{AUTH_SERVER_NAME, AuthHost, AuthUrl, ForwardAuth, RESERVED_HEADERS},
     options::{BackendProtocol, Options, annotation_config_maps, annotation_secrets},
     pattern::{Pattern, PatternError, StepLimitExceeded},
     reader::AnnotationError,

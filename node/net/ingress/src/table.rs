@@ -42,6 +42,7 @@ pub(crate) struct BackendKey {
     pub destination: Destination,
     tls: bool,
     http2: bool,
+    verified_name: Option<String>,
 }
 
 /// What a backend refers to.

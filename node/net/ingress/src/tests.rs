@@ -67,6 +67,11 @@ impl Tls for Plaintext {
         Ok((stream, TlsSession::default()))
     }
 
+    /// Every server has a certificate for `sso.test`.
+    async fn connect_verified(&self, stream: TcpStream, server_name: &str) -> io::Result<Box<dyn Io>> {
+        if server_name == "sso.test" { Ok(Box::new(stream)) } else { Err(io::ErrorKind::InvalidData.into()) }
+    }
+
     async fn connect(&self, stream: TcpStream, _: &str, _: bool) -> io::Result<Box<dyn Io>> {
         Ok(Box::new(stream))
     }

@@ -81,4 +81,7 @@ pub trait Tls: Send + Sync + 'static {
 
     /// Connects to a backend without verifying its certificate.
     async fn connect(&self, stream: TcpStream, server_name: &str, http2: bool) -> io::Result<Box<dyn Io>>;
+
+    /// Connects for HTTP/1.1 to a server whose certificate the host's trusted roots confirm for `server_name`.
+    async fn connect_verified(&self, stream: TcpStream, server_name: &str) -> io::Result<Box<dyn Io>>;
 }

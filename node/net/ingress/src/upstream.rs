@@ -82,6 +82,8 @@ pub(crate) struct Addresses {
 /// A port of a Service.
 pub(crate) struct Backend {
     pub protocol: BackendProtocol,
+    /// The name for which each endpoint must have a trusted certificate.
+    verified_name: Option<String>,
     /// The active endpoints, sorted by address.
     endpoints: ArcSwap<Vec<Arc<Endpoint>>>,
     /// Has an entry for each active endpoint, and for each former one that still has a connection.
@@ -94,9 +96,10 @@ pub(crate) struct Backend {
 }
 
 impl Backend {
-    pub(crate) fn new(protocol: BackendProtocol) -> Self {
+    pub(crate) fn new(protocol: BackendProtocol, verified_name: Option<String>) -> Self {
         Self {
             protocol,
+            verified_name,
             endpoints: ArcSwap::default(),
             presences: Mutex::default(),
             next: AtomicUsize::new(0),
@@ -124,7 +127,12 @@ impl Backend {
             // An endpoint that returns must reach the connections that have outlived its absence.
             let presence: Arc<Presence> = presences.get(address).and_then(Weak::upgrade).unwrap_or_default();
             presences.insert(address.clone(), Arc::downgrade(&presence));
-            endpoints.push(Arc::new(Endpoint::new(address.clone(), self.protocol, presence)));
+            endpoints.push(Arc::new(Endpoint::new(
+                address.clone(),
+                self.protocol,
+                self.verified_name.clone(),
+                presence,
+            )));
         }
         // The requests that a new status wakes must already find the new endpoints.
         self.endpoints.store(Arc::new(endpoints));

@@ -319,6 +319,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Requests certificates from ACME or from the cluster's Ingress CA.",
     },
     Entry {
+        key: "quorate.dev/auth-server-name",
+        kinds: &[&INGRESSES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The name for which the certificate of an `https` `auth-url` must be valid.",
+    },
+    Entry {
         key: "quorate.dev/shared-with",
         kinds: &[&INGRESSES, &SERVICES],
         location: Location::Annotation,

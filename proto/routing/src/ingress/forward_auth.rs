@@ -23,11 +23,17 @@ const SENT_HEADERS: [(&str, &[&str]); 7] = [
 pub const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
+/// The annotation with the name for which the certificate of an `https` `auth-url` must be valid.
+/// Without it, the certificate is not verified, as in ingress-nginx.
+pub const AUTH_SERVER_NAME: &str = "quorate.dev/auth-server-name";
+
 /// Forward authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForwardAuth {
     /// The URL that is asked about each request.
     pub url: AuthUrl,
+    /// The value of [`AUTH_SERVER_NAME`].
+    pub verified_name: Option<String>,
     /// The method of that request.
     pub method: Option<String>,
     /// The URL to which a client is redirected after a 401.
@@ -110,6 +116,7 @@ impl ForwardAuth {
         let proxy_set_headers = reader.optional("auth-proxy-set-headers", |value| own_object(namespace, value));
         Some(Self {
             url: url?,
+            verified_name: reader.unread.remove(AUTH_SERVER_NAME).map(|name| name.trim().to_owned()),
             method,
             signin,
             signin_redirect_param: parameter.unwrap_or_else(|| "rd".to_owned()),

@@ -13,7 +13,7 @@ use quorate_objects::compose::name_hash;
 use serde_json::{Value, json};
 
 use self::{
-    equivalents::{Annotations, AuthAddress, NGINX, OptionValues},
+    equivalents::{Annotations, AuthAddress, OptionValues, annotation_key},
     rule::Match,
 };
 use super::{
@@ -456,7 +456,7 @@ pub(super) fn ingresses(context: &mut Context<'_>, group: &Group<'_>, routes: &[
             annotations.insert("rewrite-target", "/$1".to_owned());
         }
         for (key, value) in annotations {
-            ingress["metadata"]["annotations"][format!("{NGINX}{key}")] = json!(value);
+            ingress["metadata"]["annotations"][annotation_key(key)] = json!(value);
         }
         let backend = json!({"service": {"name": service, "port": {"number": port}}});
         for Match { host, path, .. } in matches {

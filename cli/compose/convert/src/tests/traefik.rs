@@ -72,6 +72,15 @@ fn rules_and_middlewares_become_ingresses() {
         ),
         (
             &[HOST, "routers.r.middlewares=m", "middlewares.m.forwardauth.address=https://sso.example.org/check"],
+            "a.test/:81 auth-url=https://sso.example.org:443/check auth-server-name=sso.example.org",
+        ),
+        (
+            &[
+                HOST,
+                "routers.r.middlewares=m",
+                "middlewares.m.forwardauth.address=https://sso.example.org/check",
+                "middlewares.m.forwardauth.tls.insecureSkipVerify=true",
+            ],
             "a.test/:81 auth-url=https://sso.example.org:443/check",
         ),
         (

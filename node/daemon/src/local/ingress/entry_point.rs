@@ -49,7 +49,10 @@ pub fn run(directory: PathBuf) -> io::Result<()> {
         // The other cores are left to containers.
         workers: thread::available_parallelism().map_or(1, usize::from).div_ceil(2),
         max_connections: (open_files / FILES_PER_CONNECTION).min(MAX_CONNECTIONS) as usize,
-        tls: Arc::new(MeshTls(IngressTls::new(Arc::clone(&clock) as _, &SystemRandom)?)),
+        tls: Arc::new(MeshTls {
+            tls: IngressTls::new(Arc::clone(&clock) as _, &SystemRandom)?,
+            clock: Arc::clone(&clock) as _,
+        }),
         clock,
         random: Arc::new(SystemRandom),
     };

@@ -48,6 +48,10 @@ impl Tls for NoTls {
         Err(io::ErrorKind::Unsupported.into())
     }
 
+    async fn connect_verified(&self, _: TcpStream, _: &str) -> io::Result<Box<dyn Io>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     async fn connect(&self, _: TcpStream, _: &str, _: bool) -> io::Result<Box<dyn Io>> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -168,11 +168,18 @@ impl<'a> Builder<'a> {
         source: &Source<'_>,
         destination: Destination,
         protocol: BackendProtocol,
+        verified_name: Option<String>,
     ) -> Arc<Backend> {
         let namespace = source.namespace().to_owned();
-        let key = BackendKey { namespace, destination, tls: protocol.tls, http2: protocol.http2 };
+        let key = BackendKey {
+            namespace,
+            destination,
+            tls: protocol.tls,
+            http2: protocol.http2,
+            verified_name: verified_name.clone(),
+        };
         let previous = self.previous.backends.get(&key).cloned();
-        let create = || previous.unwrap_or_else(|| Arc::new(Backend::new(protocol)));
+        let create = || previous.unwrap_or_else(|| Arc::new(Backend::new(protocol, verified_name)));
         Arc::clone(self.table.backends.entry(key).or_insert_with(create))
     }
 

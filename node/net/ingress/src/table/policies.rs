@@ -6,7 +6,7 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, SECRETS},
     snapshot::{Claimable, covering_wildcard},
 };
-use quorate_routing::ingress::{AuthHost, AuthUrl, BackendProtocol, ClientLimits, ForwardAuth, Options, is_builtin};
+use quorate_routing::ingress::{AuthHost, BackendProtocol, ClientLimits, ForwardAuth, Options, is_builtin};
 
 use super::{
     Destination,
@@ -77,28 +77,30 @@ impl Builder<'_> {
 
     fn forward_authenticator(&mut self, source: &Source<'_>, settings: &ForwardAuth) -> Option<ForwardAuthenticator> {
         let namespace = source.namespace();
-        let backend = self.auth_backend(source, &settings.url);
+        let backend = self.auth_backend(source, settings);
         let headers = settings.proxy_set_headers.as_deref();
         let headers = headers.and_then(|name| self.snapshot.find(&CONFIGMAPS, Some(namespace), name));
         let authenticator = ForwardAuthenticator::new(settings, backend, namespace, headers.map(|map| &map.object));
         authenticator.map_err(|error| self.report(source, error)).ok()
     }
 
-    fn auth_backend(&mut self, source: &Source<'_>, url: &AuthUrl) -> AuthBackend {
+    fn auth_backend(&mut self, source: &Source<'_>, settings: &ForwardAuth) -> AuthBackend {
+        let ForwardAuth { url, verified_name, .. } = settings;
         let port = url.port;
         let protocol = BackendProtocol { tls: url.tls, http2: false };
         match &url.host {
             AuthHost::Request => AuthBackend::Routed,
             AuthHost::Service { namespace, name } => {
                 let destination = Destination::AuthService { namespace: namespace.clone(), name: name.clone(), port };
-                AuthBackend::Direct(self.backend(source, destination, protocol))
+                AuthBackend::Direct(self.backend(source, destination, protocol, verified_name.clone()))
             }
             AuthHost::Name(name) => {
                 let is_claimed = self.is_claimed(name, port);
                 if is_claimed && self.is_own_host(source, name) {
                     return AuthBackend::Routed;
                 }
-                let outside = self.backend(source, Destination::Host { name: name.clone(), port }, protocol);
+                let destination = Destination::Host { name: name.clone(), port };
+                let outside = self.backend(source, destination, protocol, verified_name.clone());
                 if !is_claimed {
                     return AuthBackend::Direct(outside);
                 }

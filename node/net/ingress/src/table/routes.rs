@@ -214,6 +214,6 @@ impl Builder<'_> {
             Some(number) if number > 0 => ServicePort::Number(number),
             _ => ServicePort::Name(port["name"].as_str().filter(|name| !name.is_empty()).map(str::to_owned)),
         };
-        Some(self.backend(source, Destination::Service { name: name.to_owned(), port }, protocol))
+        Some(self.backend(source, Destination::Service { name: name.to_owned(), port }, protocol, None))
     }
 }

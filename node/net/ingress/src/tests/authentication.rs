@@ -187,6 +187,19 @@ async fn request_without_a_verdict_is_refused() {
 }
 
 #[tokio::test]
+async fn service_with_another_certificate_admits_no_request() {
+    let (mut fixture, _) = Fixture::with_authentication_service().await;
+    let url = ("auth-url", "https://sso:80/verify");
+    // This leaves an unverified connection in the pool.
+    fixture.protect_shop(&[url]);
+    assert_eq!(fixture.shop_status(SESSION).await, "200");
+    for (name, expected) in [("other.test", "500"), ("sso.test", "200"), ("", "500")] {
+        fixture.protect_shop(&[url, (quorate_routing::ingress::AUTH_SERVER_NAME, name)]);
+        assert_eq!(fixture.shop_status(SESSION).await, expected, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn url_on_the_own_host_needs_an_open_route() {
     let (mut fixture, questions) = Fixture::with_authentication_service().await;
     fixture.protect_shop(&[("auth-url", "https://$host/oauth2/auth")]);

@@ -99,7 +99,7 @@ impl Upstream {
             snapshot: ArcSwap::default(),
             keep_alive_seconds: quorate_routing::network_settings::MAX_KEEP_ALIVE_SECONDS.into(),
         };
-        let backend = Arc::new(Backend::new(BackendProtocol::default()));
+        let backend = Arc::new(Backend::new(BackendProtocol::default(), None));
         let upstream = Self { backend, dialer: Arc::new(dialer), clock };
         upstream.set_pods(&[pod], &[]);
         upstream

@@ -47,8 +47,14 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    /// Opens a stream to an endpoint, with TLS if the protocol has it.
-    pub(super) async fn open(&self, address: &Address, protocol: BackendProtocol) -> io::Result<Box<dyn Io>> {
+    /// Opens a stream to an endpoint, with TLS if the protocol has it. The certificate is verified only
+    /// if there is a `verified_name`.
+    pub(super) async fn open(
+        &self,
+        address: &Address,
+        protocol: BackendProtocol,
+        verified_name: Option<&str>,
+    ) -> io::Result<Box<dyn Io>> {
         let (stream, server_name) = match address {
             Address::Pod(address) => (TcpStream::connect(address).await?, address.ip().to_string()),
             Address::External(host) => {
@@ -66,7 +72,11 @@ impl Dialer {
             }
         };
         configure_socket(&SockRef::from(&stream))?;
-        if protocol.tls { self.tls.connect(stream, &server_name, protocol.http2).await } else { Ok(Box::new(stream)) }
+        match verified_name {
+            _ if !protocol.tls => Ok(Box::new(stream)),
+            Some(name) => self.tls.connect_verified(stream, name).await,
+            None => self.tls.connect(stream, &server_name, protocol.http2).await,
+        }
     }
 }
 

@@ -28,6 +28,7 @@ pub(super) struct Endpoint {
     /// The value of the affinity cookies that lead here.
     pub affinity_key: String,
     protocol: BackendProtocol,
+    verified_name: Option<String>,
     presence: Arc<Presence>,
     pool: Mutex<Pool>,
 }
@@ -44,9 +45,14 @@ struct Pool {
 }
 
 impl Endpoint {
-    pub(super) fn new(address: Address, protocol: BackendProtocol, presence: Arc<Presence>) -> Self {
+    pub(super) fn new(
+        address: Address,
+        protocol: BackendProtocol,
+        verified_name: Option<String>,
+        presence: Arc<Presence>,
+    ) -> Self {
         let affinity_key = affinity::key(&address.to_string());
-        Self { address, affinity_key, protocol, presence, pool: Mutex::default() }
+        Self { address, affinity_key, protocol, verified_name, presence, pool: Mutex::default() }
     }
 
     /// Returns whether a connect has failed recently.
@@ -76,7 +82,7 @@ impl Endpoint {
     /// Opens a new connection. A failure ejects the endpoint, and a success ends its ejection.
     pub(super) async fn connect(&self, dialer: &Dialer) -> io::Result<Connection> {
         let connecting = async {
-            let stream = dialer.open(&self.address, self.protocol).await?;
+            let stream = dialer.open(&self.address, self.protocol, self.verified_name.as_deref()).await?;
             Connection::handshake(stream, self.protocol, &self.presence, &dialer.tasks).await
         };
         let result = timeout(CONNECT_TIMEOUT, connecting).await.unwrap_or_else(|elapsed| Err(elapsed.into()));

@@ -4,14 +4,19 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::object::Object;
-use quorate_routing::ingress::Options;
+use quorate_routing::ingress::{AUTH_SERVER_NAME, Options};
 use serde_json::{Map, Value, json};
 
 /// The prefix of the annotations that the Ingress controller implements.
-pub(super) const NGINX: &str = "nginx.ingress.kubernetes.io/";
+const NGINX: &str = "nginx.ingress.kubernetes.io/";
 
-/// Annotations without [`NGINX`].
+/// Annotations without [`NGINX`], and others with their own prefix.
 pub(super) type Annotations = BTreeMap<&'static str, String>;
+
+/// Returns the full key of one of the [`Annotations`].
+pub(super) fn annotation_key(name: &str) -> String {
+    if name.contains('/') { name.to_owned() } else { format!("{NGINX}{name}") }
+}
 
 /// The options of a middleware or a cookie, by their lowercase names.
 pub(super) type OptionValues<'a> = BTreeMap<&'a str, &'a str>;
@@ -48,13 +53,20 @@ pub(super) fn forward_auth(options: &OptionValues<'_>, address: &AuthAddress<'_>
     // An annotation would take `$` for the start of a variable.
     let url = format!("{scheme}://{host}:{port}{}", target.replace('$', "%24"));
     let mut annotations = Annotations::from([("auth-url", url)]);
+    let skips_verification = options
+        .get("tls.insecureskipverify")
+        .is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "true" | "t" | "1"));
+    if scheme.eq_ignore_ascii_case("https") && !skips_verification {
+        // The certificate is for the name as written, which may be an alias of the service.
+        annotations.insert(AUTH_SERVER_NAME, address.host.trim_matches(['[', ']']).to_owned());
+    }
     for (name, value) in options {
         match *name {
             "authresponseheaders" => {
                 annotations.insert("auth-response-headers", (*value).to_owned());
             }
             // The cluster's trusted proxies decide whose headers are believed. The controller always passes
-            // cookies and `Location` on, bounds the body, and does not verify the service's certificate.
+            // cookies and `Location` on, and bounds the body.
             "address"
             | "trustforwardheader"
             | "addauthcookiestoresponse"
@@ -155,7 +167,7 @@ pub(super) fn sticky_cookie(options: &OptionValues<'_>) -> Option<Annotations> {
 /// Reads annotations as the Ingress controller does.
 fn parse(annotations: &Annotations) -> Option<Options> {
     let prefixed: Map<String, Value> =
-        annotations.iter().map(|(name, value)| (format!("{NGINX}{name}"), json!(value))).collect();
+        annotations.iter().map(|(name, value)| (annotation_key(name), json!(value))).collect();
     let metadata = json!({"name": "router", "namespace": "default", "annotations": prefixed});
     let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": metadata});
     Options::parse(&Object::from_value(ingress).ok()?).ok()
