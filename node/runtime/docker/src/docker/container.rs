@@ -4,6 +4,7 @@ pub(crate) mod cache;
 pub(crate) mod convert;
 pub(crate) mod host_devices;
 mod huge_pages;
+mod kept_files;
 mod list;
 mod log_links;
 pub(crate) mod options;

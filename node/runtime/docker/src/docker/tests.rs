@@ -26,6 +26,7 @@ use super::{
 
 mod conformance;
 mod copy;
+mod kept_files;
 mod labels;
 mod list_calls;
 mod readonly;

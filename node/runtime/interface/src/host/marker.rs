@@ -27,6 +27,8 @@ pub enum Marker {
     PostStartDone,
     /// The agent stopped the container for a reason of its own, such as the shutdown of the node.
     Interrupted,
+    /// The writable layer that has the container's files. This marker holds an inode number instead of an ID.
+    KeptLayer,
 }
 
 impl Marker {
@@ -36,6 +38,7 @@ impl Marker {
         let directory = match self {
             Self::PostStartDone => ".begun",
             Self::Interrupted => ".interrupted",
+            Self::KeptLayer => ".kept",
         };
         Ok(volume::pod_dir(dir, uid)?.join(directory).join(volume::component(name)?))
     }
@@ -44,8 +47,8 @@ impl Marker {
     pub fn record(self, dir: &Path, uid: &str, name: &str, id: &str) -> Result<(), RuntimeError> {
         let write = || {
             let path = self.path(dir, uid, name)?;
-            if self == Self::Interrupted {
-                // Without it, a Job that was told to stop would count as having succeeded.
+            if self != Self::PostStartDone {
+                // A lost marker would make an interrupted Job count as complete, or lose files.
                 return volume::durable::write(dir, &path, id.as_bytes());
             }
             if let Some(parent) = path.parent() {
@@ -56,6 +59,7 @@ impl Marker {
         let fact = match self {
             Self::PostStartDone => "postStart completion",
             Self::Interrupted => "the interruption",
+            Self::KeptLayer => "the writable layer",
         };
         write().map_err(|error: io::Error| {
             RuntimeError::host(format!("failed to record {fact} for container {name}"), error)

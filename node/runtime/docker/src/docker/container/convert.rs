@@ -33,7 +33,7 @@ use crate::docker::{Config, container::recursive_read_only, sandbox::setup};
 const POD_NAME: &str = "io.kubernetes.pod.name";
 const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub(crate) const POD_UID: &str = "io.kubernetes.pod.uid";
-const CONTAINER_NAME: &str = "io.kubernetes.container.name";
+pub(crate) const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 /// Quorate's own labels.
 pub(crate) const CLUSTER: &str = "quorate.io/cluster";
 pub(crate) const NODE: &str = "quorate.io/node";

@@ -15,24 +15,24 @@ use crate::docker::{Docker, QUERY_TIMEOUT, ignore_not_found};
 const KILL_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Docker {
-    /// Returns the ID of a container to start. The engine cannot give a writable layer to another
-    /// container, so an exited one of this name is used again if `spec` keeps its files.
+    /// Returns the ID of a container to start. If `spec` keeps its files, that is an exited container of this
+    /// name, or else a new one with the files of its predecessor.
     pub(crate) async fn resume_or_create(
         &self,
         name: &str,
         body: ContainerCreateBody,
         spec: &ContainerSpec,
     ) -> Result<String, RuntimeError> {
-        let resumable = match spec.keeps_files {
-            true => match self.inspect(name).await {
-                Err(RuntimeError::NotFound(_)) => None,
-                inspected => self.resumable_id(&inspected?, spec),
-            },
-            false => None,
+        if !spec.keeps_files {
+            return Box::pin(self.create_or_replace(name, body)).await;
+        }
+        let resumable = match self.inspect(name).await {
+            Err(RuntimeError::NotFound(_)) => None,
+            inspected => self.resumable_id(&inspected?, spec),
         };
         match resumable {
             Some(id) => Ok(id),
-            None => Box::pin(self.create_or_replace(name, body)).await,
+            None => Box::pin(self.create_with_kept_files(name, body, spec)).await,
         }
     }
 
