@@ -19,6 +19,7 @@ mod compose_differential;
 mod compose_images;
 mod compose_names;
 mod compose_parity;
+mod compose_ports;
 mod compose_recovery;
 mod compose_releases;
 mod compose_storage;
