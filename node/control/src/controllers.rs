@@ -27,6 +27,7 @@ pub(crate) mod namespace;
 pub(crate) mod node_lifecycle;
 pub(crate) mod persistent_volume;
 pub(crate) mod pod_gc;
+pub(crate) mod pod_security;
 pub(crate) mod replaced_image;
 pub(crate) mod replicaset;
 pub(crate) mod replicated_volume;
@@ -112,6 +113,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Observer(taint_eviction::reconcile),
     Controller::Cluster(pod_gc::reconcile),
     Controller::Each(Scope::Kind(&NAMESPACES), identity::reconcile_namespace),
+    Controller::Each(Scope::Kind(&NAMESPACES), pod_security::reconcile),
     Controller::Cluster(identity::reconcile_default_policy),
     Controller::Each(Scope::Kind(&CLUSTERROLES), identity::aggregate_role),
     Controller::Cluster(identity::reconcile_api_service),

@@ -16,6 +16,8 @@ pub enum Capability {
     NestedKeys,
     /// The options `secretsInCommands`, `logs` and `noExecVolumes` of a pod and its containers.
     ConfiningOptions,
+    /// Admits the volumes in place and the ports that a namespace keeps at the Pod Security level `baseline`.
+    PodSecurityExceptions,
 }
 
 impl Capability {
@@ -25,6 +27,7 @@ impl Capability {
             Self::StoreRecords => Release::new(0, 6, 0),
             Self::NestedKeys => Release::new(0, 6, 0),
             Self::ConfiningOptions => Release::new(0, 6, 0),
+            Self::PodSecurityExceptions => Release::new(0, 6, 0),
         }
     }
 }

@@ -27,7 +27,10 @@ use quorate_proto::kv::txn::Txn;
 use quorate_storage::{csi, persistent_volume};
 use thiserror::Error;
 
-use crate::{pod_security::Violations, security_settings::SecuritySettings};
+use crate::{
+    pod_security::{Violations, exceptions::Exceptions},
+    security_settings::SecuritySettings,
+};
 
 mod admin_access;
 mod in_place;
@@ -197,7 +200,7 @@ impl<'a> Admission<'a> {
         let defaults = &SecuritySettings::read(self.snapshot).pod_security;
         let level = self.namespace.map_or(defaults.enforce, |namespace| defaults.levels(namespace).enforce);
         in_place::check_pod(self.snapshot, pod)?;
-        let violations = Violations::of_object(level, pod);
+        let violations = Exceptions::read(self.snapshot, pod.namespace()).violations(level, pod, self.snapshot);
         violations.map_or(Ok(()), |violations| Err(AdmissionError::PodSecurity(violations)))
     }
 

@@ -13,4 +13,5 @@ pub mod pod_security;
 pub mod security_settings;
 pub mod small_memory;
 pub mod source_schedule;
+pub mod tenants;
 pub mod workload;

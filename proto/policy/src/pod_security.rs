@@ -8,6 +8,7 @@
 //! Invariant: each level forbids everything that the previous level forbids, and an invalid
 //! `enforce` label means the strictest level.
 
+pub mod exceptions;
 mod options;
 
 use std::{
@@ -88,7 +89,7 @@ impl SecurityLevel {
         [Self::Privileged, Self::Baseline, Self::Restricted].into_iter().find(|level| level.name() == name)
     }
 
-    const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Privileged => "privileged",
             Self::Baseline => "baseline",
@@ -109,7 +110,10 @@ impl Violations {
     /// Checks a pod, or the template of a workload. Returns `None` if it satisfies `level`.
     #[must_use]
     pub fn of_object(level: SecurityLevel, object: &Object) -> Option<Self> {
-        let definition = PodDefinition::find(object)?;
+        Self::of_definition(level, PodDefinition::find(object)?)
+    }
+
+    fn of_definition(level: SecurityLevel, definition: PodDefinition<'_>) -> Option<Self> {
         // Invalid options grant nothing: validation rejects them, and the agent starts no container.
         let options = PodOptions::parse(definition.annotation).unwrap_or_default();
         let mut found = Self::check(level, definition.spec).map_or_else(Vec::new, |violations| violations.found);
@@ -409,7 +413,7 @@ fn context<'a>(owner: &'a Value, field: &str) -> &'a Value {
     &owner["securityContext"][field]
 }
 
-fn items<'a>(value: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+pub(crate) fn items<'a>(value: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     value[list].as_array().into_iter().flatten()
 }
 

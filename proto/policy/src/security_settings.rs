@@ -21,7 +21,7 @@ pub use self::{
     audit::AuditSettings,
     oidc::{ClaimRules, OidcSettings},
 };
-use crate::pod_security::{PodSecurityDefaults, SecurityLevel};
+use crate::pod_security::{PodSecurityDefaults, SecurityLevel, exceptions::Exceptions};
 
 /// The name of the ConfigMap.
 pub const NAME: &str = "quorate-security";
@@ -90,19 +90,32 @@ impl SecuritySettings {
     }
 }
 
-/// Returns whether the enforced pod security level of an object's namespace allows a `hostPath`.
-#[must_use]
-pub fn allows_host_paths(snapshot: &Snapshot, object: &Object) -> bool {
-    allows_host_paths_in(snapshot, object.namespace())
+impl Exceptions {
+    /// Returns the exceptions that are in force in a namespace.
+    #[must_use]
+    pub fn read(snapshot: &Snapshot, namespace: Option<&str>) -> Self {
+        let stored = namespace.and_then(|name| snapshot.find(&NAMESPACES, None, name));
+        stored.map_or_else(Self::default, |stored| Self::at_level(enforced_level(snapshot, namespace), &stored.object))
+    }
 }
 
-/// Like [`allows_host_paths`], for the name of a namespace.
+/// Returns whether the namespace of a volume in place lets it be read, or also be written by a pod.
+#[must_use]
+pub fn allows_place(snapshot: &Snapshot, claim: &Object, is_write: bool) -> bool {
+    allows_host_paths_in(snapshot, claim.namespace())
+        || Exceptions::read(snapshot, claim.namespace()).covers(claim, is_write)
+}
+
+/// Returns whether the enforced pod security level of a namespace allows any `hostPath`.
 #[must_use]
 pub fn allows_host_paths_in(snapshot: &Snapshot, namespace: Option<&str>) -> bool {
+    enforced_level(snapshot, namespace) == SecurityLevel::Privileged
+}
+
+fn enforced_level(snapshot: &Snapshot, namespace: Option<&str>) -> SecurityLevel {
     let defaults = &SecuritySettings::read(snapshot).pod_security;
     let namespace = namespace.and_then(|name| snapshot.find(&NAMESPACES, None, name));
-    let level = namespace.map_or(defaults.enforce, |namespace| defaults.levels(&namespace.object).enforce);
-    level == SecurityLevel::Privileged
+    namespace.map_or(defaults.enforce, |namespace| defaults.levels(&namespace.object).enforce)
 }
 
 /// Returns whether an object is the ConfigMap that holds the settings.

@@ -7,7 +7,8 @@ use quorate_proto::{
 };
 
 use crate::{
-    backup, claim, deletion, ingress, local_volume, namespace_limits, node, record, release, replicas, replication,
+    backup, claim, deletion, ingress, local_volume, namespace_limits, node, pod_security, record, release, replicas,
+    replication,
     report::{CLUSTER_KIND, Report},
     service, settings, source, volume,
     warnings::Warnings,
@@ -42,6 +43,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     ingress::report(inspector, &mut report);
     node::report_failing_ingresses(snapshot, &mut report);
     namespace_limits::report(inspector, &mut report);
+    pod_security::report(inspector, &mut report);
     settings::report(inspector, &mut report);
     deletion::report(inspector, &mut report);
     let mut problems = report.into_problems();

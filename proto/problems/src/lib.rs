@@ -18,6 +18,7 @@ mod namespace_limits;
 mod node;
 pub mod notification_state;
 pub mod pod;
+mod pod_security;
 pub mod record;
 mod release;
 mod replicas;

@@ -97,6 +97,28 @@ fn project_is_backed_up_moved_and_restored_after_the_loss_of_its_machine() {
     assert_eq!(query(&third, "select item from orders order by item"), "tea\ntoast\n");
 }
 
+#[test]
+fn project_is_updated_moved_and_restored_after_its_namespace_has_got_an_editor() {
+    let cluster = DevCluster::up();
+    cluster.load_guestbook_images();
+    set_backup_target(&cluster);
+    let first = deploy(&cluster, "n2");
+    let files = first.shell(DESCRIBE_FILES);
+    let _ = cluster.run_ok("user add ada --role edit -n shop");
+    assert!(cluster.run_ok("get namespace shop -o yaml").contains("enforce: baseline"));
+
+    let _ = first.compose_ok("up --force-recreate");
+    check_data(&cluster, &first, "n2", "tea\n");
+    let _ = cluster.run_ok("compose -p shop move n3");
+    let second = ProjectDirectory::new(&cluster, "n3", "shop");
+    assert_eq!(second.shell(DESCRIBE_FILES), files);
+    back_up(&cluster);
+
+    query(&second, "insert into orders values ('toast')");
+    let _ = cluster.run_ok("compose -p shop restore --yes");
+    check_data(&cluster, &second, "n3", "tea\n");
+}
+
 /// Makes a directory that all hosts share the backup target.
 fn set_backup_target(cluster: &DevCluster) {
     let target = cluster.directory().join("target");

@@ -24,15 +24,12 @@ fn configure(cluster: &LoopbackCluster, data: &Value) {
 }
 
 #[test]
-fn pod_security_default_restricts_unlabelled_namespaces_and_its_absence_is_reported() {
+fn pod_security_default_restricts_unlabelled_namespaces() {
     let mut cluster = LoopbackCluster::new();
     cluster.start("n1", None);
     cluster.wait_for_output("n1", "get clusterrole edit -o yaml", |role| role.contains("deployments"));
     let _ = cluster.run_on("n1", "create namespace lab").expect_success();
     let add_user = |name: &str| cluster.run_on("n1", &format!("user add {name} --role edit -n lab")).stderr;
-    let unprotected = add_user("ada");
-    assert!(unprotected.contains("warning: the role `edit` can run privileged pods in lab"), "{unprotected}");
-
     configure(&cluster, &json!({"pod-security-enforce": "baseline", "pod-security-exempt-namespaces": "kube-system"}));
     let protected = add_user("bob");
     assert!(protected.contains("user/bob added") && !protected.contains("warning"), "{protected}");
@@ -51,6 +48,70 @@ fn pod_security_default_restricts_unlabelled_namespaces_and_its_absence_is_repor
     cluster.apply("n1", "job", &job.to_string());
     cluster.wait_for_output("n1", "get events -n lab", |events| events.contains("violates PodSecurity"));
     assert_eq!(cluster.run_on("n1", "get pods -n lab -o name").expect_success(), "");
+}
+
+/// Creates a namespace with a Deployment that has no replicas.
+fn create_namespace_with(cluster: &LoopbackCluster, name: &str, is_privileged: bool) {
+    let _ = cluster.run_on("n1", &format!("create namespace {name}")).expect_success();
+    let container = json!({"name": "main", "image": "shop/hello:1", "securityContext": {"privileged": is_privileged}});
+    let template = json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [container]}});
+    let spec = json!({"replicas": 0, "selector": {"matchLabels": {"app": "web"}}, "template": template});
+    let metadata = json!({"name": "web", "namespace": name});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec});
+    cluster.apply("n1", name, &deployment.to_string());
+}
+
+fn cluster_with_namespaces() -> LoopbackCluster {
+    let mut cluster = LoopbackCluster::new();
+    cluster.start("n1", None);
+    cluster.wait_for_output("n1", "get clusterrole edit -o yaml", |role| role.contains("deployments"));
+    create_namespace_with(&cluster, "shop", false);
+    create_namespace_with(&cluster, "drivers", true);
+    cluster
+}
+
+#[test]
+fn user_who_runs_pods_is_added_with_baseline_or_not_at_all() {
+    let cluster = cluster_with_namespaces();
+    let run = |line: &str| cluster.run_on("n1", line);
+    let has_baseline = |name: &str| run(&format!("get namespace {name} -o yaml")).stdout.contains("enforce: baseline");
+    for scope in ["-n drivers", "-A"] {
+        run(&format!("user add ada --role edit {scope}")).assert_error(1, &["deployment/web", "privileged"]);
+    }
+    assert!(!run("user list").stdout.contains("ada"));
+    let _ = run("user add viewer --role view -A").expect_success();
+    assert!(!has_baseline("shop") && !has_baseline("drivers"));
+
+    let added = run("user add ada --role edit -n shop").stderr;
+    assert!(added.contains("pods in shop must now meet") && !added.contains("warning"), "{added}");
+    assert!(has_baseline("shop") && !has_baseline("default"));
+
+    let owner = crate::users::add_user(&cluster, "owner", "--role cluster-admin -n shop");
+    let lift = "label namespace shop pod-security.kubernetes.io/enforce=privileged --overwrite";
+    let lifted = quorate_tests::e2e::output::CommandOutput::capture(&mut owner("n1", lift), b"");
+    lifted.assert_error(1, &["only a ClusterRoleBinding grants"]);
+
+    let _ = run("label namespace drivers pod-security.kubernetes.io/enforce=privileged").expect_success();
+    let trusted = run("user add bob --role edit -A").stderr;
+    assert!(trusted.contains("warning: the user can run privileged pods in drivers,"), "{trusted}");
+    assert!(has_baseline("default") && !has_baseline("drivers"));
+}
+
+#[test]
+fn namespace_with_bound_users_gets_baseline_or_a_problem() {
+    let cluster = cluster_with_namespaces();
+    for name in ["shop", "drivers"] {
+        let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding",
+            "metadata": {"name": "ada", "namespace": name}, "subjects": [{"kind": "User", "name": "ada"}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit"}});
+        cluster.apply("n1", "binding", &binding.to_string());
+    }
+    cluster.wait_for_output("n1", "get namespace shop -o yaml", |it| it.contains("enforce: baseline"));
+    cluster.wait_for_output("n1", "problems", |it| it.contains("PodSecurityMissing") && it.contains("deployment/web"));
+
+    let _ = cluster.run_on("n1", "delete deployment web -n drivers").expect_success();
+    cluster.wait_for_output("n1", "get namespace drivers -o yaml", |it| it.contains("enforce: baseline"));
+    cluster.wait_for_output("n1", "problems", |it| !it.contains("PodSecurityMissing"));
 }
 
 #[test]

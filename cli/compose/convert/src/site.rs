@@ -13,6 +13,8 @@ use crate::cluster::{Cluster, ExistingClaim, MountRecord};
 pub struct Site {
     /// The node on which the client runs. `None` if it runs on another machine.
     pub local_node: Option<String>,
+    /// The node on which the client runs, if Pod Security makes the project treat it as another machine.
+    pub confined_node: Option<String>,
     /// Whether the namespace admits no pod with a host path.
     pub forbids_host_paths: bool,
     /// Whether the cluster is still being upgraded from a release that refuses the newest container options.

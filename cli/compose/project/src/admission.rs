@@ -60,7 +60,7 @@ fn describe(service: &Service, template: &Value, refusal: &ApiError) -> ApiError
     if refusal.because.contains("hostPath") && volumes.any(|volume| volume.get("hostPath").is_some()) {
         let what = format!("failed to mount a node's paths in service {}", service.name);
         return ApiError::new(Reason::Forbidden, what, because).hint(format!(
-            "use named volumes, or label the namespace with `{ENFORCE}`: `baseline` turns relative paths into volumes, \
+            "use named volumes, or label the namespace with `{ENFORCE}`: `baseline` turns new relative paths into volumes, \
              and `privileged` allows all paths"
         ));
     }

@@ -55,12 +55,18 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
         marker.cluster == status.cluster && (cluster.nodes.is_empty() || cluster.nodes.contains_key(&marker.name))
     };
     let mut local_node = this_machine(Path::new(DAEMON_SOCKET)).await?.filter(is_in_cluster).map(|marker| marker.name);
+    let mut confined_node = None;
     if local_node.is_some() && forbids_host_paths(session).await? {
-        local_node = None; // The project then gets claims, as it does from another machine.
+        confined_node = local_node.take(); // The project then gets claims, as it does from another machine.
     }
-    let mut site =
-        Site { local_node, has_docker_node: summary.has_docker_node, cluster: Some(cluster), ..Site::default() };
-    site.lacks_confining_options = !summary.has_confining_options;
+    let mut site = Site {
+        local_node,
+        confined_node,
+        lacks_confining_options: !summary.has_confining_options,
+        has_docker_node: summary.has_docker_node,
+        cluster: Some(cluster),
+        ..Site::default()
+    };
     check_volumes_in_place(session, &mut site).await?;
     Ok(site)
 }

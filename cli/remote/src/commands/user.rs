@@ -60,6 +60,7 @@ async fn add(session: &mut Session<'_>, arguments: AddUser) -> Result<(), CliErr
     }
     let endpoints = administration::fetch_endpoints(&session.client).await?;
     restrict_to_owner(&io::stdout())?;
+    let unrestricted_before = node_access::unrestricted(session, role.as_deref(), namespace.as_deref()).await;
     let (request, key) = (session.client.request_id(), PrivateKey::generate().map_err(|error| issue_error(&error))?);
     let add = |signing_request| {
         let (name, role, namespace) = (name.clone(), role.clone(), namespace.clone());
@@ -87,9 +88,17 @@ async fn add(session: &mut Session<'_>, arguments: AddUser) -> Result<(), CliErr
     };
     session.console.out.write_all(credentials.as_bytes())?;
     writeln!(session.console.err, "user/{name} added; the credentials expire at {}", user.credentials.not_after)?;
-    if let Some(role) = role {
-        let warning = node_access::warning(session, &role, namespace.as_deref()).await;
-        session.warn(warning.as_slice())?;
+    let unrestricted_after = node_access::unrestricted(session, role.as_deref(), namespace.as_deref()).await;
+    match (unrestricted_before, unrestricted_after) {
+        (Ok(before), Ok(after)) => {
+            for line in node_access::describe(&before, &after) {
+                writeln!(session.console.err, "{line}")?;
+            }
+        }
+        // The user has been added, so this is no reason to fail.
+        (Err(error), _) | (_, Err(error)) => {
+            session.warn(&[format!("failed to check whether the role allows privileged pods: {}", error.because)])?;
+        }
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
-use quorate_policy::{admission::PlaceError, security_settings::allows_host_paths};
+use quorate_policy::{admission::PlaceError, security_settings::allows_place};
 use quorate_runtime::{PodRef, VolumeSource};
 use quorate_storage::{
     csi::{driver_of, ephemeral_claim_name, is_granted, is_in_use, unique_name_of},
@@ -149,7 +149,7 @@ fn in_place_source(snapshot: &Snapshot, claim: &Object) -> Result<Option<VolumeS
     let place = InPlace::of(claim).map_err(|error| VolumeError::Place { claim: name(), source: error.into() })?;
     let Some(InPlace { directory, files }) = place else { return Ok(None) };
     // The pod may have been admitted by a release that ignored the annotation.
-    if !allows_host_paths(snapshot, claim) {
+    if !allows_place(snapshot, claim, false) {
         return Err(VolumeError::Place { claim: name(), source: PlaceError::Forbidden(name()) });
     }
     if files.is_some() {

@@ -26,9 +26,7 @@ use serde_json::json;
 
 pub use crate::registry::ResourceRegistry;
 use crate::{
-    authorization::{self, rbac},
-    backend::Attributes,
-    defaults,
+    authorization, defaults,
     errors::{ErrorSubject, FieldError, StatusError, Verb},
     pipeline::{self, decode, metadata},
 };
@@ -92,13 +90,6 @@ pub fn errors(object: &Object, namespace: Option<&Object>, registry: &ResourceRe
     let subject = ErrorSubject::new(Verb::Apply, kind, object.name());
     let too_large = pipeline::check_limits(&subject, Txn::new(), None, &object).err().map(ManifestError::from);
     problems.chain(insecure).chain(too_large).collect()
-}
-
-/// Returns whether a role allows `verb` on all objects of a resource, such as `pods/exec`.
-#[must_use]
-pub fn role_allows(role: &Object, verb: &str, group: &str, resource: &str) -> bool {
-    let attributes = Attributes::new(verb, group, resource);
-    role.items(&["rules"]).iter().any(|rule| rbac::rule_allows(rule, &attributes))
 }
 
 /// Returns the object that an apply of the manifest would create.

@@ -1,7 +1,7 @@
 //! Admission of volumes in place, and of the pods that mount them.
 //!
-//! Such a claim gives what a `hostPath` gives, so it needs the same pod security level. The API server also requires
-//! the right to create pods.
+//! Such a claim gives what a `hostPath` gives, so it needs the same pod security level, or an exception. The API server
+//! also requires the right to create pods.
 
 use quorate_objects::{
     compose, json_list::items, kinds::PERSISTENTVOLUMECLAIMS, object::Object, pod::container_options::PodDefinition,
@@ -13,7 +13,7 @@ use quorate_storage::{
 };
 use thiserror::Error;
 
-use crate::security_settings::allows_host_paths;
+use crate::{pod_security::exceptions::writes_to, security_settings::allows_place};
 
 /// The reason why a claim cannot have its place, or a pod cannot mount it.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -54,7 +54,7 @@ pub(super) fn check_claim(snapshot: &Snapshot, before: Option<&Object>, after: &
     if InPlace::of(after)?.is_none() {
         return Ok(());
     }
-    if !allows_host_paths(snapshot, after) {
+    if !allows_place(snapshot, after, false) {
         return Err(PlaceError::Forbidden(after.name().to_owned()));
     }
     if !is_local(snapshot, after) {
@@ -84,11 +84,10 @@ pub(super) fn check_pod(snapshot: &Snapshot, pod: &Object) -> Result<(), PlaceEr
     for volume in items(&definition.spec["volumes"]) {
         let Some(name) = volume["persistentVolumeClaim"]["claimName"].as_str() else { continue };
         let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name);
-        if claim.is_none_or(|claim| claim.object.annotation(HOST_PATH).is_none()) {
-            continue;
-        }
+        let Some(claim) = claim.filter(|claim| claim.object.annotation(HOST_PATH).is_some()) else { continue };
+        let is_write = writes_to(definition.spec, volume);
         let mut mounts = definition.containers().flat_map(|container| items(&container["volumeMounts"]));
-        if mounts.any(|mount| mount["name"] == volume["name"]) && !allows_host_paths(snapshot, pod) {
+        if mounts.any(|mount| mount["name"] == volume["name"]) && !allows_place(snapshot, &claim.object, is_write) {
             return Err(PlaceError::Forbidden(name.to_owned()));
         }
     }

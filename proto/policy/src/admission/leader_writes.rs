@@ -18,11 +18,12 @@ use quorate_proto::kv::{
     key::Key,
     txn::{Document, Txn, Write},
 };
+use quorate_storage::in_place::HOST_PATH;
 use serde_json::Value;
 use thiserror::Error;
 
-use super::{Admission, AdmissionError, limit_range, resource_quota};
-use crate::inventory;
+use super::{Admission, AdmissionError, PlaceError, limit_range, resource_quota};
+use crate::{inventory, security_settings::allows_host_paths_in};
 
 /// A write that a tenant could not make either.
 ///
@@ -122,6 +123,11 @@ impl<'a> Review<'a> {
     fn creation(&mut self, kind: &Kind, document: &mut Document) -> Result<(), Cause> {
         let proposed = parse(document)?;
         check_guards(kind, None, &proposed)?;
+        // A template must not claim an excepted path on a further node.
+        let is_in_place = kind == &PERSISTENTVOLUMECLAIMS && proposed.annotation(HOST_PATH).is_some();
+        if is_in_place && !allows_host_paths_in(self.snapshot, proposed.namespace()) {
+            return Err(AdmissionError::from(PlaceError::Forbidden(proposed.name().to_owned())).into());
+        }
         let mut admitted = proposed.clone();
         self.admission_of(&proposed).admit_create(kind, &mut admitted)?;
         if admitted != proposed {

@@ -345,7 +345,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         key: "pod-security.kubernetes.io/",
         kinds: &[&NAMESPACES],
         location: Location::Label,
-        writer: Writer::Editors,
+        writer: Writer::Other("Editors. Changing `enforce` needs `update` on all `namespaces`."),
         effect: "The Pod Security level of the namespace.",
     },
     Entry {

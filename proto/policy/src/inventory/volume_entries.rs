@@ -178,6 +178,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Makes the namespace continue an earlier one of its name, whose backups its users may then restore.",
     },
     Entry {
+        key: "quorate.dev/pod-security-exceptions",
+        kinds: &[&NAMESPACES],
+        location: Location::Annotation,
+        writer: Writer::Other("The cluster, and users who may `update` all `namespaces`"),
+        effect: "The volumes in place and the ports that the namespace keeps at the Pod Security level `baseline`.",
+    },
+    Entry {
         key: "quorate.dev/host-path",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

@@ -514,7 +514,8 @@ fn follow_host_directory(
         let hint = format!("to run both copies, name this one with -p; to continue with this one, rename {path}");
         return Err(usage.node.report(error).hint(hint));
     }
-    if site.local_node.is_some() || local.has_files() {
+    let uses_local_files = site.confined_node.as_deref() == Some(node) && usage.path == Path::new(path);
+    if site.local_node.is_some() || local.has_files() && !uses_local_files {
         let hint = match in_place {
             Some(_) => format!("edit the files on node {node}, or change the node with `quorate compose move`"),
             None => move_hint(context),

@@ -283,6 +283,7 @@ impl<'a, 'b> Planner<'a, 'b> {
 
         if let Some((place, node)) =
             existing.as_ref().zip(node).filter(|(_, it)| site.local_node.as_deref() != Some(it))
+            && (site.confined_node.as_deref() != Some(node) || Path::new(&place.directory) != context.directory)
         {
             let message =
                 format!("the project's files are in {} on node {node}, and backups have those", place.directory);

@@ -2,13 +2,15 @@
 //! decide who authenticates, run a command in a pod, or reach a node's files.
 
 use quorate_objects::{
-    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PODS},
+    kinds::{Kind, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
     snapshot::Snapshot,
 };
 use quorate_policy::{
     admission::changes_place,
     inventory::{self, RequiredPermission},
+    pod_security::{ENFORCE, exceptions::EXCEPTIONS},
+    security_settings::allows_host_paths_in,
 };
 use quorate_proto::{error::ApiError, rpc::ChangeKind};
 use quorate_storage::{in_place::HOST_PATH, volume_backup};
@@ -38,6 +40,16 @@ pub(crate) fn check(
         let create = Attributes::new("create", "", "pods").on(planned.namespace().unwrap_or_default(), "");
         let hint = "a volume in place gives what a pod's `hostPath` gives, so it needs this permission";
         rbac::check(user, &create, snapshot).map_err(|denial| denial.hint(hint))?;
+        if !allows_host_paths_in(snapshot, planned.namespace()) {
+            check_chooses_levels(user, snapshot)?;
+        }
+    }
+    let changes_level = |stored: &Object| {
+        stored.label(ENFORCE) != planned.label(ENFORCE)
+            || stored.annotation(EXCEPTIONS) != planned.annotation(EXCEPTIONS)
+    };
+    if kind == &NAMESPACES && stored.is_some_and(changes_level) {
+        check_chooses_levels(user, snapshot)?;
     }
     let required = inventory::required_permissions(kind, stored, planned, change == ChangeKind::Deleted);
     for RequiredPermission { permission, name, subject } in required {
@@ -47,6 +59,13 @@ pub(crate) fn check(
         })?;
     }
     Ok(())
+}
+
+/// Checks that `user` may lift Pod Security. A role within a namespace must not, even if it may change that Namespace.
+pub(crate) fn check_chooses_levels(user: &UserInfo, snapshot: &Snapshot) -> Result<(), ApiError> {
+    let hint = "Pod Security restricts this, so it needs a permission that only a ClusterRoleBinding grants";
+    let check = |verb| rbac::check(user, &Attributes::new(verb, "", "namespaces"), snapshot);
+    check("patch").or_else(|_| check("update")).map_err(|denial| denial.hint(hint))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! object has its name.
 //!
 //! Invariant: a user and the binding of the user's role are created and removed in one transaction.
+//! That transaction also restricts the pods of the namespaces in which the user may run some.
 
 mod signer;
 
@@ -16,7 +17,11 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_policy::{default_policy::reference, security_settings::SecuritySettings};
+use quorate_policy::{
+    default_policy::reference,
+    security_settings::SecuritySettings,
+    tenants::{self, Obstacle},
+};
 use quorate_proto::{
     clock::rfc3339,
     error::{ApiError, Reason},
@@ -155,7 +160,9 @@ impl Shared {
             }
         }
         let mut spec = json!({"credentialID": id, "groups": groups, "request": request});
-        let Some(role) = role else { return self.put_user(what, name, &spec, snapshot) };
+        let Some(role) = role else {
+            return confine(what, user, None, snapshot, self.put_user(what, name, &spec, snapshot)?);
+        };
         let kind = if namespace.is_some() { &ROLEBINDINGS } else { &CLUSTERROLEBINDINGS };
         spec["binding"] = json!(kind.key(namespace.as_deref(), &binding_name(name)).ok());
         let mut txn = self.put_user(what, name, &spec, snapshot)?;
@@ -178,7 +185,7 @@ impl Shared {
             Attributes::new("create", &kind.group, &kind.plural).on(namespace.as_deref().unwrap_or_default(), "");
         rbac::check(caller, &create, snapshot)?;
         escalation::check(caller, &binding, snapshot)?;
-        put(what, kind, &binding, snapshot, txn)
+        confine(what, user, Some(&binding), snapshot, put(what, kind, &binding, snapshot, txn)?)
     }
 
     fn plan_revoke(&self, what: &str, name: &str, snapshot: &Snapshot) -> Result<Txn, ApiError> {
@@ -235,6 +242,44 @@ impl Shared {
             }
         }
     }
+}
+
+/// Adds the level `baseline` for the namespaces without a level in which a new user may run pods, through the new
+/// binding or an existing one.
+fn confine(
+    what: &str,
+    user: &NewUser,
+    new: Option<&Object>,
+    snapshot: &Snapshot,
+    mut txn: Txn,
+) -> Result<Txn, ApiError> {
+    let identity = UserInfo::new(user.name.as_str(), user.groups.iter().map(String::as_str));
+    if identity.is_administrator() {
+        return Ok(txn);
+    }
+    let existing = snapshot.list(&CLUSTERROLEBINDINGS).chain(snapshot.list(&ROLEBINDINGS));
+    let bindings = existing.map(|stored| &stored.object).filter(|binding| rbac::binds(binding, &identity)).chain(new);
+    let scopes: BTreeSet<Option<&str>> =
+        bindings.filter(|binding| tenants::makes_tenants(binding, snapshot)).map(Object::namespace).collect();
+    for namespace in snapshot.list(&NAMESPACES).map(|stored| &stored.object) {
+        let name = namespace.name();
+        let is_reached = scopes.contains(&None) || scopes.contains(&Some(name));
+        if !is_reached || !tenants::lacks_level(namespace, snapshot) {
+            continue;
+        }
+        let confined = tenants::with_baseline(namespace, snapshot).map_err(|obstacle| {
+            let because = format!(
+                "the user could run privileged pods in namespace {name}, and so read every key; the namespace cannot \
+                 get the level `baseline`, because {obstacle}"
+            );
+            ApiError::new(Reason::Conflict, what, because).hint(Obstacle::hint(name))
+        })?;
+        // The leader labels the namespaces for which the transaction has no room.
+        if txn.operations() < MAX_OPERATIONS / 2 {
+            txn = put(what, &NAMESPACES, &confined, snapshot, txn)?;
+        }
+    }
+    Ok(txn)
 }
 
 /// Adds the creation or replacement of an object to a transaction.

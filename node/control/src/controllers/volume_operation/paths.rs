@@ -20,7 +20,7 @@ use super::change::{Change, Obstacle};
 pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Result<Option<InPlace>, Obstacle> {
     let place = InPlace::of(claim).map_err(|error| Obstacle::Fail(format!("claim {}: {error}", claim.name())))?;
     let Some(place) = place else { return Ok(None) };
-    if !security_settings::allows_host_paths(change.objects, claim) {
+    if !security_settings::allows_place(change.objects, claim, false) {
         // It holds no data, so the project's volumes go on without its files, as if `up` had run on another machine.
         if compose::is_project_claim(claim) {
             return Ok(None);

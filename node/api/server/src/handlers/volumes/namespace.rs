@@ -26,7 +26,7 @@ use serde_json::json;
 use self::plan::{Creation, NamespacePlan, Stage};
 use super::{MAX_RESPONSE, Planned, batch::Batch, check_backup_id, internal};
 use crate::{
-    authorization::rbac,
+    authorization::{guarded_writes, rbac},
     backend::{Attributes, Caller, SiteObjects},
     handlers::{Shared, write::IdOrigin},
 };
@@ -84,8 +84,9 @@ impl Shared {
         // A user may have been revoked during the download.
         let state = self.objects.snapshot(ReadConsistency::Linearizable).await?;
         let present = &*state;
+        let is_administrator = guarded_writes::check_chooses_levels(&caller.user(), present).is_ok();
         let NamespacePlan { creations, claims, void_bindings, images } =
-            offload(move || plan::plan(&objects, present, namespace, project));
+            offload(move || plan::plan(&objects, present, namespace, project, is_administrator));
         // The permit also bounds the number of backups in memory.
         drop((snapshot, permit));
         if let Some(identity) = &identity {

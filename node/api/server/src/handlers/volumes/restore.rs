@@ -11,7 +11,7 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_policy::security_settings;
+use quorate_policy::{pod_security::exceptions::Exceptions, security_settings};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -26,7 +26,7 @@ use quorate_proto::{
     },
 };
 use quorate_storage::{
-    in_place::{HOST_FILES, HOST_PATH},
+    in_place::{HOST_FILES, HOST_PATH, InPlace},
     persistent_volume, replicated_volume,
     volume_backup::{
         claim_metadata,
@@ -38,6 +38,7 @@ use serde_json::json;
 
 use super::{NOT_VERIFIED, Planned, batch::Batch, check_backup_id, earlier_attempt, internal, plan_operation};
 use crate::{
+    authorization::guarded_writes,
     backend::Caller,
     handlers::{Shared, write::IdOrigin},
 };
@@ -147,12 +148,16 @@ impl Shared {
         // Each new claim is planned on top of the previous ones, so that quotas count them all.
         let mut batch = Batch::new(&snapshot);
         let mut claims = Vec::new();
+        let is_administrator = guarded_writes::check_chooses_levels(&caller.user(), &snapshot).is_ok();
         let names: BTreeSet<&String> = restore.claims.iter().collect();
         for name in names {
             let Some(source) = selection::volume_of(backup, from.unwrap_or(name)) else { continue };
             // Under another name, its labels could make the claim part of the original's application.
             let metadata = source.metadata.as_ref().filter(|_| source.claim == *name);
             let (txn, claim) = if let Some(stored) = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), name) {
+                if !is_administrator {
+                    check_read_only_place(&snapshot, &stored.object, source)?;
+                }
                 // A claim that still has the volume has its current metadata too.
                 let is_created_again = stored.object.as_claim().volume_name() != Some(source.directory.as_str());
                 let missing = metadata.filter(|_| is_created_again);
@@ -164,7 +169,9 @@ impl Shared {
                 let plan = Box::pin(self.plan_admitted(caller, &write, &batch.snapshot, IdOrigin::Client)).await?;
                 (plan.txn, plan.object)
             } else {
-                let manifest = claim_manifest(&snapshot, namespace, name, &backup.id, source, metadata);
+                let exceptions =
+                    if is_administrator { Exceptions::read(&snapshot, Some(namespace)) } else { Exceptions::default() };
+                let manifest = claim_manifest(&snapshot, namespace, name, &backup.id, source, metadata, &exceptions);
                 let write = WriteRequest::new(request, WriteOperation::Create(manifest), false);
                 Box::pin(self.plan_held_claim(caller, &write, &batch.snapshot)).await?
             };
@@ -197,6 +204,18 @@ impl Shared {
     }
 }
 
+/// Refuses other data for excepted paths that pods cannot write. It could put a link in the place of a mounted file.
+fn check_read_only_place(snapshot: &Snapshot, claim: &Object, source: &BackedUpVolume) -> Result<(), ApiError> {
+    let exceptions = Exceptions::read(snapshot, claim.namespace());
+    let is_read_only = exceptions.covers(claim, false) && !exceptions.covers(claim, true);
+    let origin = source.metadata.as_ref().and_then(|metadata| metadata.annotations.get(HOST_PATH));
+    if !is_read_only || source.claim == claim.name() && origin.map(String::as_str) == claim.annotation(HOST_PATH) {
+        return Ok(());
+    }
+    let because = format!("claim {} has read-only paths of a node, and the backup is not of those", claim.name());
+    Err(ApiError::new(Reason::Forbidden, NOT_RESTORED, because).hint("choose another backup, or ask an administrator"))
+}
+
 /// Returns the class of a new claim: the one that it had if that is still of the same type, or else the built-in one.
 fn restored_class<'a>(snapshot: &Snapshot, source: &'a BackedUpVolume) -> &'a str {
     let is_replicated = source.class.is_some();
@@ -220,11 +239,15 @@ fn claim_manifest(
     backup: &str,
     source: &BackedUpVolume,
     metadata: Option<&ClaimMetadata>,
+    exceptions: &Exceptions,
 ) -> Document {
     let ClaimMetadata { labels, mut annotations, mut access_modes, .. } = metadata.cloned().unwrap_or_default();
     // A node wrote them, and could have added any.
     annotations.retain(|key, _| claim_metadata::is_portable(key));
-    if name == PROJECT_CLAIM && !security_settings::allows_host_paths_in(snapshot, Some(namespace)) {
+    let files = annotations.get(HOST_FILES).map(String::as_str);
+    let place = annotations.get(HOST_PATH).and_then(|directory| InPlace::parse(directory, files).ok());
+    let is_excepted = place.is_some_and(|place| exceptions.covers_place(&place, false));
+    if name == PROJECT_CLAIM && !is_excepted && !security_settings::allows_host_paths_in(snapshot, Some(namespace)) {
         annotations.retain(|key, _| key != HOST_PATH && key != HOST_FILES);
     }
     annotations.insert(RESTORED_FROM.to_owned(), backup.to_owned());

@@ -8,7 +8,7 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_policy::{
-    pod_security::{self, ENFORCE, SecurityLevel},
+    pod_security::{self, ENFORCE, SecurityLevel, exceptions::Exceptions},
     security_settings::{self, SecuritySettings},
 };
 use quorate_storage::in_place::HOST_PATH;
@@ -37,13 +37,14 @@ pub(super) fn hint(namespace: &str, snapshot: &Snapshot) -> String {
 pub(super) fn workload_warning(object: &Object, snapshot: &Snapshot) -> Option<String> {
     let namespace = snapshot.find(&NAMESPACES, None, object.namespace()?)?;
     let levels = SecuritySettings::read(snapshot).pod_security.levels(&namespace.object);
-    pod_security::warning(levels.warn, object)
+    let violations = Exceptions::read(snapshot, object.namespace()).violations(levels.warn, object, snapshot)?;
+    Some(format!("would violate {violations}"))
 }
 
 /// Warns about the existing pods that violate the level of a namespace's new labels.
 pub(super) fn relabel_warnings(before: &Object, after: &Object, snapshot: &Snapshot) -> Vec<String> {
     let defaults = &SecuritySettings::read(snapshot).pod_security;
-    existing_pod_warnings(after.name(), defaults.levels(before).enforce, defaults.levels(after).enforce, snapshot)
+    existing_pod_warnings(after, defaults.levels(before).enforce, defaults.levels(after).enforce, snapshot)
 }
 
 /// Warns about the existing pods that violate the default in `config_map`, the new security settings.
@@ -53,7 +54,7 @@ pub(super) fn default_warnings(config_map: &Object, snapshot: &Snapshot) -> Vec<
     let mut warnings = Vec::new();
     for namespace in snapshot.list(&NAMESPACES).map(|stored| &stored.object) {
         let previous = before.levels(namespace).enforce;
-        warnings.extend(existing_pod_warnings(namespace.name(), previous, after.levels(namespace).enforce, snapshot));
+        warnings.extend(existing_pod_warnings(namespace, previous, after.levels(namespace).enforce, snapshot));
         if warnings.len() > MAX_WARNINGS {
             warnings.truncate(MAX_WARNINGS);
             warnings.push("further pods violate the new PodSecurity enforce level".to_owned());
@@ -64,16 +65,20 @@ pub(super) fn default_warnings(config_map: &Object, snapshot: &Snapshot) -> Vec<
 }
 
 fn existing_pod_warnings(
-    namespace: &str,
+    namespace: &Object,
     previous: SecurityLevel,
     level: SecurityLevel,
     snapshot: &Snapshot,
 ) -> Vec<String> {
+    let exceptions = Exceptions::at_level(level, namespace);
+    let namespace = namespace.name();
     let pods = snapshot.list_in(&PODS, namespace).map(|stored| &stored.object);
+    let pods = pods.filter(|pod| exceptions.violations(level, pod, snapshot).is_some());
     let mut warnings = pod_security::existing_pod_warnings(namespace, previous, level, pods);
     if previous == SecurityLevel::Privileged && level != SecurityLevel::Privileged {
         let claims = snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| &stored.object);
-        warnings.extend(claims.filter_map(in_place_warning).take(MAX_WARNINGS));
+        let lost = claims.filter(|claim| !exceptions.covers(claim, false));
+        warnings.extend(lost.filter_map(in_place_warning).take(MAX_WARNINGS));
     }
     warnings
 }

@@ -19,7 +19,9 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_policy::{
-    inventory, security_settings,
+    inventory,
+    pod_security::exceptions::Exceptions,
+    security_settings, tenants,
     workload::job::{CONTROLLER_UID, JOB_NAME, OLD_LABELS},
 };
 use quorate_proto::kv::{key::Key, txn::Document};
@@ -57,6 +59,8 @@ pub(super) enum Stage {
     Custom,
     /// A quota may have been lowered below its use, and would then refuse objects that the namespace had.
     Quota,
+    /// A binding of tenants restricts the namespace by Pod Security, unless a workload exists that this would stop.
+    Tenants,
 }
 
 /// An object to create.
@@ -88,7 +92,14 @@ pub(super) struct NamespacePlan {
 }
 
 /// Plans the restore of a namespace, or of one project in it, from the objects of a backup into the `present` cluster.
-pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, project: Option<&str>) -> NamespacePlan {
+/// Only an administrator may create the volumes in place that are exceptions from Pod Security.
+pub(super) fn plan(
+    backup: &Snapshot,
+    present: &Snapshot,
+    namespace: &str,
+    project: Option<&str>,
+    is_administrator: bool,
+) -> NamespacePlan {
     let is_wanted = |kind: &Kind, object: &Object| {
         let is_of = |project| {
             [compose::PROJECT_LABEL, compose::RECORD_LABEL].iter().any(|it| object.label(it) == Some(project))
@@ -100,6 +111,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
     // A namespace that is missing gets the labels that it has in the backup.
     let labelled = if present.find(&NAMESPACES, None, namespace).is_some() { present } else { backup };
     let allows_host_paths = security_settings::allows_host_paths_in(labelled, Some(namespace));
+    let exceptions = if is_administrator { Exceptions::read(labelled, Some(namespace)) } else { Exceptions::default() };
     let mut creations = Vec::new();
     let mut claims = BTreeMap::new();
     let mut void_bindings = Vec::new();
@@ -109,7 +121,11 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
         for stored in of_namespace.filter(|stored| is_wanted(kind, &stored.object)) {
             let object = &stored.object;
             let mut manifest = clean(kind, object);
-            if kind == &PERSISTENTVOLUMECLAIMS && compose::is_project_claim(object) && !allows_host_paths {
+            if kind == &PERSISTENTVOLUMECLAIMS
+                && compose::is_project_claim(object)
+                && !allows_host_paths
+                && !exceptions.covers(object, false)
+            {
                 manifest.unset(&["metadata", "annotations", HOST_PATH]);
                 manifest.unset(&["metadata", "annotations", HOST_FILES]);
             }
@@ -133,7 +149,7 @@ pub(super) fn plan(backup: &Snapshot, present: &Snapshot, namespace: &str, proje
             creations.push(Creation {
                 key: stored.key.clone(),
                 name: display_name(kind, object),
-                stage: stage(kind, object),
+                stage: stage(backup, kind, object),
                 manifest: manifest.to_document(),
                 is_held,
                 own_claims: own_claims(backup, object, &all_claims),
@@ -173,13 +189,15 @@ fn is_restored(kind: &Kind, object: &Object) -> bool {
     }
 }
 
-fn stage(kind: &Kind, object: &Object) -> Stage {
+fn stage(backup: &Snapshot, kind: &Kind, object: &Object) -> Stage {
     if kind == &NAMESPACES {
         Stage::Namespace
     } else if kind == &SERVICEACCOUNTS && object.name() == DEFAULT_SERVICE_ACCOUNT {
         Stage::DefaultAccount
     } else if kind == &RESOURCEQUOTAS {
         Stage::Quota
+    } else if kind == &ROLEBINDINGS && tenants::makes_tenants(object, backup) {
+        Stage::Tenants
     } else if !kind.is_builtin() {
         Stage::Custom
     } else if PodDefinition::find(object).is_some() {
@@ -271,7 +289,7 @@ mod tests {
     use crate::testing::site_backup::{self, RESTORED};
 
     fn planned() -> NamespacePlan {
-        plan(&site_backup::objects(), &Snapshot::default(), "lab", None)
+        plan(&site_backup::objects(), &Snapshot::default(), "lab", None, true)
     }
 
     fn manifest(plan: &NamespacePlan, name: &str) -> Value {
