@@ -209,6 +209,12 @@ record_release() {
     echo "warning: quorate init will need --from to set up other machines" >&2
 }
 
+# `quorate init` makes its cluster trust this key. It may run as another user, so the file is the system's.
+record_key() {
+  printf '%s\n' "$release_key" >"$work/key" &&
+    as_root install -D -m 644 "$work/key" "/etc/quorate/release-key-$version.pub"
+}
+
 main() {
   parse_options "$@"
   select_package
@@ -231,6 +237,7 @@ main() {
     return
   fi
   echo "Verified $package"
+  [ "$format" = client ] || record_key || fail "cannot save the release's key in /etc/quorate" "see the message above"
   # A piped script is the standard input, which a package manager must not read.
   "install_$format" "$work/$package" </dev/null || fail "the installation of $package failed" "see the messages above"
   case $format in

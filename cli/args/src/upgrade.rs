@@ -27,13 +27,13 @@ pub struct Upgrade {
     /// Restart this many workers at a time
     #[arg(long, value_name = "COUNT", default_value_t = 5)]
     pub batch_size: u32,
-    /// Save the backup to this file [default: a new file in the current directory]
+    /// Also save the backup to this file; the members and the backup target keep one anyway
     #[arg(long, value_name = "FILE")]
     pub backup: Option<PathBuf>,
-    /// Encrypt the backup to this age recipient; may be repeated
+    /// Encrypt that file to this age recipient; may be repeated
     #[arg(long, value_name = "RECIPIENT", conflicts_with = "passphrase_file")]
     pub recipient: Vec<Recipient>,
-    /// Encrypt the backup with the passphrase in this file, or - for a prompt or standard input
+    /// Encrypt that file with the passphrase in this file, or - for a prompt or standard input
     #[arg(long, value_name = "FILE")]
     pub passphrase_file: Option<PathBuf>,
 }

@@ -26,7 +26,7 @@ pub(crate) mod restore;
 mod schedule;
 pub mod setup;
 mod sftp_login;
-pub(crate) mod site_backup;
+pub mod site_backup;
 mod start;
 pub mod target;
 mod verify;

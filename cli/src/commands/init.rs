@@ -6,7 +6,7 @@
 //!
 //! Invariant: a machine that is a node stays in its cluster unless `--fresh` is given.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use nix::unistd::geteuid;
 use quorate_args::{FlagValues, Global, Init, Join, socket_url};
@@ -22,6 +22,7 @@ use quorate_client::{
     session::Session,
     transport,
 };
+use quorate_fs::if_exists;
 use quorate_host::clock::SystemClock;
 use quorate_node::daemon::{
     Engine, Settings,
@@ -34,7 +35,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::cluster::NodeRole,
 };
-use quorate_remote::commands::{context, site_file::SiteFile};
+use quorate_remote::commands::{context, provision::adopt_keys, site_file::SiteFile};
 use tokio::time::{Instant, sleep};
 
 use super::{autolock, up};
@@ -45,6 +46,9 @@ use crate::service::{
 
 const INIT_FAILED: &str = "failed to initialize this machine";
 const JOIN_FAILED: &str = "failed to join the cluster";
+
+/// The key with which `install.sh` has verified this version, if it has installed it.
+const RELEASE_KEY_FILE: &str = concat!("/etc/quorate/release-key-", env!("CARGO_PKG_VERSION"), ".pub");
 
 /// Lifetime and number of uses of the token that `quorate init` prints.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
@@ -83,6 +87,8 @@ pub(crate) async fn init(
         let hint = "run `quorate reset` first, or rejoin with `quorate join --service --fresh TOKEN`";
         return Err(error.hint(hint).into());
     }
+    let release_key = if_exists(fs::read_to_string(RELEASE_KEY_FILE))
+        .map_err(|error| ApiError::new(Reason::Invalid, INIT_FAILED, format!("{RELEASE_KEY_FILE}: {error}")))?;
     let mut created = false;
     if !plan.keeps_running {
         let save = |credentials| {
@@ -97,6 +103,9 @@ pub(crate) async fn init(
         false => print_already_member(&node, console)?,
     }
     plan.start(arguments.timeout, console).await?;
+    if let Some(key) = release_key.filter(|_| node.role == NodeRole::Member) {
+        adopt_keys(&plan.client(global)?, &key, console).await?;
+    }
     if let Some(site) = site {
         // Nobody reads the output of a first boot but its log, where a join token does not belong.
         let mut session = Session {

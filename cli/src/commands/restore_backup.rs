@@ -23,7 +23,7 @@ const RESTORE_FAILED: &str = "failed to restore the backup";
 pub(crate) fn run(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), CliError> {
     let Restore { file, dry_run, fresh, data_dir, listen, advertise, name, key } = arguments;
     let (contexts, context) = unused_context(global)?;
-    let key = keys::decryption_key(key)?;
+    let key = keys::decryption_key(file, key)?;
     let source = RestoreSource { file, key: key.as_ref() };
     let target =
         RestoreTarget { fresh: *fresh, ..RestoreTarget::new(data_dir.clone(), name.clone(), *listen, advertise) };

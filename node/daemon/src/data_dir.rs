@@ -14,7 +14,7 @@
 //! erased-before   the revision before which the store's history has been erased
 //! last-known-time the time to continue from if no clock is set (cluster_time/last_known.rs)
 //! view/           a worker's encrypted local copy of its objects
-//! backups/        scheduled backups, which outlive the node
+//! backups/        scheduled backups, which outlive the node, and the one from before the last upgrade
 //! pods/           volumes (quorate-agent)
 //! runtime.json    the container runtime that the node uses, unless an earlier release created the node
 //! runtime/        the native runtime's images and containers (quorate-native)
@@ -61,6 +61,7 @@ mod administrator;
 mod completeness;
 mod key_file;
 mod runtime_record;
+pub(crate) mod upgrade_backup;
 
 pub(crate) use completeness::existing_files;
 pub(crate) use key_file::{Seal, SealError, SealedKeys, is_sealed};
@@ -349,6 +350,12 @@ impl DataDir {
         self.remove_secrets()
     }
 
+    /// Like [`Self::remove_node`], but keeps the backup from before an upgrade, which a restore may be reading.
+    pub(crate) fn remove_node_for_restore(&self) -> Result<(), DataDirError> {
+        self.remove_record()?;
+        self.remove_keys_and_store()
+    }
+
     /// Removes the files of a node that has never run. The record is removed last, because keys
     /// without a record would count as the remains of a member.
     ///
@@ -369,6 +376,11 @@ impl DataDir {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub(crate) fn remove_secrets(&self) -> Result<(), DataDirError> {
+        ignore_not_found(self.backups(), upgrade_backup::remove(&self.path))?;
+        self.remove_keys_and_store()
+    }
+
+    fn remove_keys_and_store(&self) -> Result<(), DataDirError> {
         *self.unsealed_keys() = None;
         for name in ["identity.pem", key_file::KEY_FILE, "fenced.json", LAST_KNOWN_TIME] {
             let path = self.path.join(name);
@@ -386,6 +398,7 @@ impl DataDir {
     /// # Errors
     /// Fails if a file cannot be removed.
     pub(crate) fn remove_store(&self) -> Result<(), DataDirError> {
+        ignore_not_found(self.backups(), upgrade_backup::remove(&self.path))?;
         let failed = |source| DataDirError::File { path: self.path.clone(), doing: "read", source };
         for entry in fs::read_dir(&self.path).map_err(failed)? {
             let entry = entry.map_err(failed)?;

@@ -56,6 +56,7 @@ use crate::{
     membership::member_state,
     metrics::reports::NodeReports,
     problems::HEARTBEAT_TASK,
+    recovery::upgrade_backup,
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
     sources,
     trigger::Trigger,
@@ -202,8 +203,10 @@ impl Node {
         );
         let self_test = host.self_test.clone();
         let outcomes = (deps.pod_network.is_some() && !is_witness).then(|| self_test.settled());
+        let data = backups.as_deref().and_then(std::path::Path::parent);
+        let save_backup = data.map(|data| upgrade_backup::saver(data, &store, &sealer, clock));
         if let Some(installer) =
-            Installer::new(&upgrades, settings.cluster_id, snapshots.clone(), upstream.clone(), outcomes)
+            Installer::new(&upgrades, settings.cluster_id, snapshots.clone(), upstream.clone(), outcomes, save_backup)
         {
             installer.spawn(runner);
         }

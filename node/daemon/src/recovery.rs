@@ -8,4 +8,5 @@ pub mod quorum_loss;
 pub(crate) mod replica_records;
 pub(crate) mod scheduled_backup;
 pub mod site_plan;
+pub(crate) mod upgrade_backup;
 pub(crate) mod volume_adoption;

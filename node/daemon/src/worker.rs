@@ -102,7 +102,8 @@ impl Worker {
         let upgrades = UpgradeService::new(local.node, local.version, Arc::clone(&links), deps.upgrades.clone(), None);
         let self_test = host.self_test.clone();
         let outcomes = deps.pod_network.is_some().then(|| self_test.settled());
-        if let Some(installer) = Installer::new(&upgrades, cluster, snapshots.clone(), upstream.clone(), outcomes) {
+        if let Some(installer) = Installer::new(&upgrades, cluster, snapshots.clone(), upstream.clone(), outcomes, None)
+        {
             installer.spawn(runner);
         }
         if let Some(data_dir) = &deps.data_dir {

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use quorate_objects::{
     live_nodes::live_members,
     node_role::{self, NodeRole},
@@ -54,6 +55,9 @@ const REST_INTERVAL: Duration = Duration::from_secs(900);
 /// The name of the task in the cluster's status.
 pub const TASK_NAME: &str = "upgrade_installer";
 
+/// Saves a member's backup for the upgrade with this ID, unless the member has it.
+pub type SaveBackup = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), ApiError>> + Send + Sync>;
+
 /// Follows the record on one node.
 pub struct Installer {
     service: UpgradeService,
@@ -62,6 +66,8 @@ pub struct Installer {
     upstream: Upstream,
     /// `None` on a node that runs no real pods.
     self_test: Option<watch::Receiver<SettledOutcomes>>,
+    /// `None` on a worker and on a witness.
+    save_backup: Option<SaveBackup>,
     /// The time since which this daemon has been Ready without interruption, during its trial.
     ready_since: Option<Instant>,
     /// The number of consecutive passes that failed.
@@ -106,6 +112,7 @@ impl Installer {
         snapshots: watch::Receiver<Arc<Snapshot>>,
         upstream: Upstream,
         self_test: Option<watch::Receiver<SettledOutcomes>>,
+        save_backup: Option<SaveBackup>,
     ) -> Option<Self> {
         service.machine.as_ref()?;
         Some(Self {
@@ -114,6 +121,7 @@ impl Installer {
             snapshots,
             upstream,
             self_test,
+            save_backup,
             ready_since: None,
             error_count: 0,
             seen: Ok(None),
@@ -175,6 +183,13 @@ impl Installer {
         let ready_timeout =
             upgrade.map_or(READY_PERIOD, |upgrade| Duration::from_secs(upgrade.ready_timeout_seconds.into()));
         let service = &self.service;
+        // The new version saves the backup if the previous one has not. It stores nothing new until finalization.
+        if matches!(step, Step::Stage(_) | Step::Confirm(_))
+            && let Some((save, upgrade)) = self.save_backup.as_ref().zip(upgrade)
+            && !upgrade.is_final()
+        {
+            save(upgrade.id.clone()).await?;
+        }
         match step {
             // The node's own copy of the record is about to catch up.
             Step::Rest => return Ok(RETRY_DELAY),

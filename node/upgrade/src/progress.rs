@@ -202,6 +202,7 @@ pub fn status(upgrade: &Upgrade, nodes: &[NodeFacts]) -> UpgradeStatus {
         stale: false,
         resumes: false,
         trusted_keys: Vec::new(),
+        are_keys_chosen: false,
         cluster_release: None,
     }
 }

@@ -4,10 +4,7 @@
 //! The member that starts an upgrade checks the signature. The other nodes need not, because they run
 //! only packages whose digests it has recorded.
 
-use quorate_launcher::package::{
-    listed_files,
-    signature::{self, ReleaseKey, SIGNATURE_FILE},
-};
+use quorate_launcher::package::signature::{self, ReleaseKey, SIGNATURE_FILE};
 use quorate_objects::{
     kinds::{CLUSTERS, Kind},
     record::{Record, RecordError, RecordType},
@@ -53,6 +50,11 @@ impl TrustedKeys {
         Ok(Record::read(snapshot, NAME)?.map_or_else(Self::default, |(_, trusted)| trusted))
     }
 
+    /// Returns whether the keys have ever been set, even to none.
+    pub fn are_chosen(snapshot: &Snapshot) -> Result<bool, RecordError> {
+        Ok(Record::<Self>::read(snapshot, NAME)?.is_some())
+    }
+
     /// Makes `txn` fail if the keys have changed since `snapshot`.
     pub fn expect_unchanged(snapshot: &Snapshot, txn: Txn) -> Result<Txn, ApiError> {
         Record::<Self>::expect_unchanged(snapshot, NAME, txn)
@@ -71,9 +73,10 @@ impl TrustedKeys {
             .map_err(|error| ApiError::new(Reason::Internal, TRUST_FAILED, chain(&error)))
     }
 
-    /// Checks that one of the keys has signed the digests of all packages.
+    /// Checks that one of the keys has signed the digests of all packages. Without keys, only a signature that is
+    /// given must fit.
     pub fn check(&self, packages: &[PackageInfo], signed: Option<&SignedChecksums>) -> Result<(), ApiError> {
-        if self.keys.is_empty() {
+        if self.keys.is_empty() && signed.is_none() {
             return Ok(());
         }
         let refuse = |because: String| ApiError::new(Reason::Forbidden, START_FAILED, because);
@@ -82,14 +85,6 @@ impl TrustedKeys {
                 .hint(format!("put the release's SHA256SUMS and {SIGNATURE_FILE} beside them, or give its URL")));
         };
         signature::check_signer(signed, &self.keys, START_FAILED)?;
-        let is_listed =
-            |package: &PackageInfo| listed_files(&signed.checksums).any(|file| file.sha256 == package.sha256);
-        match packages.iter().find(|package| !is_listed(package)) {
-            Some(package) => {
-                Err(refuse(format!("the package for {} is not in the signed SHA256SUMS", package.architecture))
-                    .hint("give only the packages of that release"))
-            }
-            None => Ok(()),
-        }
+        packages.iter().try_for_each(|package| signature::check_listed(signed, package, START_FAILED))
     }
 }

@@ -184,6 +184,9 @@ pub struct UpgradeStatus {
     /// In the response to `Status`, the keys of which one must have signed the packages of an upgrade.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_keys: Vec<String>,
+    /// In the response to `Status`, whether the trusted keys have ever been set, even to none.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub are_keys_chosen: bool,
     /// In the response to `Status`, the release that all members and witnesses have for good.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_release: Option<String>,

@@ -125,6 +125,10 @@ fn four_commands_lead_from_nothing_to_a_backed_up_site() {
     let printed = init("root@n1 ann@n2 root@n3").expect_success();
     assert!(printed.contains("It tolerates the loss of any one of the 3 voters"), "{printed}");
     assert_eq!(cluster.run_ok("token list"), "");
+    assert_eq!(cluster.run_ok("upgrade trust"), shell(&cluster, "cat release/release-key.pub"));
+    let _ = cluster.run_ok("upgrade trust --any");
+    machines[0].succeed("quorate init");
+    assert_eq!(cluster.run_ok("upgrade trust"), "", "a repeated `init` must keep the administrator's choice");
 
     let _ = cluster.run_ok(&format!("image load {}", images::hello(&cluster.directory().join("images")).display()));
     fs::write(cluster.directory().join("compose.yaml"), PROJECT).unwrap();

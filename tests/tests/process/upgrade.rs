@@ -238,6 +238,7 @@ fn finalized_version_stays_and_is_the_way_back_from_the_next() {
     run_ok(&cluster, &format!("upgrade {} --backup {} {encryption}", next.path.display(), backup.display()));
     assert!(fs::read(&backup).unwrap().starts_with(b"age-encryption.org/"));
     assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(kept_backup(&cluster).iter().all(|path| fs::read(path).unwrap().starts_with(b"age-encryption.org/")));
     run_ok(&cluster, "upgrade finalize");
     wait_for_phase(&cluster, "Finalized");
     assert_eq!(run(&cluster, "upgrade rollback").code, Some(1));
@@ -257,6 +258,59 @@ fn finalized_version_stays_and_is_the_way_back_from_the_next() {
     let _cli = start_upgrade(&cluster, &crashing, "");
     wait_for_phase(&cluster, "Stopped");
     wait_for_version(&cluster, &["n1"], &next.version);
+}
+
+/// Returns the paths of n1's backup from before the last upgrade, in order.
+fn kept_backup(cluster: &LoopbackCluster) -> Vec<String> {
+    let entries = fs::read_dir(cluster.data_dir("n1").join("backups/before-upgrade")).unwrap();
+    let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path().display().to_string()).collect();
+    paths.sort();
+    paths
+}
+
+#[test]
+fn member_keeps_the_backup_and_autolock_seals_it() {
+    let mut cluster = single_node(&["up"]);
+    let next = package(&cluster, Behavior::Crashes, 1);
+    let working_directory = tempfile::tempdir().unwrap();
+    let mut command = launch::command(cluster.directory(), &LaunchOptions::default()).unwrap();
+    command.arg("upgrade").arg(&next.path).arg("--detach").current_dir(working_directory.path());
+    let _ = CommandOutput::capture(&mut command, b"").expect_success();
+    wait_for_phase(&cluster, "Stopped");
+    assert_eq!(fs::read_dir(working_directory.path()).unwrap().count(), 0);
+    let [clear] = kept_backup(&cluster).try_into().unwrap();
+    assert!(run_ok(&cluster, &format!("backup inspect {clear}")).contains("Revision"));
+
+    cluster.stop("n1");
+    let passphrase = cluster.directory().join("passphrase");
+    fs::write(&passphrase, "open sesame").unwrap();
+    let (passphrase, data) = (passphrase.display(), cluster.data_dir("n1"));
+    run_ok(&cluster, &format!("autolock enable --data-dir {} --new-passphrase-file {passphrase}", data.display()));
+    let [sealed, _key] = kept_backup(&cluster).try_into().unwrap();
+    run(&cluster, &format!("backup inspect {sealed}")).assert_error(1, &["is encrypted"]);
+    let target = format!("--data-dir {} --fresh --context restored", data.display());
+    run_ok(&cluster, &format!("backup restore {sealed} --passphrase-file {passphrase} {target}"));
+    assert!(Path::new(&sealed).exists());
+}
+
+#[test]
+fn signature_that_does_not_fit_is_refused_without_a_trusted_key() {
+    let cluster = single_node(&["up"]);
+    let next = package(&cluster, Behavior::Crashes, 1);
+    let check = |package: &Path| run(&cluster, &format!("upgrade --dry-run {}", package.display()));
+    let beside = |name: &str| next.path.with_file_name(name);
+    fs::copy(sign(&next.path, "maker"), beside("release-key.pub")).unwrap();
+    let _ = check(&next.path).expect_success();
+
+    let unlisted = package(&cluster, Behavior::Crashes, 2);
+    fs::rename(&unlisted.path, beside("unlisted.tar.gz")).unwrap();
+    check(&beside("unlisted.tar.gz")).assert_error(1, &["not in the signed SHA256SUMS"]);
+    sign(&next.path, "stranger");
+    check(&next.path).assert_error(1, &["not the key in its release-key.pub"]);
+    fs::remove_file(beside("SHA256SUMS")).unwrap();
+    check(&next.path).assert_error(1, &["does not match SHA256SUMS"]);
+    fs::write(beside("SHA256SUMS.sig"), "").unwrap();
+    check(&next.path).assert_error(1, &["is not a signature"]);
 }
 
 #[test]

@@ -5,6 +5,8 @@
 //!
 //! Invariant: the command says that the site is backed up only if the cluster knows of no data without a backup.
 
+use std::time::Duration;
+
 use quorate_args::{
     BackupNow,
     site::SiteBackupArgs,
@@ -25,6 +27,9 @@ use super::{
 };
 
 const BACKUP_FAILED: &str = "failed to back up the site";
+
+/// Time for which an upgrade waits for the backup target. The backup continues in the cluster.
+const UPGRADE_WAIT: Duration = Duration::from_secs(60);
 
 /// The backups of the volumes, before they are followed.
 #[derive(Default)]
@@ -86,6 +91,17 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: &SiteBackupArgs) -
     }
     session.warn(&warnings)?;
     CliError::if_any(errors)
+}
+
+/// Backs up the objects and images, if the cluster has a target. One that is down must not hold up an upgrade.
+pub async fn before_upgrade(session: &mut Session<'_>) -> Result<(), CliError> {
+    let Some(target) = target::current(session).await? else { return Ok(()) };
+    let wait = OperationWaitArgs { no_wait: false, timeout: UPGRADE_WAIT };
+    match api_errors(Box::pin(back_up_objects(session, wait, &mut [])).await)?.first() {
+        None => writeln!(session.console.out, "Saved a backup to {}.", target.location)?,
+        Some(error) => session.warn(&[format!("{} has no backup from now: {}", target.location, error.because)])?,
+    }
+    Ok(())
 }
 
 impl VolumeBackups {

@@ -163,7 +163,7 @@ pub(crate) fn inspect(file: &Path, key: &BackupKey, console: &mut Console<'_>) -
             ApiError::new(Reason::NotFound, READ_FAILED, format!("{name}: {error}")).hint("check the file name")
         })?)
     };
-    let key = keys::decryption_key(key)?;
+    let key = keys::decryption_key(file, key)?;
     let source = decrypt(source, key.as_ref()).map_err(|error| error.to_api_error(&name, READ_FAILED))?;
     let summary = backup::inspect(source).map_err(|error| backup::backup_error(&error, &name, READ_FAILED))?;
     print_summary(&summary, console.out)?;

@@ -35,6 +35,7 @@ use quorate_proto::error::{ApiError, Reason};
 pub use self::plan::{Finding, NodeReport, Report};
 use self::{flags::Flags, machine::Machine, plan::Checked, release::Release};
 use super::site_file::SiteFile;
+pub use super::upgrade::trust::adopt_keys;
 use crate::context_client::context_client;
 
 const FAILED: &str = "failed to set up the machines";
@@ -108,6 +109,10 @@ pub(crate) async fn run(
         context.cluster
     )?;
     writeln!(session.console.out, "{verdict}")?;
+    // The first machine has no key of its own if it got this version in another way.
+    if let Some(key) = &release.trusted_key {
+        adopt_keys(&session.client, key, &mut session.console).await?;
+    }
     if let Some(site) = site {
         Box::pin(site.apply(&mut session)).await?;
     }

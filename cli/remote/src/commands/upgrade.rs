@@ -5,7 +5,7 @@
 mod follow;
 mod packages;
 pub(crate) mod release;
-mod trust;
+pub(super) mod trust;
 
 use std::{
     io,
@@ -20,6 +20,7 @@ use quorate_client::{
     output,
     session::Session,
 };
+use quorate_commands::volume::site_backup;
 use quorate_objects::{kinds::NODES, node_role};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -75,7 +76,7 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
     let trusted_keys = status_after(&session.client, UpgradeRequest::Status).await?.trusted_keys;
     let release = release::resolve(session, &arguments.packages, &trusted_keys).await?;
     let files = packages::inspect(&release.packages).await?;
-    let signed = if trusted_keys.is_empty() { None } else { release.signed_checksums()? };
+    let signed = release::check_signatures(&files, &trusted_keys)?;
     let request = |start: StartUpgrade| match signed.clone() {
         Some(signed) => UpgradeRequest::StartSigned(start, signed),
         None => UpgradeRequest::Start(start),
@@ -104,7 +105,11 @@ async fn start(session: &mut Session<'_>, arguments: &Upgrade) -> Result<(), Cli
             writeln!(session.console.out, "\nNo node needs the upgrade to {version}.")?;
             return Ok(());
         }
-        save_backup(session, arguments).await?;
+        if arguments.backup.is_some() || !arguments.recipient.is_empty() || arguments.passphrase_file.is_some() {
+            save_backup(session, arguments).await?;
+        }
+        Box::pin(site_backup::before_upgrade(session)).await?;
+        writeln!(session.console.out, "Each member keeps a backup in backups/before-upgrade/ of its data directory.")?;
     }
     packages::upload_missing(&session.client, &files, &planned).await?;
     start.dry_run = false;
@@ -149,7 +154,7 @@ async fn check_replicas(session: &Session<'_>) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Saves the state from before the upgrade. No existing file is overwritten.
+/// Saves the state from before the upgrade on this machine. No existing file is overwritten.
 async fn save_backup(session: &mut Session<'_>, upgrade: &Upgrade) -> Result<(), CliError> {
     let time = session.clock.wall().strftime("%Y%m%dT%H%M%SZ").to_string();
     let default_name = PathBuf::from(format!("quorate-before-upgrade-{time}.backup"));

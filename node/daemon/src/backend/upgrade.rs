@@ -80,12 +80,25 @@ impl NodeClusterBackend {
             _ => (self.objects.latest(), true),
         };
         let trusted_keys = TrustedKeys::read(&snapshot)?.keys;
+        let are_keys_chosen = TrustedKeys::are_chosen(&snapshot)?;
         let cluster_release = ClusterRelease::read(&snapshot)?.map(|release| release.to_string());
         let Some(upgrade) = Upgrade::read(&snapshot)? else {
-            return Ok(UpgradeStatus { stale, trusted_keys, cluster_release, ..UpgradeStatus::default() });
+            return Ok(UpgradeStatus {
+                stale,
+                trusted_keys,
+                are_keys_chosen,
+                cluster_release,
+                ..UpgradeStatus::default()
+            });
         };
         let nodes = self.upgrades.survey(NodeFacts::list(&snapshot)).await;
-        Ok(UpgradeStatus { stale, trusted_keys, cluster_release, ..progress::status(&upgrade, &nodes) })
+        Ok(UpgradeStatus {
+            stale,
+            trusted_keys,
+            are_keys_chosen,
+            cluster_release,
+            ..progress::status(&upgrade, &nodes)
+        })
     }
 
     /// Commits the record that a command results in, and returns its status.

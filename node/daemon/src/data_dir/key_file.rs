@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::{DataDir, DataDirError, read, strip_checksum, write};
+use super::{DataDir, DataDirError, read, strip_checksum, upgrade_backup, write};
 
 /// The name of the file.
 pub(super) const KEY_FILE: &str = "cluster.key";
@@ -81,6 +81,12 @@ impl Seal {
             encrypt(identity.to_secret_text().as_bytes(), EncryptTo::Passphrase { text, work_factor: WORK_FACTOR })
         });
         Ok(Self { recipient: identity.recipient().to_string(), identity: encrypted.transpose()? })
+    }
+
+    /// Returns the public key, and the private key as an age file if there is a passphrase.
+    pub(super) fn key_pair(&self) -> Result<(Recipient, Option<Vec<u8>>), SealError> {
+        let private_key = self.identity.as_ref().map(|text| BASE64.decode(text.as_bytes())).transpose();
+        Ok((self.recipient.parse().map_err(malformed)?, private_key.map_err(malformed)?))
     }
 
     fn encrypt(&self, keys: &[ClusterKey]) -> Result<SealedKeys, SealError> {
@@ -151,6 +157,11 @@ pub(crate) fn is_sealed(data: &Path) -> bool {
     matches!(read_sealed(&data.join(KEY_FILE)), Ok(Some(_)))
 }
 
+/// Returns the seal of a data directory's key file, if it has one. A daemon may be running.
+pub(super) fn read_seal(data: &Path) -> Result<Option<Seal>, DataDirError> {
+    Ok(read_sealed(&data.join(KEY_FILE))?.map(|sealed| sealed.seal))
+}
+
 fn read_sealed(path: &Path) -> Result<Option<SealedKeys>, DataDirError> {
     let bytes = Zeroizing::new(read(path, MAX_FILE_BYTES)?.unwrap_or_default());
     let sealed = bytes.starts_with(SEALED_HEADER).then(|| SealedKeys::decode(&bytes));
@@ -202,6 +213,9 @@ impl DataDir {
     /// # Errors
     /// See [`Self::save_cluster_keys`].
     pub(crate) fn save_sealed_keys(&self, keys: &[ClusterKey], seal: Seal) -> Result<(), DataDirError> {
+        // This comes first, so that no interruption leaves a sealed key file beside a readable backup.
+        let resealed = upgrade_backup::reseal(&self.path, &seal);
+        resealed.map_err(|source| DataDirError::File { path: self.backups(), doing: "write", source })?;
         let mut unsealed = self.unsealed_keys();
         *unsealed = self.write_keys(keys, Some(seal))?;
         Ok(())

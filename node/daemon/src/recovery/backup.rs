@@ -224,7 +224,7 @@ fn restore_from(
     ensure_unused(target)?;
     if target.fresh {
         data_dir.preserve_runtime().map_err(|error| data_dir_error(&error))?;
-        data_dir.remove_node().map_err(|error| data_dir_error(&error))?;
+        data_dir.remove_node_for_restore().map_err(|error| data_dir_error(&error))?;
     }
     let staging = data_dir.restoring();
     let failed = |path: &Path, error: &io::Error| {

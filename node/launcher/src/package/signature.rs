@@ -8,13 +8,18 @@ use std::fmt;
 use data_encoding::BASE64;
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::upgrade::SignedChecksums,
+    rpc::upgrade::{PackageInfo, SignedChecksums},
 };
 use ring::{
     digest::{SHA256, SHA512, digest},
     signature::{ED25519, ED25519_PUBLIC_KEY_LEN, UnparsedPublicKey},
 };
 use thiserror::Error;
+
+use super::listed_files;
+
+/// The file with the key that has signed the release beside it.
+pub const KEY_FILE: &str = "release-key.pub";
 
 /// The file that holds the signature of the checksums beside it.
 pub const SIGNATURE_FILE: &str = "SHA256SUMS.sig";
@@ -66,16 +71,26 @@ impl fmt::Display for ReleaseKey {
     }
 }
 
-/// Checks that one of `trusted_keys` has signed the checksums. `what` is the summary line of the error.
-pub fn check_signer(signed: &SignedChecksums, trusted_keys: &[String], what: &str) -> Result<(), ApiError> {
+/// Checks that one of `trusted_keys` has signed the checksums, or any key if there are none. Returns that key.
+/// `what` is the summary line of the error.
+pub fn check_signer(signed: &SignedChecksums, trusted_keys: &[String], what: &str) -> Result<ReleaseKey, ApiError> {
     let refuse = |because: String| ApiError::new(Reason::Forbidden, what, because);
     let signer = signer(signed.checksums.as_bytes(), &signed.signature)
         .map_err(|error| refuse(error.to_string()).hint("download the release again"))?;
-    if !trusted_keys.contains(&signer.to_string()) {
+    if !trusted_keys.is_empty() && !trusted_keys.contains(&signer.to_string()) {
         return Err(refuse(format!("the release is signed by {signer}, which the cluster does not trust"))
             .hint("`quorate upgrade trust` lists the trusted keys, and replaces them"));
     }
-    Ok(())
+    Ok(signer)
+}
+
+/// Checks that the checksums have the digest of a package. `what` is the summary line of the error.
+pub fn check_listed(signed: &SignedChecksums, package: &PackageInfo, what: &str) -> Result<(), ApiError> {
+    if listed_files(&signed.checksums).any(|file| file.sha256 == package.sha256) {
+        return Ok(());
+    }
+    let because = format!("the package for {} is not in the signed SHA256SUMS", package.architecture);
+    Err(ApiError::new(Reason::Forbidden, what, because).hint("give only the packages of that release"))
 }
 
 /// Verifies a signature of `checksums`, and returns the key that made it. The caller decides whether to

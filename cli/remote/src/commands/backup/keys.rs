@@ -26,11 +26,15 @@ pub(super) fn encryption_key(arguments: &SaveBackup) -> Result<Option<Encryption
     })
 }
 
-/// Returns the key that the flags of `backup inspect` or `backup restore` specify. May prompt for a
-/// passphrase.
-pub fn decryption_key(arguments: &BackupKey) -> Result<Option<DecryptionKey>, CliError> {
+/// Returns the key that the flags of `backup inspect` or `backup restore` specify for `backup`. May
+/// prompt for a passphrase.
+pub fn decryption_key(backup: &Path, arguments: &BackupKey) -> Result<Option<DecryptionKey>, CliError> {
     if let Some(source) = &arguments.passphrase_file {
-        return Ok(Some(DecryptionKey::from_passphrase(passphrase::read(source, PROMPT, false)?)));
+        let key = DecryptionKey::from_passphrase(passphrase::read(source, PROMPT, false)?);
+        // A member under autolock keeps the identity of its backup beside it, encrypted with the passphrase.
+        let sealed = backup.with_extension("key");
+        let is_sealed = backup.extension().is_some_and(|extension| extension == "age") && sealed.is_file();
+        return Ok(Some(if is_sealed { unseal_identity(&sealed, &key)? } else { key }));
     }
     let Some(path) = &arguments.identity else { return Ok(None) };
     let failed = |cause: String| {
@@ -41,6 +45,16 @@ pub fn decryption_key(arguments: &BackupKey) -> Result<Option<DecryptionKey>, Cl
     let read = File::open(path).and_then(|file| file.take(MAX_IDENTITY_FILE).read_to_end(&mut contents));
     read.map_err(|error| failed(error.to_string()))?;
     Ok(Some(DecryptionKey::from_identity_file(&contents).map_err(|error| failed(error.to_string()))?))
+}
+
+fn unseal_identity(path: &Path, passphrase: &DecryptionKey) -> Result<DecryptionKey, ApiError> {
+    let failed = |cause: String| {
+        ApiError::new(Reason::Invalid, "failed to read the identity", format!("{}: {cause}", path.display()))
+            .hint("use the autolock passphrase of the member that has saved the backup")
+    };
+    let sealed = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let identity = passphrase.decrypt_file(&sealed).map_err(|error| failed(error.to_string()))?;
+    DecryptionKey::from_identity_file(&identity).map_err(|error| failed(error.to_string()))
 }
 
 /// Runs `backup keygen`.

@@ -9,7 +9,10 @@ use quorate_client::{
     ssh::{Conversation, RemoteCommand},
 };
 use quorate_host::clock::SystemClock;
-use quorate_launcher::package::{CHECKSUM_FILE, signature::SIGNATURE_FILE};
+use quorate_launcher::package::{
+    CHECKSUM_FILE,
+    signature::{KEY_FILE, SIGNATURE_FILE},
+};
 use quorate_proto::{
     clock::Clock as _,
     error::{ApiError, Reason},
@@ -20,7 +23,7 @@ use tempfile::TempDir;
 use super::{
     flags::Flags,
     plan::{Checked, Report},
-    release::{KEY_FILE, Release, VERSION},
+    release::{Release, VERSION},
 };
 use crate::commands::upgrade::release::is_plain;
 

@@ -8,6 +8,7 @@ use std::{
 };
 
 use quorate_fs::if_exists;
+use quorate_launcher::package::signature::KEY_FILE;
 use quorate_proto::error::{ApiError, Reason};
 use tempfile::TempDir;
 use tokio::sync::Mutex;
@@ -17,14 +18,11 @@ use crate::commands::upgrade::release::fetch;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The file with the key that has signed a release.
-pub(super) const KEY_FILE: &str = "release-key.pub";
-
 pub(super) struct Release {
     /// A directory or a URL. Machines that have this version need none.
     place: Option<String>,
     /// The key that `install.sh` has trusted for this program.
-    trusted_key: Option<String>,
+    pub(super) trusted_key: Option<String>,
     downloads: TempDir,
     downloaded: Mutex<BTreeSet<String>>,
 }

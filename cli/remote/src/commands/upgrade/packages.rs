@@ -28,7 +28,7 @@ const MAX_REWINDS: u32 = 8;
 
 /// A verified package on the client's machine.
 pub(super) struct PackageFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     pub(super) info: PackageInfo,
 }
 

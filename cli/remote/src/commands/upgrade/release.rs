@@ -16,11 +16,11 @@ use quorate_client::{
     output::progress::Progress,
     session::{Filter, Session},
 };
-use quorate_fs::if_exists;
+use quorate_fs::{atomic_file::directory_of, if_exists};
 use quorate_http::{Url, forward_proxy::ProxyError, proxy_environment::ProxyEnvironment};
 use quorate_launcher::package::{
     CHECKSUM_FILE, MAX_PACKAGE_SIZE, listed_files,
-    signature::{self, SIGNATURE_FILE},
+    signature::{self, KEY_FILE, ReleaseKey, SIGNATURE_FILE},
 };
 use quorate_objects::kinds::NODES;
 use quorate_process::{Program, ProgramError};
@@ -30,7 +30,7 @@ use quorate_proto::{
 };
 use tempfile::TempDir;
 
-use super::UPGRADE_FAILED;
+use super::{UPGRADE_FAILED, packages::PackageFile};
 
 /// The architectures that a release can have.
 const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
@@ -41,6 +41,9 @@ const MAX_LIST_SIZE: usize = 16 << 10;
 /// Seconds without a byte after which a transfer counts as broken.
 const STALL_SECONDS: &str = "60";
 
+/// The exit code of `curl` for a status of 400 or above. Some servers answer 403 for a missing file.
+const CURL_HTTP_ERROR: i32 = 22;
+
 const RELEASE_HINT: &str = "give the URL or the directory that holds a release's SHA256SUMS and packages";
 
 /// Packages on this machine.
@@ -50,14 +53,20 @@ pub(super) struct LocalRelease {
     _download: Option<TempDir>,
 }
 
-impl LocalRelease {
-    /// Reads the checksums and the signature beside the first package, if both exist.
-    pub(super) fn signed_checksums(&self) -> Result<Option<SignedChecksums>, ApiError> {
-        let Some(package) = self.packages.first() else { return Ok(None) };
-        let checksums = read_list(&package.with_file_name(CHECKSUM_FILE))?;
-        let signature = read_list(&package.with_file_name(SIGNATURE_FILE))?;
-        Ok(checksums.zip(signature).map(|(checksums, signature)| SignedChecksums { checksums, signature }))
+/// Checks each package against the signature beside it, if there is one. Returns that of the first package.
+pub(super) fn check_signatures(
+    files: &[PackageFile],
+    trusted_keys: &[String],
+) -> Result<Option<SignedChecksums>, ApiError> {
+    let mut signatures = Vec::new();
+    for file in files {
+        let signed = read_signed(directory_of(&file.path), trusted_keys)?;
+        if let Some(signed) = &signed {
+            signature::check_listed(signed, &file.info, UPGRADE_FAILED)?;
+        }
+        signatures.push(signed);
     }
+    Ok(signatures.into_iter().next().flatten())
 }
 
 /// Finds or downloads the packages that the arguments name.
@@ -91,10 +100,17 @@ async fn download(session: &mut Session<'_>, url: &str, trusted_keys: &[String])
     fetch(url, CHECKSUM_FILE, directory.path()).await?;
     if requires_signature {
         fetch(url, SIGNATURE_FILE, directory.path()).await?;
-        check_signature(directory.path(), trusted_keys)?;
     } else {
-        writeln!(session.console.err, "note: the signature is not checked; `quorate upgrade trust` makes it required")?;
+        for name in [SIGNATURE_FILE, KEY_FILE] {
+            match fetch(url, name, directory.path()).await {
+                Err(error) if error.reason != Reason::NotFound => return Err(error.into()),
+                _ => {}
+            }
+        }
+        writeln!(session.console.err, "note: the cluster accepts any signer; `quorate upgrade trust` names yours")?;
     }
+    // The list is checked before the files that it names are downloaded.
+    read_signed(directory.path(), trusted_keys)?;
     let mut packages = Vec::new();
     for name in needed_packages(session, directory.path()).await? {
         packages.push(fetch(url, &name, directory.path()).await?);
@@ -102,18 +118,28 @@ async fn download(session: &mut Session<'_>, url: &str, trusted_keys: &[String])
     Ok(LocalRelease { packages, _download: Some(directory) })
 }
 
-/// Checks the list before the files that it names are downloaded. The cluster repeats the check.
-fn check_signature(directory: &Path, trusted_keys: &[String]) -> Result<(), ApiError> {
+/// Reads and verifies the checksums in a directory, unless it has no signature.
+fn read_signed(directory: &Path, trusted_keys: &[String]) -> Result<Option<SignedChecksums>, ApiError> {
+    let Some(signature) = read_list(&directory.join(SIGNATURE_FILE))? else { return Ok(None) };
+    // No signature fits a missing list.
     let checksums = read_list(&directory.join(CHECKSUM_FILE))?.unwrap_or_default();
-    let signature = read_list(&directory.join(SIGNATURE_FILE))?.unwrap_or_default();
-    signature::check_signer(&SignedChecksums { checksums, signature }, trusted_keys, UPGRADE_FAILED)
+    let signed = SignedChecksums { checksums, signature };
+    let signer = signature::check_signer(&signed, trusted_keys, UPGRADE_FAILED)?;
+    if trusted_keys.is_empty()
+        && let Some(named) = read_list(&directory.join(KEY_FILE))?
+        && !named.lines().any(|line| ReleaseKey::parse(line).is_ok_and(|key| key == signer))
+    {
+        let because = format!("the release is signed by {signer}, which is not the key in its {KEY_FILE}");
+        return Err(ApiError::new(Reason::Forbidden, UPGRADE_FAILED, because).hint("download the release again"));
+    }
+    Ok(Some(signed))
 }
 
 /// Downloads a file of the release into `directory`. A broken transfer resumes for as long as it advances.
 pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Result<PathBuf, ApiError> {
     let (url, path) = (format!("{}/{name}", release_url.trim_end_matches('/')), directory.join(name));
     let protocols = if url.starts_with("https:") { "=https" } else { "=http,https" };
-    let is_list = [CHECKSUM_FILE, SIGNATURE_FILE].contains(&name);
+    let is_list = [CHECKSUM_FILE, SIGNATURE_FILE, KEY_FILE].contains(&name);
     let max_size = if is_list { MAX_LIST_SIZE as u64 } else { MAX_PACKAGE_SIZE };
     let _progress = Progress::spinner(&format!("Downloading {name}"));
     let what = format!("failed to download {name}");
@@ -133,7 +159,10 @@ pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Re
             Ok(file) if file.len() > received && file.len() <= max_size => received = file.len(),
             _ => {
                 let hint = if matches!(error, ProgramError::Missing { .. }) { "install curl" } else { RELEASE_HINT };
-                return Err(ApiError::new(Reason::Invalid, what, error.plain_message()).hint(hint));
+                let is_absent =
+                    matches!(&error, ProgramError::Failed { status, .. } if status.code() == Some(CURL_HTTP_ERROR));
+                let reason = if is_absent { Reason::NotFound } else { Reason::Invalid };
+                return Err(ApiError::new(reason, what, error.plain_message()).hint(hint));
             }
         }
     }

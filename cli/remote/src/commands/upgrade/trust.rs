@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_client::{error::CliError, input::read_limited, session::Session};
+use quorate_client::{client::Client, error::CliError, input::read_limited, output::Console, session::Session};
 use quorate_launcher::package::signature::ReleaseKey;
 use quorate_mesh::normalize_pem;
 use quorate_proto::{
@@ -43,6 +43,19 @@ pub(super) async fn run(session: &mut Session<'_>, files: &[PathBuf], accepts_an
         writeln!(session.console.out, "{key}")?;
     }
     Ok(())
+}
+
+/// Makes a cluster trust the keys with which `install.sh` has verified a download, unless its keys have been chosen.
+pub async fn adopt_keys(client: &Client, lines: &str, console: &mut Console<'_>) -> Result<(), CliError> {
+    let status = status_after(client, UpgradeRequest::Status).await?;
+    // `install.sh --key` also takes types of keys that nodes cannot verify.
+    let usable = lines.lines().filter_map(|line| ReleaseKey::parse(line).ok());
+    let keys: Vec<String> = usable.take(MAX_TRUSTED_KEYS).map(|key| key.to_string()).collect();
+    if status.are_keys_chosen || !status.trusted_keys.is_empty() || keys.is_empty() {
+        return Ok(());
+    }
+    status_after(client, UpgradeRequest::Trust(keys)).await?;
+    Ok(writeln!(console.out, "Upgrades must be signed with the key of this release; see `quorate upgrade trust`.")?)
 }
 
 /// Reads a file with one key on each line. An empty one is an error, because it would lift the restriction.
