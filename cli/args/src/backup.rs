@@ -79,6 +79,9 @@ pub enum Backup {
 pub struct BackupSetup {
     #[command(flatten)]
     pub target: TargetLocationArgs,
+    /// Accept a directory on the file system of the data, although both are lost together
+    #[arg(long)]
+    pub allow_same_file_system: bool,
     /// Write the recovery file here [default: ~/quorate-recovery.json]
     #[arg(long, value_name = "FILE")]
     pub recovery_file: Option<PathBuf>,

@@ -231,7 +231,7 @@ pub struct TargetArgs {
 pub enum TargetCommand {
     /// Open or initialize a backup target, and write all backups to it
     #[command(after_help = TARGET_HELP)]
-    Set(Box<TargetLocationArgs>),
+    Set(Box<SetTargetArgs>),
     /// Accept the repositories that the target has now, after you have replaced or removed one
     Reset {
         /// Reset it without asking
@@ -240,6 +240,15 @@ pub enum TargetCommand {
     },
     /// Stop using the backup target, and leave the backups in it
     Remove,
+}
+
+#[derive(Debug, Args)]
+pub struct SetTargetArgs {
+    #[command(flatten)]
+    pub target: TargetLocationArgs,
+    /// Accept a directory on the file system of the data, although both are lost together
+    #[arg(long)]
+    pub allow_same_file_system: bool,
 }
 
 #[derive(Debug, Args)]

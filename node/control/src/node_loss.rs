@@ -27,7 +27,7 @@ use quorate_proto::{
         problem::Subject,
     },
 };
-use quorate_storage::volume_backup::coverage;
+use quorate_storage::volume_backup::coverage::{self, Uncovered};
 use serde_json::Value;
 
 pub use self::summary::summarize;
@@ -68,6 +68,7 @@ struct Stage {
     objects: Snapshot,
     /// Those that are not really suspended.
     cron_jobs: Vec<Object>,
+    uncovered: Vec<Uncovered>,
 }
 
 impl Stage {
@@ -82,7 +83,7 @@ impl Stage {
             suspended.set(&["spec", "suspend"], true);
             objects.replace(&stored.key, Some(stored.with_object(suspended)));
         }
-        Self { objects, cron_jobs }
+        Self { objects, cron_jobs, uncovered: coverage::uncovered(real, None) }
     }
 }
 
@@ -96,7 +97,7 @@ struct Outage<'a> {
 
 fn simulate(stage: &Stage, node: &Stored, keeps_quorum: bool, context: &ReconcileContext<'_>) -> NodeLoss {
     let (before, lost) = (&stage.objects, node.object.name());
-    let volumes = stranded_data::find(before, &node.object, context.wall);
+    let volumes = stranded_data::find(before, &stage.uncovered, &node.object, context.wall);
     let mut outage = Outage { before, lost, stranded: &volumes, workloads: Vec::new() };
     // Read copies, so that the snapshot does not keep the parsed form of the pods.
     let mut pods: Vec<Stored> = before.pods_on_node(lost).map(|pod| pod.unparsed()).collect();

@@ -25,7 +25,7 @@ use quorate_proto::{
     rpc::{StatusUpdate, storage::SpaceReport},
 };
 use quorate_storage::{
-    persistent_volume,
+    in_place, persistent_volume,
     replicated_volume::{DIRECTORY, MOUNTS, Slot},
     volume_space,
 };
@@ -148,7 +148,12 @@ impl SpaceMonitor {
 /// Returns the claims of volumes as the message of a fault lists them, or `None` if there are none.
 fn list_claims(snapshot: &Snapshot, volumes: &[String]) -> Option<String> {
     let claim_of = |volume: &String| {
-        let claim = snapshot.find(&PERSISTENTVOLUMES, None, volume)?.object.as_volume().claim_ref();
+        let volume = &snapshot.find(&PERSISTENTVOLUMES, None, volume)?.object;
+        // The restore of a project writes to a separate volume only if that is empty, so it needs no second copy.
+        if persistent_volume::bound_claim(snapshot, volume).is_some_and(|claim| in_place::is_separate(&claim.object)) {
+            return None;
+        }
+        let claim = volume.as_volume().claim_ref();
         Some(format!("{}/{}", claim.namespace()?, claim.name()?))
     };
     let claims: Vec<String> = volumes.iter().filter_map(claim_of).take(MAX_LISTED_CLAIMS).collect();

@@ -18,6 +18,8 @@ pub enum Capability {
     ConfiningOptions,
     /// Admits the volumes in place and the ports that a namespace keeps at the Pod Security level `baseline`.
     PodSecurityExceptions,
+    /// Volumes in place that have a backup of their own, and whose files only a restore by name replaces.
+    SeparateVolumes,
 }
 
 impl Capability {
@@ -28,6 +30,7 @@ impl Capability {
             Self::NestedKeys => Release::new(0, 6, 0),
             Self::ConfiningOptions => Release::new(0, 6, 0),
             Self::PodSecurityExceptions => Release::new(0, 6, 0),
+            Self::SeparateVolumes => Release::new(0, 6, 0),
         }
     }
 }

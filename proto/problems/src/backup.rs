@@ -1,10 +1,12 @@
-//! Checks of the backups of claims and of the site: failures, damage, and schedules that are not kept.
+//! Checks of the backups of claims and of the site: failures, damage, schedules that are not kept, and data that they
+//! leave out.
 
 use std::collections::BTreeMap;
 
 use quorate_objects::{
+    compose,
     diagnosis::{Finding, Inspector},
-    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS},
+    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES},
     meta::{age::human_duration, duration},
     node_fault::NodeFault,
     object::Object,
@@ -17,19 +19,26 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{BackupTarget, repository::BackupRepository},
+    in_place::EXCLUDED_PATHS,
     persistent_volume,
-    volume_backup::{self, EVERY, Failure, History, coverage, verification::Fault},
+    volume_backup::{
+        self, EVERY, Failure, History,
+        coverage::{self, Uncovered},
+        verification::Fault,
+    },
     volume_operation::{Action, Operation},
 };
 
 use crate::{
     CLUSTER_KIND,
-    report::{Report, START_GRACE},
+    report::{Report, SHORT_GRACE, START_GRACE},
 };
 
-/// The limits of the seconds by which a backup may be late. Within them, it is half of the interval.
-const MIN_GRACE: u64 = 120;
-const MAX_GRACE: u64 = 6 * 3600;
+/// The reason of the problem that no backup has some data.
+const NOT_BACKED_UP: &str = "NotBackedUp";
+
+/// The seconds in which the owner of a claim without a schedule can set one, or make a backup.
+const UNSCHEDULED_GRACE: i64 = 3600;
 
 /// A schedule, and how it has been kept.
 struct Adherence<'a> {
@@ -59,11 +68,48 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 
     report_lack_of_space(snapshot, report);
     let Some((target, cluster)) = target.zip(cluster_id(snapshot)) else { return };
+    for data in coverage::uncovered(snapshot, None) {
+        report.add(&data.object, [not_backed_up(&data)]);
+    }
+    report_same_file_system(snapshot, &target, report);
     let site_backup = running.iter().find(|operation| matches!(operation.action, Action::SiteBackup { .. }));
     let mut findings = check_site(&target, site_backup, inspector.now.as_second());
     findings.extend(check_repositories(inspector.snapshot, &target));
     for finding in findings {
         report.add_to(Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: cluster.to_string() }, finding);
+    }
+}
+
+fn not_backed_up(Uncovered { object, reasons }: &Uncovered) -> Finding {
+    let (name, namespace) = (object.name(), object.namespace().unwrap_or_default());
+    let remedy = if object.kind() == PERSISTENTVOLUMECLAIMS.kind {
+        format!("run `quorate backup schedule {name} --off -n {namespace}`")
+    } else if object.kind() == PERSISTENTVOLUMES.kind {
+        format!("run `quorate annotate pv {name} {EVERY}=never`")
+    } else if object.label(compose::PROJECT_LABEL).is_some() {
+        "set the path to `host` under `x-quorate.paths`, and run `quorate compose up`".to_owned()
+    } else {
+        format!("list the path or the volume's name in the annotation {EXCLUDED_PATHS}, as a JSON array")
+    };
+    Finding::warning(NOT_BACKED_UP, format!("it has data that is in no backup: {}", reasons.join("; ")))
+        .hint(format!("if the data needs no backup, or another tool makes one, {remedy}"))
+        .tolerated(object.creation_time(), SHORT_GRACE)
+}
+
+/// Reports the nodes that keep data on the file system of the target.
+fn report_same_file_system(snapshot: &Snapshot, target: &BackupTarget, report: &mut Report) {
+    if target.allows_same_file_system {
+        return;
+    }
+    let location = &target.location;
+    for (name, path) in &target.same_file_system {
+        let Some(node) = snapshot.existing_node(name) else { continue };
+        let cause = format!("the backup target {location} is on the same file system as its data in {path}");
+        let hint = format!(
+            "mount the backup disk or choose another target, and run `quorate backup now`; or accept this with \
+             `quorate backup setup {location} --allow-same-file-system`"
+        );
+        report.add(&node.unparsed(), [Finding::warning("BackupOnSameFileSystem", cause).hint(hint)]);
     }
 }
 
@@ -124,6 +170,15 @@ fn check_claim(
         let command = format!("{} --restore -n {}", claim.name(), claim.namespace().unwrap_or_default());
         findings.push(unverified("its backups", &fault, &command));
     }
+    let has_backup = volume_backup::last_backup(claim).is_some_and(|time| time >= target.created);
+    let is_exempt = coverage::is_ephemeral(claim) || compose::is_pin_claim(claim) || compose::is_project_claim(claim);
+    if schedule.is_none() && !has_backup && !is_exempt && !volume_backup::needs_no_backup(snapshot, claim) {
+        let command = format!("quorate backup schedule {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+        let finding = Finding::warning(NOT_BACKED_UP, "it has no backup, and no schedule")
+            .hint(format!("run `{command}` with `--every 24h`, or with `--off` if the data needs no backup"));
+        let since = volume.creation_time().max(Timestamp::from_second(target.created).ok());
+        findings.push(finding.tolerated(since, UNSCHEDULED_GRACE));
+    }
     // The suspension is one problem of the cluster, instead of one of each claim.
     if let Some(schedule) = schedule.filter(|_| !target.is_suspended) {
         let provisioned = volume.creation_time().map_or(target.configured, Timestamp::as_second);
@@ -142,7 +197,10 @@ fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> V
     if target.is_suspended {
         let finding =
             Finding::warning("BackupsSuspended", "scheduled backups are suspended since the cluster was restored");
-        return vec![finding.hint("once the original site is gone, set the backup target or its schedule again")];
+        return vec![finding.hint(
+            "they resume once the original site has missed a backup; if it is gone, `quorate backup schedule --cluster \
+             --every DURATION` resumes them now",
+        )];
     }
     let mut findings = Vec::new();
     if let Some((time, error)) = target.site_backup_failed.zip(target.site_backup_error.clone()) {
@@ -229,7 +287,7 @@ fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Option<
     };
     let waiting = running.and_then(|running| running.waiting.as_deref());
     let waiting = waiting.map(|waiting| format!("; the next one waits: {waiting}")).unwrap_or_default();
-    let grace = (*every_seconds / 2).clamp(MIN_GRACE, MAX_GRACE);
+    let grace = volume_backup::grace_seconds(*every_seconds);
     let finding = Finding::warning(reason, format!("a backup is due every {interval}, but {state}{waiting}"));
     Some(finding.since(Timestamp::from_second(due).ok(), grace.cast_signed()))
 }

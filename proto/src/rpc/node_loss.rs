@@ -28,7 +28,7 @@ pub struct NodeLoss {
     pub keeps_quorum: bool,
     /// The affected workloads, those that stop first. A workload has one entry for each outcome of its pods.
     pub workloads: Vec<WorkloadLoss>,
-    /// The claims whose data no other node could serve.
+    /// The claims and host paths whose data no other node could serve.
     pub volumes: Vec<VolumeLoss>,
     /// The number of workloads and volumes that exceed the limits of the lists.
     pub omitted: usize,
@@ -78,11 +78,11 @@ pub enum PodOutcome {
     Moves,
 }
 
-/// A claim whose data is only on the lost node.
+/// A claim, or the host paths of a workload, whose data is only on the lost node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VolumeLoss {
-    /// The claim.
+    /// The claim or the workload.
     pub object: Subject,
     /// The age of its last backup. Absent unless the backup target has one that is not known to be damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -24,6 +24,8 @@ pub struct NodeSummary {
     pub supports_releases: bool,
     /// Whether all members apply the container options that the last release lacks.
     pub has_confining_options: bool,
+    /// Whether a volume in place can have a backup of its own.
+    pub supports_separate_volumes: bool,
     /// The name of the user who asks, as the author of what it deploys.
     pub user: String,
 }

@@ -204,7 +204,8 @@ pub enum Intent {
     Restore {
         /// The ID of a backup, or its start. `None` selects the latest that has all claims, if that is clear.
         snapshot: Option<String>,
-        /// The claim in the backup, if one claim is restored under another name.
+        /// The claim in the backup, if one claim is restored under another name. A separate volume loses its present
+        /// files only if it is named here.
         from: Option<String>,
         /// Whether pods without a controller may be deleted.
         force: bool,

@@ -10,6 +10,8 @@ pub mod location;
 pub mod repository;
 pub mod verification;
 
+use std::collections::BTreeMap;
+
 use quorate_objects::{
     kinds::{CLUSTERS, Kind},
     record::{Record, RecordError, RecordType},
@@ -53,9 +55,19 @@ pub struct BackupTarget {
     /// The time at which the target or its interval last changed, as a Unix timestamp.
     pub configured: i64,
     /// Whether scheduled backups and pruning are suspended, so that a restored cluster does not write to
-    /// the target of a site that still runs. Setting the target or its schedule ends it.
+    /// the target of a site that still runs. It ends when that site has missed a backup, or when the target or its
+    /// schedule is set.
     #[serde(default)]
     pub is_suspended: bool,
+    /// The ID of the site backup from which the cluster was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<String>,
+    /// Whether an administrator has accepted a directory on the file system of the data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_same_file_system: bool,
+    /// The nodes whose last backup found data of theirs on the target's file system, each with one such path.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub same_file_system: BTreeMap<String, String>,
 }
 
 impl RecordType for BackupTarget {
@@ -85,6 +97,9 @@ impl BackupTarget {
             site_backup_failed: None,
             configured: now,
             is_suspended: false,
+            restored_from: None,
+            allows_same_file_system: false,
+            same_file_system: BTreeMap::new(),
         }
     }
 

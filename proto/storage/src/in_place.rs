@@ -18,10 +18,14 @@ pub const HOST_PATH: &str = "quorate.dev/host-path";
 /// The annotation that limits a claim to some paths in its [`HOST_PATH`], as a JSON list.
 pub const HOST_FILES: &str = "quorate.dev/host-files";
 
+/// The annotation whose value `true` makes a volume in place a separate volume. Such a directory may be large, and other
+/// programs may use it. It has a backup of its own, does not move, and keeps its files unless a restore names it.
+pub const SEPARATE: &str = "quorate.dev/backup-separately";
+
 /// The annotation with which a claim goes on without the data that was on another disk. The error gives its value.
 pub const ACCEPTED_DISK: &str = "quorate.dev/accepted-disk";
 
-/// The annotation of a workload with the host paths that need no backup, as a JSON list.
+/// The annotation of a workload with the host paths and volume names that need no backup, as a JSON list.
 pub const EXCLUDED_PATHS: &str = "quorate.dev/backup-exclude-paths";
 
 /// Maximum length of a path in bytes.
@@ -96,6 +100,21 @@ impl InPlace {
     pub fn contains(&self, path: &str) -> bool {
         self.paths().iter().any(|own| Path::new(path).starts_with(own))
     }
+}
+
+/// Returns whether a claim is a [separate volume](SEPARATE).
+#[must_use]
+pub fn is_separate(claim: &Object) -> bool {
+    claim.annotation(SEPARATE) == Some("true") && claim.annotation(HOST_PATH).is_some()
+}
+
+/// Names the paths of a claim that is a separate volume.
+#[must_use]
+pub fn separate_path(claim: &Object) -> Option<String> {
+    // An operation refuses an invalid place, and says why.
+    let place = InPlace::of(claim).ok()?.filter(|_| is_separate(claim))?;
+    let paths: Vec<String> = place.paths().iter().map(|path| path.display().to_string()).collect();
+    Some(paths.join(", "))
 }
 
 fn parse_files(text: &str) -> Result<Vec<String>, InPlaceError> {

@@ -15,8 +15,8 @@ pub mod selection;
 pub use self::{
     annotation::AnnotationError,
     history::{
-        FAILURE, Failure, History, LAST_BACKUP, last_backup, last_failure, record_failure, record_success,
-        set_last_backup,
+        FAILURE, Failure, History, LAST_BACKUP, grace_seconds, last_backup, last_failure, record_failure,
+        record_success, set_last_backup,
     },
     pod_settings::{
         BackupCommand, COMMAND, CONTAINER, DEFAULT_FREEZE_LIMIT, FREEZE_LIMIT, TIMEOUT, backup_command,
@@ -25,8 +25,8 @@ pub use self::{
     retention::{DatedBackup, RELEASE_COPIES, beyond_keep, surplus},
     schedule::{
         DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_INTERVAL_SECONDS, MAX_KEEP,
-        MIN_INTERVAL_SECONDS, NEVER, SCHEDULE_ANNOTATIONS, ScheduleSettings, local_volume, resolve_schedule,
-        schedule_of,
+        MIN_INTERVAL_SECONDS, NEVER, SCHEDULE_ANNOTATIONS, ScheduleSettings, local_volume, needs_no_backup,
+        resolve_schedule, schedule_of,
     },
 };
 pub use crate::backup_target::verification;

@@ -225,7 +225,7 @@ pub struct OperationVolume {
     pub volume: Option<String>,
     /// The claim's storage request, in bytes.
     pub requested_bytes: u64,
-    /// The claim's name in the backup, if a restore gives it another one.
+    /// The claim's name in the backup, if the request for a restore has named it.
     pub restore_from: Option<String>,
     /// The slot of the volume if it is replicated, or becomes so. It is set when `Pending` ends, or when
     /// `Opening` ends if a restore needs new copies.
@@ -243,6 +243,9 @@ pub struct OperationVolume {
     /// The place of the data, if the claim is a volume in place. It is set when `Pending` ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_place: Option<InPlace>,
+    /// Whether the claim is a [separate volume](crate::in_place::SEPARATE).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_separate: bool,
 }
 
 /// A node. Another machine with the same name has another UID, and none of the data.
@@ -290,6 +293,12 @@ pub struct StepResult {
     /// name. A backup of the site has the ID of its cluster instead.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub remaining: BTreeMap<String, Option<i64>>,
+    /// The claims that a restore leaves as they are. See [`Operation::spares_files_of`].
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<String>,
+    /// After a backup, the paths with data of the node that are on the target's file system. `None` if that is unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beside_target: Option<Vec<String>>,
 }
 
 /// The party that runs the step of a phase.
@@ -391,6 +400,13 @@ impl Operation {
             Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. } | Action::Checkpoint
         );
         !is_between_disks && self.undoes.is_none() && self.checkpoint.is_none()
+    }
+
+    /// Returns whether the operation is a restore that gives a volume its data only if its path has no files.
+    #[must_use]
+    pub const fn spares_files_of(&self, volume: &OperationVolume) -> bool {
+        let is_asked_by_name = volume.restore_from.is_some() || self.undoes.is_some();
+        matches!(self.action, Action::Restore { .. }) && volume.is_separate && !is_asked_by_name
     }
 
     /// Returns whether the operation has yet to read the data of the claim with this UID, and leaves it as it is.

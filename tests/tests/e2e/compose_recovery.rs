@@ -9,6 +9,8 @@ use quorate_tests::e2e::{
 };
 use serde_json::Value;
 
+use crate::service_host::host_dir;
+
 /// The services share no volume, so only the project keeps them on one node.
 const PROJECT: &str = r#"
 services:
@@ -117,6 +119,92 @@ fn project_is_updated_moved_and_restored_after_its_namespace_has_got_an_editor()
     query(&second, "insert into orders values ('toast')");
     let _ = cluster.run_ok("compose -p shop restore --yes");
     check_data(&cluster, &second, "n3", "tea\n");
+}
+
+const OUTSIDE_PROJECT: &str = "
+services:
+  web:
+    image: guestbook/nginx:1
+    restart: always
+    user: root
+    stop_grace_period: 1s
+    entrypoint: [sleep, infinity]
+    volumes: ['db:/db', '/srv/photos:/photos', '/srv/notes.db:/notes.db']
+volumes:
+  db:
+";
+
+/// Gives a host a `/srv` on its own disk.
+fn mount_own_srv(cluster: &DevCluster, host: &str) {
+    let own = host_dir(host).join("srv");
+    fs::create_dir(&own).unwrap();
+    let _ = cluster.exec_on(host, &format!("mount --bind {} /srv", own.display())).expect_success();
+}
+
+#[test]
+fn paths_outside_a_project_are_backed_up_and_replaced_only_by_name() {
+    let cluster = DevCluster::up();
+    cluster.load_guestbook_images();
+    mount_own_srv(&cluster, "n1");
+    mount_own_srv(&cluster, "n2");
+    set_backup_target(&cluster);
+    let shop = ProjectDirectory::create(&cluster, "n2", "shop");
+    shop.write("compose.yaml", OUTSIDE_PROJECT);
+    shop.write("/srv/notes.db", "");
+    let _ = shop.compose_ok("up");
+    let write = |word: &str| shop.exec_ok("web", &format!("echo {word} | tee /db/row /photos/photo /notes.db; sync"));
+    let expect_data = |expected: &str| {
+        wait_for("the data", WAIT_TIMEOUT, || {
+            let output = cluster.run("compose -p shop exec -T web cat /db/row /photos/photo /notes.db");
+            ensure(output.stdout.replace('\n', " ").trim() == expected, output.to_string())
+        });
+    };
+    let _ = write("old");
+    let output = cluster.run_ok("compose -p shop backup");
+    assert_eq!(output.matches(" backed up as snapshot ").count(), 4, "the site, the project and two paths: {output}");
+    cluster.run("compose -p shop move n1").assert_error(1, &["moves leave out /srv/photos"]);
+
+    let _ = write("new");
+    let restored = cluster.run("compose -p shop restore --yes");
+    assert!(restored.code == Some(0) && restored.stderr.contains("/srv/photos already has files"), "{restored}");
+    expect_data("old new new");
+    let _ = cluster.run_ok("restore claim bind--srv-photos -n shop --yes");
+    expect_data("old old new");
+
+    let _ = cluster.run_ok("dev kill n2");
+    wait_for("the loss of n2 to be noticed", WAIT_TIMEOUT, || {
+        let node = cluster.run("get node n2 --no-headers --request-timeout 5s");
+        ensure(node.stdout.contains("NotReady"), node.to_string())
+    });
+    fs::write(host_dir("n1").join("srv/notes.db"), "other\n").unwrap();
+    let _ = cluster.run_ok("compose -p shop restore --node n1 --yes");
+    expect_data("old old other");
+}
+
+#[test]
+fn target_on_the_file_system_of_the_data_is_refused_or_reported() {
+    let cluster = DevCluster::single_node();
+    cluster.load_guestbook_images();
+    mount_own_srv(&cluster, "n1");
+    let shop = ProjectDirectory::create(&cluster, "n1", "shop");
+    shop.write("compose.yaml", OUTSIDE_PROJECT);
+    let _ = shop.compose_ok("up");
+    let own = host_dir("n1").join("srv/backups");
+    fs::create_dir(&own).unwrap();
+    cluster.run("backup setup /srv/backups").assert_error(1, &["same file system", "--allow-same-file-system"]);
+    assert_eq!(fs::read_dir(&own).unwrap().count(), 0);
+
+    set_backup_target(&cluster);
+    let _ = cluster.run_ok("compose -p shop backup");
+    let target = cluster.directory().join("target").display().to_string();
+    let _ = shop.shell(&format!("cp -a {target}/. /srv/backups; mount --bind /srv/backups {target}"));
+    cluster.run("compose -p shop backup").assert_error(1, &["is on a file system with data of its node"]);
+    assert!(cluster.run("problems").stdout.contains("BackupOnSameFileSystem"));
+
+    let _ = cluster.run_ok(&format!("volume target set {target} --password-file password --allow-same-file-system"));
+    let _ = cluster.run_ok("compose -p shop backup");
+    assert!(!cluster.run("problems").stdout.contains("BackupOnSameFileSystem"));
+    assert!(cluster.run_ok("explain loss node/n1").contains("no backup would remain"));
 }
 
 /// Makes a directory that all hosts share the backup target.

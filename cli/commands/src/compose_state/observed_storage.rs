@@ -15,7 +15,7 @@ use quorate_objects::{
 };
 use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::{
-    in_place::InPlace,
+    in_place::{self, InPlace},
     persistent_volume,
     replicated_volume::{self, Slot},
 };
@@ -84,6 +84,7 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
         size: claim.as_claim().requested_storage().map(str::to_owned),
         // A claim from before release 0.4 can have invalid annotations, and is an ordinary one then.
         in_place: InPlace::of(claim).unwrap_or_default(),
+        is_separate: in_place::is_separate(claim),
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 
 use quorate_client::error::CliError;
 use quorate_compose::{Diagnostic, FileKind, FileSystem, Metadata, Options, Project, Resource};
+use quorate_fs::mount_table;
 use quorate_manifest::manifest::{self, ManifestObject};
 use quorate_proto::error::{ApiError, Reason};
 
@@ -27,7 +28,10 @@ impl FileSystem for LocalFiles {
             _ => FileKind::Other,
         };
         let is_symlink = path.is_symlink();
-        Ok(Metadata { kind, mode: metadata.mode() & 0o777, uid: metadata.uid(), gid: metadata.gid(), is_symlink })
+        // A machine without a mount table is no node, and only the mounts of a node matter.
+        let is_on_network = kind == FileKind::Directory && is_on_network(path).unwrap_or(false);
+        let (mode, uid, gid) = (metadata.mode() & 0o777, metadata.uid(), metadata.gid());
+        Ok(Metadata { kind, mode, uid, gid, is_symlink, is_on_network })
     }
 
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {
@@ -39,6 +43,10 @@ impl FileSystem for LocalFiles {
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect()
     }
+}
+
+fn is_on_network(path: &Path) -> io::Result<bool> {
+    Ok(mount_table::above(&mount_table::read()?, &path.canonicalize()?).is_some_and(|mount| mount.is_network))
 }
 
 /// Returns the options for `files` in this process's working directory and environment.

@@ -17,7 +17,10 @@ use quorate_objects::{
     pod::container_options::PodDefinition,
 };
 use quorate_proto::error::{ApiError, Reason};
-use quorate_storage::{in_place::InPlace, persistent_volume};
+use quorate_storage::{
+    in_place::{self, InPlace},
+    persistent_volume,
+};
 use serde_json::Value;
 
 /// Iterates over the volumes of a pod, or of a workload's template.
@@ -116,7 +119,9 @@ fn describe_stranded(
             continue;
         }
         for path in data_paths(workload).filter(|path| named.insert((namespace, *path))) {
-            let remedy = match local_claims().find(|claim| is_in_claim(path, claim)) {
+            let containing = local_claims().filter(|claim| is_in_claim(path, claim));
+            let remedy = match containing.min_by_key(|claim| in_place::is_separate(claim)) {
+                Some(claim) if in_place::is_separate(claim) => "moves leave it out".to_owned(),
                 Some(_) if move_volumes => continue,
                 Some(claim) => format!("--move-volumes moves it with pvc/{}", claim.name()),
                 None => "no volume holds it, so copy it yourself".to_owned(),

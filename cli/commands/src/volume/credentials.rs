@@ -17,6 +17,7 @@ use quorate_storage::backup_target::{
     credentials::normalize,
     location::{Backend, Location},
 };
+use serde_json::json;
 
 use super::recovery_file::Recovery;
 
@@ -80,13 +81,14 @@ fn complete(
 }
 
 /// Returns the settings that a request carries.
-///
-/// # Errors
-/// Fails if the credentials cannot be encoded, which is a bug.
-pub(crate) fn settings(location: &str, credentials: &TargetCredentials) -> Result<TargetSettings, ApiError> {
-    let json = serde_json::to_vec(credentials)
-        .map_err(|error| ApiError::new(Reason::Internal, READ_FAILED, error.to_string()))?;
-    Ok(TargetSettings { location: location.to_owned(), credentials: SecretDocument(Document(json.into())) })
+pub(crate) fn settings(target: &Recovery, allows_same_file_system: bool) -> TargetSettings {
+    let mut fields = json!(target.credentials);
+    // A server that does not know the key refuses it.
+    if allows_same_file_system {
+        fields[TargetSettings::ALLOW_SAME_FILE_SYSTEM] = json!(true);
+    }
+    let credentials = SecretDocument(Document(fields.to_string().into()));
+    TargetSettings { location: target.location.clone(), credentials }
 }
 
 fn collect(

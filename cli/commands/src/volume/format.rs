@@ -133,6 +133,7 @@ pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
         ("Checkpoint", _) => format!("{subject} copied on node/{}", operation.node.as_deref().unwrap_or(NONE)),
         ("Migrate", _) => format!("{subject} migrated to a replicated volume"),
         ("Restore", _) => match &operation.undoes {
+            _ if operation.error.is_some() => format!("{subject}: the restore has left files as they are"),
             Some(undone) => format!("{subject} reverted to the data from before restore {undone}"),
             None if operation.snapshot.is_none() => format!("{subject} restored from the copy on its node"),
             None => format!("{subject} restored from snapshot {snapshot}"),

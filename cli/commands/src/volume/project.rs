@@ -23,7 +23,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{VolumeRequest, VolumeSummary},
 };
-use quorate_storage::in_place::InPlace;
+use quorate_storage::in_place::{self, InPlace};
 use serde_json::Value;
 
 pub use self::{backup::back_up, relocation::move_project, restoration::Restoration};
@@ -70,6 +70,11 @@ impl Project {
 
     fn volume(&self, claim: &str) -> Option<&VolumeSummary> {
         self.volumes.iter().find(|volume| volume.claim == claim)
+    }
+
+    /// Returns the path of a claim that is a separate volume.
+    fn separate_path(&self, claim: &str) -> Option<String> {
+        self.claims.iter().find(|stored| stored.name() == claim).and_then(in_place::separate_path)
     }
 
     /// Returns the volume that has the project's directory: the project claim, or that of a service which mounts `.`.

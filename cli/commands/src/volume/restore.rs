@@ -16,6 +16,7 @@ use quorate_proto::{
     rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES},
 };
 use quorate_storage::{
+    in_place,
     volume_backup::{
         restores::{self, PastRestore, UNDO_DAYS},
         selection::{self, SelectError, WantedClaim},
@@ -97,7 +98,15 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
     } else {
         writeln!(session.console.err, "Restoring {subject} from {source}.{fate}")?;
     }
-    let intent = Intent::Restore { snapshot: Some(backup.id.clone()), from: from.clone(), force: *force };
+    let mut from = from.clone();
+    if let [name] = names.as_slice() {
+        // A separate volume loses its files only if the request names it as the source.
+        let was_separate = selection::volume_of(backup, name).is_some_and(|volume| volume.is_separate);
+        if was_separate || existing.iter().any(|claim| in_place::is_separate(claim)) {
+            from.get_or_insert_with(|| name.clone());
+        }
+    }
+    let intent = Intent::Restore { snapshot: Some(backup.id.clone()), from, force: *force };
     replace(session, names, &intent, &undoable, *wait).await
 }
 

@@ -35,7 +35,7 @@ pub(crate) async fn run(
 pub async fn run_with_recovery(session: &mut Session<'_>, text: &str) -> Result<(), CliError> {
     let recovery = Recovery::parse(text)
         .map_err(|because| CliError::usage("invalid recovery file", because, "reload the page"))?;
-    let status = target::set(session, &credentials::check(&recovery)?).await?;
+    let status = target::set(session, &credentials::check(&recovery)?, false).await?;
     set_schedule(session, status, &ScheduleFlags::default()).await
 }
 
@@ -70,7 +70,7 @@ async fn set_target(
     let has_all_credentials = has_password && !lacks_ssh_files;
     if has_all_credentials || credentials::named_file(given)?.is_some() {
         let recovery = credentials::read(given, true)?;
-        let status = target::set(session, &recovery).await?;
+        let status = target::set(session, &recovery, arguments.allow_same_file_system).await?;
         return match files.finish(&recovery) {
             Ok(path) => Ok((status, describe_file(&path))),
             // A script that brings its own password may run where nothing can be written.
@@ -115,7 +115,7 @@ async fn set_target(
     let mut recovery = credentials::with_defaults(given, &defaults, true)?;
     if keeps_password {
         recovery.credentials.password.clear();
-        return Ok((target::set(session, &recovery).await?, note.to_owned()));
+        return Ok((target::set(session, &recovery, arguments.allow_same_file_system).await?, note.to_owned()));
     }
     // A pending password may be in use, so no other replaces it.
     let keeps_pending_password = pending_password.is_none_or(|pending| pending == recovery.credentials.password);
@@ -123,12 +123,13 @@ async fn set_target(
     if is_generated || saves_new_key {
         files.begin(&recovery)?;
     }
-    let status = target::set(session, &recovery).await.map_err(|error| match error.hint {
-        None if has_new_key => {
-            error.hint("check that the nodes reach the server and that it allows the key, and repeat the command")
-        }
-        _ => error,
-    })?;
+    let status =
+        target::set(session, &recovery, arguments.allow_same_file_system).await.map_err(|error| match error.hint {
+            None if has_new_key => {
+                error.hint("check that the nodes reach the server and that it allows the key, and repeat the command")
+            }
+            _ => error,
+        })?;
     Ok((status, describe_file(&files.finish(&recovery)?)))
 }
 

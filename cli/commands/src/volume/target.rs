@@ -39,8 +39,8 @@ pub(super) async fn run(
     let client = session.client.clone();
     let target: Option<TargetStatus> = match &arguments.command {
         None => current(session).await?,
-        Some(TargetCommand::Set(location)) => {
-            let stored = set(session, &credentials::read(location, true)?).await?;
+        Some(TargetCommand::Set(given)) => {
+            let stored = set(session, &credentials::read(&given.target, true)?, given.allow_same_file_system).await?;
             writeln!(session.console.err, "note: {PASSWORD_NOTE}")?;
             Some(stored)
         }
@@ -73,8 +73,12 @@ pub(super) async fn run(
 }
 
 /// Makes a location the cluster's backup target.
-pub(super) async fn set(session: &Session<'_>, target: &Recovery) -> Result<TargetStatus, ApiError> {
-    let settings = credentials::settings(&target.location, &target.credentials)?;
+pub(super) async fn set(
+    session: &Session<'_>,
+    target: &Recovery,
+    allows_same_file_system: bool,
+) -> Result<TargetStatus, ApiError> {
+    let settings = credentials::settings(target, allows_same_file_system);
     let request = VolumeRequest::SetTarget { request: session.client.request_id(), target: Some(settings) };
     let _progress = Progress::spinner("Opening the backup target");
     volumes::request(&session.client, request, "failed to set the backup target").await

@@ -35,7 +35,16 @@ pub struct Cluster {
 impl Cluster {
     /// Returns the project's innermost claim in place that contains an absolute path, with its name.
     pub(crate) fn claim_in_place(&self, path: &str) -> Option<(&str, &ExistingClaim)> {
-        let own = self.claims.iter().filter(|(_, claim)| claim.is_own);
+        self.innermost_claim(path, |_| true)
+    }
+
+    /// Like [`Self::claim_in_place`], among the claims that are wanted.
+    pub(crate) fn innermost_claim(
+        &self,
+        path: &str,
+        is_wanted: impl Fn(&ExistingClaim) -> bool,
+    ) -> Option<(&str, &ExistingClaim)> {
+        let own = self.claims.iter().filter(|(_, claim)| claim.is_own && is_wanted(claim));
         let containing = own.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(|place| place.contains(path)));
         let (name, claim) = containing.max_by_key(|(_, claim)| claim.in_place.as_ref().map(|it| it.directory.len()))?;
         Some((name.as_str(), claim))
@@ -81,6 +90,8 @@ pub struct ExistingClaim {
     pub size: Option<String>,
     /// The place of its data on its node, if it is a volume in place.
     pub in_place: Option<InPlace>,
+    /// Whether it is a separate volume.
+    pub is_separate: bool,
 }
 
 /// The storage of a workload in the cluster.
@@ -162,6 +173,9 @@ pub struct MountRecord {
     /// The node that `host-gateway` stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) host_gateway: Option<String>,
+    /// The mounted paths that an `up` on their node has found to be on a network mount, or to be special files.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unclaimable: BTreeSet<String>,
 }
 
 impl MountRecord {

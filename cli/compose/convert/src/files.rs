@@ -42,6 +42,9 @@ pub struct Metadata {
     pub gid: u32,
     /// Whether the path is a symbolic link. The other fields describe its target.
     pub is_symlink: bool,
+    /// Whether it is a directory on a network mount.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_network: bool,
 }
 
 /// The files of a project. All paths are absolute.

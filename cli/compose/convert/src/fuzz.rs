@@ -32,7 +32,7 @@ impl FileSystem for MemoryFiles {
         let found = self.0.keys().find(|file| file.starts_with(path)).ok_or(io::ErrorKind::NotFound)?;
         let kind = if found == path { FileKind::File } else { FileKind::Directory };
         let mode = if path.to_string_lossy().contains("private") { 0o600 } else { 0o644 };
-        Ok(Metadata { kind, mode, uid: 1000, gid: 100, is_symlink: false })
+        Ok(Metadata { kind, mode, uid: 1000, gid: 100, is_symlink: false, is_on_network: path.starts_with("/mnt/nas") })
     }
 
     fn read(&self, path: &Path, limit: usize) -> io::Result<Vec<u8>> {

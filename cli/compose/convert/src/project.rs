@@ -255,6 +255,8 @@ pub struct ProjectStorage {
     pub placements: BTreeMap<String, String>,
     /// The directories of the claims in place on this machine, which must exist before a pod mounts them.
     pub local_directories: BTreeSet<String>,
+    /// Those of them that are separate volumes. The node creates one that is missing.
+    pub separate_directories: BTreeSet<String>,
     /// The claims in place whose directories the file now excludes. Deleting them deletes no data.
     pub released: BTreeSet<String>,
     /// The claims that opt out of the copy before a release.

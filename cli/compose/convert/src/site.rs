@@ -19,6 +19,8 @@ pub struct Site {
     pub forbids_host_paths: bool,
     /// Whether the cluster is still being upgraded from a release that refuses the newest container options.
     pub lacks_confining_options: bool,
+    /// Whether the cluster can give a volume in place a backup of its own.
+    pub supports_separate_volumes: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
     pub has_docker_node: Option<bool>,
     /// The nodes, and the storage that the project already has. `None` without a cluster.

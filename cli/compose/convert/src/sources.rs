@@ -76,7 +76,8 @@ fn not_recorded() -> io::Error {
 
 impl FileSystem for RecordedFiles {
     fn metadata(&self, path: &Path) -> io::Result<Metadata> {
-        let plain = Metadata { kind: FileKind::File, mode: 0o600, uid: 0, gid: 0, is_symlink: false };
+        let plain =
+            Metadata { kind: FileKind::File, mode: 0o600, uid: 0, gid: 0, is_symlink: false, is_on_network: false };
         Ok(self.0.get(path).ok_or_else(not_recorded)?.metadata.unwrap_or(plain))
     }
 

@@ -63,6 +63,7 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
         local_node,
         confined_node,
         lacks_confining_options: !summary.has_confining_options,
+        supports_separate_volumes: summary.supports_separate_volumes,
         has_docker_node: summary.has_docker_node,
         cluster: Some(cluster),
         ..Site::default()

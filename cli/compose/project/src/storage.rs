@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     path::Path,
     time::Duration,
 };
@@ -74,11 +74,14 @@ fn listed_claims(service: &Service) -> impl Iterator<Item = &str> {
 pub(crate) fn create_directories(project: &Project) -> Result<(), ApiError> {
     for directory in &project.storage.local_directories {
         // The node checks a directory that the user may not look at.
-        if matches!(Path::new(directory).try_exists(), Ok(false)) {
-            fs::create_dir_all(directory).map_err(|error| {
-                ApiError::new(Reason::BadRequest, format!("failed to create {directory}"), error.to_string())
-                    .hint("create it yourself, or mount its disk")
-            })?;
+        if !matches!(Path::new(directory).try_exists(), Ok(false)) {
+            continue;
+        }
+        let Err(error) = fs::create_dir_all(directory) else { continue };
+        let is_left_to_node = project.storage.separate_directories.contains(directory);
+        if !(is_left_to_node && error.kind() == io::ErrorKind::PermissionDenied) {
+            let error = ApiError::new(Reason::BadRequest, format!("failed to create {directory}"), error.to_string());
+            return Err(error.hint("create it yourself, or mount its disk"));
         }
     }
     Ok(())

@@ -20,6 +20,7 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{self, BackupTarget},
+    in_place,
     volume_backup::{self, History, Interval, ScheduleSettings},
     volume_operation::{
         Action, HOLD, LOCK, Operation,
@@ -67,7 +68,8 @@ pub(crate) fn reconcile_namespace(
         return;
     }
 
-    due_claims.sort_by_key(|(last_backup, _)| *last_backup);
+    // A separate volume can take long, so the others start first.
+    due_claims.sort_by_key(|(last_backup, claim)| (in_place::is_separate(&claim.object), *last_backup));
     let mut unfinished: Vec<Operation> = Operation::readable(objects).map(|(_, operation)| operation).collect();
     unfinished.retain(|operation| !operation.phase.is_final() && matches!(operation.action, Action::Backup { .. }));
     for (_, claim) in due_claims {

@@ -9,6 +9,7 @@ use quorate_objects::{
 use quorate_proto::rpc::{
     image::ImageName,
     node_loss::{PodOutcome, VolumeLoss},
+    problem::Subject,
 };
 use quorate_storage::{csi, persistent_volume, replicated_volume::Slot};
 
@@ -91,7 +92,8 @@ pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss],
         let ties_pod =
             persistent_volume::is_provisioned(volume) || volume.as_volume().required_node_affinity().is_some();
         let is_claim = |loss: &VolumeLoss| {
-            loss.object.name == claim.name() && loss.object.namespace.as_deref() == claim.namespace()
+            let Subject { kind, namespace, name } = &loss.object;
+            kind == claim.kind() && name == claim.name() && namespace.as_deref() == claim.namespace()
         };
         ties_pod && stranded.iter().any(is_claim)
     };

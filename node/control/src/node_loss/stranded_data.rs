@@ -1,11 +1,10 @@
-//! The claims whose data only one node can serve, and the state of their backups.
+//! The claims and host paths whose data only one node can serve, and the state of their backups.
+
+use std::collections::BTreeSet;
 
 use quorate_objects::{
-    compose,
-    kinds::{PERSISTENTVOLUMES, PODS},
-    meta::age::human_duration,
-    object::Object,
-    snapshot::Snapshot,
+    compose, kinds::PERSISTENTVOLUMES, meta::age::human_duration, object::Object,
+    pod::container_options::PodDefinition, snapshot::Snapshot,
 };
 use quorate_proto::{
     clock::Timestamp,
@@ -15,8 +14,13 @@ use quorate_storage::{
     backup_target::BackupTarget,
     persistent_volume,
     replicated_volume::{ReplicatedVolume, Slot},
-    volume_backup::{self, coverage},
+    volume_backup::{
+        self,
+        coverage::{self, Uncovered},
+    },
 };
+
+use super::workload_of;
 
 /// The reason why a claim could not be restored.
 struct MissingBackup {
@@ -24,20 +28,41 @@ struct MissingBackup {
     hint: &'static str,
 }
 
-/// Returns the claims that would be unavailable without a node, whether or not a pod uses them. Those without a
-/// backup are first.
-pub(super) fn find(objects: &Snapshot, lost: &Object, now: Timestamp) -> Vec<VolumeLoss> {
-    let mut losses = Vec::new();
+/// Returns the claims that would be unavailable without a node, whether or not a pod uses them, and the
+/// `uncovered` workloads that write to its paths. Those without a backup are first.
+pub(super) fn find(objects: &Snapshot, uncovered: &[Uncovered], lost: &Object, now: Timestamp) -> Vec<VolumeLoss> {
+    let mut losses = host_paths(objects, uncovered, lost);
     for volume in objects.list(&PERSISTENTVOLUMES).map(|stored| &stored.object) {
         let Some(claim) = persistent_volume::bound_claim(objects, volume) else { continue };
         let claim = &claim.object;
-        let is_ephemeral = || claim.controller().is_some_and(|owner| owner.kind == PODS.kind);
-        if is_stranded(objects, volume, claim, lost) && !is_ephemeral() {
+        if is_stranded(objects, volume, claim, lost) && !coverage::is_ephemeral(claim) {
             losses.push(describe(objects, volume, claim, now));
         }
     }
     losses.sort_by_cached_key(|loss| (loss.backup_age_seconds.is_some(), loss.object.clone()));
     losses
+}
+
+fn host_paths(objects: &Snapshot, uncovered: &[Uncovered], lost: &Object) -> Vec<VolumeLoss> {
+    let pods = objects.pods_on_node(lost.name());
+    let on_node: BTreeSet<Subject> = pods.map(|pod| workload_of(objects, &pod.object.unparsed())).collect();
+    let mut losses = Vec::new();
+    for Uncovered { object: workload, reasons } in uncovered {
+        let object = subject(workload);
+        let has_host_path =
+            PodDefinition::find(workload).and_then(|pod| coverage::written_host_path(pod.spec)).is_some();
+        if has_host_path && on_node.contains(&object) {
+            let cause = format!("it has data that is in no backup: {}", reasons.join("; "));
+            let hint = "keep the data in a claim, or back it up with another tool".to_owned();
+            losses.push(VolumeLoss { object, backup_age_seconds: None, cause, hint });
+        }
+    }
+    losses
+}
+
+fn subject(object: &Object) -> Subject {
+    let namespace = object.namespace().map(str::to_owned);
+    Subject { kind: object.kind().to_owned(), namespace, name: object.name().to_owned() }
 }
 
 fn is_stranded(objects: &Snapshot, volume: &Object, claim: &Object, lost: &Object) -> bool {
@@ -74,9 +99,7 @@ fn describe(objects: &Snapshot, volume: &Object, claim: &Object, now: Timestamp)
         cause = format!("no ready node has a current copy of it, and {cause}");
         "see the state of its copies with `quorate volume list`".clone_into(&mut hint);
     }
-    let namespace = claim.namespace().map(str::to_owned);
-    let object = Subject { kind: claim.kind().to_owned(), namespace, name: claim.name().to_owned() };
-    VolumeLoss { object, backup_age_seconds: age.ok(), cause, hint }
+    VolumeLoss { object: subject(claim), backup_age_seconds: age.ok(), cause, hint }
 }
 
 /// Returns the Unix time of the backup from which a claim could be restored.
@@ -96,6 +119,12 @@ fn last_backup(objects: &Snapshot, claim: &Object) -> Result<i64, MissingBackup>
     let Some(time) = volume_backup::last_backup(claim).filter(|time| *time >= target.created) else {
         return missing("it has no backup in the backup target", "back it up with `quorate backup now`");
     };
+    if coverage::is_beside_target(objects, &target, claim) {
+        return missing(
+            "the backup target is on this machine too, so no backup would remain",
+            "use a target elsewhere",
+        );
+    }
     if coverage::verification(objects, &target, claim).damage().is_some() {
         return missing("its backups may not restore", "see `quorate problems`");
     }

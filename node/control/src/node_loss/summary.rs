@@ -58,7 +58,10 @@ impl Cost {
     fn from_loss(loss: &NodeLoss) -> Self {
         let stopped: BTreeSet<_> =
             loss.workloads.iter().filter(|entry| entry.stops).map(|entry| &entry.object).collect();
-        let leaves_data = |entry: &&WorkloadLoss| entry.outcome == PodOutcome::MovesWithoutData;
+        let leaves_data = |entry: &&WorkloadLoss| {
+            let is_counted = loss.volumes.iter().any(|volume| volume.object == entry.object);
+            entry.outcome == PodOutcome::MovesWithoutData && !is_counted
+        };
         Self {
             loses_quorum: !loss.keeps_quorum,
             stopped_workloads: stopped.len(),

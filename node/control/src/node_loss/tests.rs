@@ -59,7 +59,9 @@ fn pod_that_writes_to_a_host_path_moves_without_its_data() {
     cluster.run();
 
     assert_eq!(outcomes(&predict_n1(&cluster, true)), [("web", PodOutcome::MovesWithoutData, false)]);
-    assert_eq!(summary(&cluster).survives, Some(false));
+    assert!(summary(&cluster).message.contains("the only copy of 1 volume"));
+    // Without a quorum, no outcome of the pod names the path.
+    assert!(predict_n1(&cluster, false).volumes[0].cause.contains("/srv/uploads"));
 }
 
 #[test]

@@ -8,15 +8,20 @@ use std::{
 use async_trait::async_trait;
 use quorate_apiserver::{SiteObjects, VolumeBackend};
 use quorate_objects::snapshot::Snapshot;
-use quorate_operations::repository_manager::queries::{self, WantedNamespace};
+use quorate_operations::{
+    file_systems,
+    repository_manager::queries::{self, WantedNamespace},
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
     rpc::volume::{BackupSnapshot, TargetCredentials, VolumeList},
 };
-use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
+use quorate_storage::backup_target::{BackupTarget, location::Location, repository::BackupRepository};
 
 use crate::{metrics::reports::NodeReports, recovery::backup, volume_usage};
+
+const NOT_SET: &str = "failed to set the backup target";
 
 /// Serves the volume requests that reach this member.
 pub(crate) struct NodeVolumeBackend {
@@ -33,6 +38,18 @@ impl NodeVolumeBackend {
     fn data_dir(&self) -> Result<&Path, ApiError> {
         let simulated = || ApiError::new(Reason::Invalid, "failed to open the backup target", "this node is simulated");
         self.data_dir.as_deref().ok_or_else(simulated)
+    }
+
+    /// Refuses a directory on a file system with data of this node. The other nodes check theirs with each backup.
+    async fn check_file_system(&self, snapshot: &Snapshot, location: &Location) -> Result<(), ApiError> {
+        let found = file_systems::beside_target(snapshot, self.reports.reader.local.node, self.data_dir()?, location);
+        let paths = found.await.map_err(|error| ApiError::new(Reason::Unavailable, NOT_SET, error.to_string()))?;
+        let Some(path) = paths.first() else { return Ok(()) };
+        let because = format!("{location} is on the same file system as the data in {path}, and would be lost with it");
+        Err(ApiError::new(Reason::Invalid, NOT_SET, because).hint(
+            "mount the backup disk there, or choose another target; `quorate backup setup --allow-same-file-system` \
+             accepts backups that guard only against mistakes",
+        ))
     }
 }
 
@@ -64,7 +81,10 @@ impl VolumeBackend for NodeVolumeBackend {
         target
             .location
             .check_outside(data_dir)
-            .map_err(|error| ApiError::new(Reason::Invalid, "failed to set the backup target", error.to_string()))?;
+            .map_err(|error| ApiError::new(Reason::Invalid, NOT_SET, error.to_string()))?;
+        if !target.allows_same_file_system {
+            self.check_file_system(snapshot, &target.location).await?;
+        }
         queries::check_target(snapshot, target, credentials, data_dir).await
     }
 

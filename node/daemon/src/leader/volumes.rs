@@ -1,4 +1,4 @@
-//! Starts the leader's tasks for volumes: its steps of operations, and the images of a restored site.
+//! Starts the leader's tasks for volumes: its steps of operations, and the images and schedules of a restored site.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -9,6 +9,7 @@ use quorate_operations::{
         SiteSources,
         image_import::{self, ImageImport},
         images::ImageArchives,
+        resumption::{self, Resumption},
     },
 };
 use quorate_task::Runner;
@@ -50,6 +51,14 @@ pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
         random: Arc::clone(&leader.random),
     };
     image_import::spawn(import, term);
+    let resumption = Resumption {
+        objects: Arc::clone(&leader.objects),
+        data_dir: data_dir.clone(),
+        clock: Arc::clone(&leader.clock),
+        random: Arc::clone(&leader.random),
+        last_seen: None,
+    };
+    term.spawn(resumption::TASK_NAME, resumption);
     let store = SiteStore { store: leader.store.clone(), sealer: leader.sealer.clone() };
     let manager = RepositoryManager {
         calls,

@@ -25,7 +25,10 @@ use quorate_volume::{
 use tokio::time::timeout;
 
 use self::point_in_time::Volumes;
-use super::step::{Step, StepError};
+use super::{
+    file_systems,
+    step::{Step, StepError},
+};
 
 /// The file in the work directory that shows that an attempt has begun.
 const ATTEMPTED: &str = "attempted";
@@ -139,7 +142,12 @@ pub(crate) async fn back_up(step: &Step) -> Result<StepResult, StepError> {
     if let Some(sample) = step.operation.sample {
         verdict = Box::pin(test_restore::of_sample(&session, &id, sample)).await;
     }
-    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis, verdict, ..StepResult::default() })
+    let host = &step.host;
+    let found = file_systems::beside_target(&host.snapshot(), host.own, &host.data_dir, repository.location()).await;
+    // The disk of another volume may hang, which must not cost these their backup.
+    let beside_target =
+        found.inspect_err(|error| tracing::warn!(%error, "failed to find the target's file system")).ok();
+    Ok(StepResult { snapshot: Some(id.to_string()), frozen_millis, verdict, beside_target, ..StepResult::default() })
 }
 
 /// Runs the pods' backup commands, and writes a complete snapshot. Returns its ID, and how long the pods were frozen.
@@ -158,6 +166,7 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
             metadata: volume.metadata.clone(),
             used_bytes: None,
             release: None,
+            is_separate: volume.is_separate,
         });
     }
     let is_scheduled = operation.action == Action::Backup { is_scheduled: true };
@@ -172,7 +181,9 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
     let claims = step.claims();
     let commands = Box::pin(step.host.agent.run_backup_commands(step.namespace(), &claims));
     show_if_slow(step, AWAITS_COMMAND, commands).await?;
-    let turn = step.backups.slots.acquire(step.namespace());
+    let is_separate = operation.volumes.iter().any(|volume| volume.is_separate);
+    let slots = if is_separate { &step.backups.separate_slots } else { &step.backups.slots };
+    let turn = slots.acquire(step.namespace());
     let _slot = show_if_slow(step, "waiting for the node's other backups", turn).await;
 
     let written = Box::pin(volumes.write()).await?;

@@ -9,6 +9,7 @@
 mod backup;
 pub mod calls;
 mod checkpoint;
+pub mod file_systems;
 mod janitor;
 pub mod mounting_process;
 mod node_steps;

@@ -44,6 +44,7 @@ mod tests {
                 root: root.into(),
                 mount_point: mount_point.into(),
                 is_shared: false,
+                is_network: false,
             };
             is_container_mount(&mount, "pvc-1", Path::new("/var/lib/quorate"))
         };

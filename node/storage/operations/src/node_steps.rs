@@ -29,7 +29,7 @@ use quorate_volume::{
 };
 
 use super::{
-    backup,
+    backup, file_systems,
     step::{Place, Step, StepError, mounts, volume_name},
     transfer::RemoteVolume,
 };
@@ -95,14 +95,10 @@ async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
         (Action::Migrate { .. }, Phase::Stopping) => Box::pin(release_source(step, &step.volumes()?)).await?,
         (Action::Migrate { .. }, Phase::Finishing) => Box::pin(finish_migration(step)).await?,
         (Action::Migrate { .. }, Phase::Cleaning) => Box::pin(delete_migrated(step)).await?,
-        (Action::Restore { .. }, Phase::Copying) => match (&step.operation.undoes, &step.operation.checkpoint) {
-            (Some(undone), _) => Box::pin(recall(step, undone)).await?,
-            (None, Some(id)) => Box::pin(checkpoint::stage(step, id)).await?,
-            (None, None) => Box::pin(download(step)).await?,
-        },
+        (Action::Restore { .. }, Phase::Copying) => return Box::pin(stage_restore(step)).await,
         (Action::Checkpoint, Phase::Copying) => return Box::pin(checkpoint::write(step)).await,
         (Action::Restore { .. }, Phase::Stopping) => Box::pin(wait_until_unused(step)).await?,
-        (Action::Restore { .. }, Phase::Finishing) => Box::pin(finish_restore(step)).await?,
+        (Action::Restore { .. }, Phase::Finishing) => return Box::pin(finish_restore(step)).await,
         (Action::Restore { .. }, Phase::Cleaning) => Box::pin(clean(step)).await?,
         (Action::Backup { .. }, Phase::Copying) => return Box::pin(back_up(step)).await,
         (Action::TestRestore, Phase::Copying) => return Box::pin(backup::test_restore::run(step)).await,
@@ -315,6 +311,32 @@ async fn mounting_process(step: &Step, volume: String) -> Result<Option<u32>, St
     Ok(found.await?)
 }
 
+/// Stages the data of a restore, unless no volume will take it.
+async fn stage_restore(step: &Step) -> Result<StepResult, StepError> {
+    let spared = Box::pin(spare_files(step)).await?;
+    match (&step.operation.undoes, &step.operation.checkpoint) {
+        _ if spared.len() == step.operation.volumes.len() => {}
+        (Some(undone), _) => Box::pin(recall(step, undone)).await?,
+        (None, Some(id)) => Box::pin(checkpoint::stage(step, id)).await?,
+        (None, None) => Box::pin(download(step)).await?,
+    }
+    Ok(StepResult { spared, ..StepResult::default() })
+}
+
+/// Lets the separate volumes of a restore keep the files that they have. Returns the claims that do.
+async fn spare_files(step: &Step) -> Result<Vec<String>, StepError> {
+    let marker = restored_marker(&step.operation.id);
+    let mut spared = Vec::new();
+    for volume in step.operation.volumes.iter().filter(|volume| step.operation.spares_files_of(volume)) {
+        let Some(in_place) = &volume.in_place else { continue };
+        let Place { layout, work } = step.place(volume).await?;
+        if layout.adopt_files(&work, volume_name(volume)?, in_place, &marker).await? {
+            spared.push(volume.claim.clone());
+        }
+    }
+    Ok(spared)
+}
+
 async fn download(step: &Step) -> Result<(), StepError> {
     // A volume that is missing itself is a reason to restore it.
     check_local_disk(step).await?;
@@ -337,11 +359,13 @@ async fn recall(step: &Step, undone: &str) -> Result<(), StepError> {
 }
 
 /// Puts the staged copies in place, and keeps the data that they replace. The claims stay held until all of them are.
-async fn finish_restore(step: &Step) -> Result<(), StepError> {
+async fn finish_restore(step: &Step) -> Result<StepResult, StepError> {
+    // Another program may have written to a separate volume during the download.
+    let spared = Box::pin(spare_files(step)).await?;
     let marker = restored_marker(&step.operation.id);
     let snapshot = step.host.snapshot();
     let mut places = Vec::new();
-    for volume in in_install_order(step) {
+    for volume in in_install_order(step).filter(|volume| !spared.contains(&volume.claim)) {
         let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), &volume.claim);
         let had_data = claim.is_some_and(|claim| !Hold::awaits_data(&claim.object));
         let mut place = step.place(volume).await?;
@@ -355,7 +379,7 @@ async fn finish_restore(step: &Step) -> Result<(), StepError> {
     for Place { layout, work } in places {
         layout.keep_replaced(&work).await?;
     }
-    Ok(())
+    Ok(StepResult { spared, ..StepResult::default() })
 }
 
 /// Returns what a restore does with the data that is in its way.
@@ -366,6 +390,7 @@ const fn fate_of_replaced_data(volume: &OperationVolume, had_data: bool) -> Fate
 }
 
 async fn back_up(step: &Step) -> Result<StepResult, StepError> {
+    file_systems::check_separate_volumes(&step.operation).await?;
     let result = Box::pin(backup::back_up(step)).await;
     if matches!(result, Err(StepError::Transient(_) | StepError::Unreachable { .. })) {
         return result;

@@ -52,7 +52,11 @@ pub const TASK_NAME: &str = "volume_steps";
 pub fn spawn(host: VolumeHost, runner: &Runner) {
     let operations_changed = Arc::new(Notify::new());
     runner.spawn(TASK_NAME, janitor::Janitor::new(host.clone(), Arc::clone(&operations_changed)));
-    let backups = Arc::new(Backups { slots: FairSlots::new(1, MAX_BACKUPS), expired_freezes: Default::default() });
+    let backups = Arc::new(Backups {
+        slots: FairSlots::new(1, MAX_BACKUPS),
+        separate_slots: FairSlots::new(1, MAX_BACKUPS),
+        expired_freezes: Default::default(),
+    });
     let tracker = TaskTracker::new();
     let (mut running, mut seen) = (BTreeMap::<String, Running>::new(), Vec::<Arc<Stored>>::new());
     runner.spawn_on_change("volume_assignments", host.snapshots.clone(), move |snapshots| {

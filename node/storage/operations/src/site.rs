@@ -9,6 +9,7 @@ pub mod image_import;
 pub mod images;
 pub mod offline;
 pub mod plan;
+pub mod resumption;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 

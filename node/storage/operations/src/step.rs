@@ -89,6 +89,8 @@ pub(crate) struct Step {
 pub(crate) struct Backups {
     /// Limits the backups that it writes at once.
     pub slots: FairSlots,
+    /// The same for separate volumes, which must not delay the others.
+    pub separate_slots: FairSlots,
     pub expired_freezes: expired_freezes::ExpiredFreezes,
 }
 

@@ -8,6 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The types of the file systems whose data is on another machine. `autofs` stands for one that is not mounted yet.
+const NETWORK_TYPES: &str = "9p afs autofs ceph cifs davfs fuse.ceph-fuse fuse.davfs fuse.gcsfuse fuse.glusterfs \
+    fuse.juicefs fuse.rclone fuse.s3fs fuse.sshfs glusterfs lustre nfs nfs4 smb3 virtiofs";
+
 /// One mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
@@ -23,6 +27,8 @@ pub struct Mount {
     pub mount_point: PathBuf,
     /// Whether mounts below it propagate to its peers, and theirs to it.
     pub is_shared: bool,
+    /// Whether its data is on another machine.
+    pub is_network: bool,
 }
 
 /// Lists the mounts of this process. It does not access the mounted file systems, which may hang.
@@ -54,6 +60,14 @@ pub fn containing(directory: &Path) -> io::Result<Mount> {
     found.ok_or_else(|| io::Error::other("its mount is not listed in /proc/self/mountinfo"))
 }
 
+/// Returns the innermost of `mounts` above a path without symbolic links. It accesses no file system.
+#[must_use]
+pub fn above<'a>(mounts: &'a [Mount], path: &Path) -> Option<&'a Mount> {
+    // Of several mounts on one mount point, the last is the maximum and hides the others.
+    let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
+    containing.max_by_key(|mount| mount.mount_point.as_os_str().len())
+}
+
 /// Parses lines such as `36 35 98:0 /root /mnt rw shared:1 - ext4 /dev/sda1 rw`.
 fn parse(table: &[u8]) -> Vec<Mount> {
     table.split(|byte| *byte == b'\n').filter_map(parse_line).collect()
@@ -66,8 +80,10 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let device = std::str::from_utf8(fields.next()?).ok()?.to_owned();
     let root = OsString::from_vec(unescaped(fields.next()?)).into();
     let mount_point = OsString::from_vec(unescaped(fields.next()?)).into();
-    let is_shared = fields.take_while(|field| *field != b"-").any(|field| field.starts_with(b"shared:"));
-    Some(Mount { id, parent, device, root, mount_point, is_shared })
+    let optional: Vec<&[u8]> = fields.by_ref().take_while(|field| *field != b"-").collect();
+    let is_shared = optional.iter().any(|field| field.starts_with(b"shared:"));
+    let is_network = fields.next().is_some_and(|kind| NETWORK_TYPES.split(' ').any(|known| known.as_bytes() == kind));
+    Some(Mount { id, parent, device, root, mount_point, is_shared, is_network })
 }
 
 /// Unescapes a field, in which whitespace and backslashes are written as `\` and three octal digits.
@@ -98,6 +114,7 @@ mod tests {
                 root: "/".into(),
                 mount_point: "/".into(),
                 is_shared: true,
+                is_network: false,
             },
             Mount {
                 id: 36,
@@ -106,9 +123,20 @@ mod tests {
                 root: "/c d".into(),
                 mount_point: "/a b".into(),
                 is_shared: false,
+                is_network: true,
             },
         ];
         assert_eq!(parse(table), expected);
+    }
+
+    #[test]
+    fn path_belongs_to_the_last_of_the_innermost_mounts() {
+        let table = b"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:5 / /mnt/a rw - autofs systemd rw\n\
+            3 2 8:2 / /mnt/a rw shared:1 - xfs /dev/sda2 rw\n4 1 0:6 / /mnt/nas rw - nfs4 nas:/ rw\n";
+        let mounts = parse(table);
+        let found = |path: &str| above(&mounts, Path::new(path)).map(|mount| (mount.id, mount.is_network));
+        let expected = [(1, false), (3, false), (4, true)].map(Some);
+        assert_eq!(["/mnt/ab", "/mnt/a/b", "/mnt/nas"].map(found), expected);
     }
 
     #[test]

@@ -90,7 +90,7 @@ pub enum Outcome {
 pub struct DataCopy {
     /// One for each node with data. There is none if no copy could be made.
     pub parts: Vec<CopyPart>,
-    /// The claims with data that no part has.
+    /// The claims with data that no part has. A separate volume is named by its path.
     pub left_out: Vec<String>,
 }
 

@@ -184,7 +184,7 @@ fn misspelt_and_misplaced_keys_are_reported_once() {
         ineffective_key_warnings(&STATEFULSETS, None, &set),
         [
             "the annotation `quorate.dev/backup-every` has no effect on this StatefulSet; it belongs in the \
-             annotations of: PersistentVolumeClaim, Namespace",
+             annotations of: PersistentVolumeClaim, Namespace, PersistentVolume",
             "the annotation `quorate.dev/rack` is unknown and has no effect",
             "the annotation `quorate.dev/backup-evry` is unknown and has no effect; did you mean \
              `quorate.dev/backup-every`?",

@@ -11,7 +11,7 @@ use super::{Entry, Location, Writer};
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {
         key: "quorate.dev/backup-every",
-        kinds: &[&PERSISTENTVOLUMECLAIMS, &NAMESPACES],
+        kinds: &[&PERSISTENTVOLUMECLAIMS, &NAMESPACES, &PERSISTENTVOLUMES],
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "The interval of scheduled backups, or `never`.",
@@ -197,6 +197,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Other("Editors who may also `create` `pods`, where host paths are allowed"),
         effect: "Limits a volume in place to these paths in its directory, as a JSON list.",
+    },
+    Entry {
+        key: "quorate.dev/backup-separately",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Gives a volume in place a backup of its own, and keeps it out of moves.",
     },
     Entry {
         key: "quorate.dev/accepted-disk",

@@ -10,6 +10,7 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{BackupTarget, location::Location, repository::BackupRepository},
+    in_place::EXCLUDED_PATHS,
     persistent_volume::{self, CLAIM_IN_USE, NODE_UID},
     volume_backup::{
         EVERY, record_failure, record_success,
@@ -107,6 +108,38 @@ fn site_has_its_own_problems() {
     assert_eq!(reasons(&with_target(unscheduled.clone(), &target)), ["SiteBackupFailed", "SiteBackupOverdue"]);
     target.is_suspended = true;
     assert_eq!(reasons(&with_target(unscheduled, &target)), ["BackupsSuspended"]);
+}
+
+#[test]
+fn uncovered_data_is_a_problem_until_its_owner_excludes_it() {
+    let reasons_with = |data: &[Object]| {
+        let mut snapshot = with_target(cluster(&backed_up_claim(), 0), &target());
+        for object in data {
+            let kind = quorate_objects::kinds::Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
+            let key = kind.key(object.namespace(), object.name()).unwrap();
+            snapshot.commit(&Txn::new().put(key, object.to_document())).unwrap();
+        }
+        reasons(&snapshot).iter().filter(|reason| *reason == "NotBackedUp").count()
+    };
+    let writer = |path: &str, annotations: Value| {
+        let spec = json!({"containers": [{"name": "web", "volumeMounts": [{"name": "data"}]}],
+            "volumes": [{"name": "data", "hostPath": {"path": path}}]});
+        let spec = json!({"replicas": 0, "template": {"spec": spec}});
+        [object("deployment", "web", &json!({"metadata": {"annotations": annotations}, "spec": spec}))]
+    };
+    assert_eq!(reasons_with(&writer("/srv/uploads", json!({}))), 1);
+    assert_eq!(reasons_with(&writer("/srv/uploads", json!({EXCLUDED_PATHS: r#"["/srv"]"#}))), 0);
+    for path in ["/etc/localtime", "/var/lib/kubelet/plugins", "/tmp/mysql.sock"] {
+        assert_eq!(reasons_with(&writer(path, json!({}))), 0, "{path}");
+    }
+
+    let with_static_volume = |annotations: Value| {
+        let claim = claim(&annotations);
+        [object("pv", "v", &json!({"spec": {"claimRef": {"uid": claim.uid()}}})), claim]
+    };
+    assert_eq!(reasons_with(&with_static_volume(json!({}))), 1);
+    assert_eq!(reasons_with(&with_static_volume(json!({EVERY: "never"}))), 0);
+    assert_eq!(reasons_with(&[claim(&json!({}))]), 1, "a local claim with neither a backup nor a schedule");
 }
 
 fn backed_up_claim() -> Object {

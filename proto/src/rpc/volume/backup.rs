@@ -76,6 +76,9 @@ pub struct BackedUpVolume {
     /// The Compose release that ran on the volume, according to the metadata.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<BackedUpRelease>,
+    /// Whether it was backed up apart from the other volumes of its pods, according to the metadata.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_separate: bool,
 }
 
 /// A release of a Compose project.
@@ -211,8 +214,14 @@ impl BasicSchedule {
 pub struct TargetSettings {
     /// An absolute path, an `sftp:` location or an `s3:` location, in restic's notation.
     pub location: String,
-    /// The JSON of a [`TargetCredentials`], so that kinds of credentials can be added.
+    /// The JSON of a [`TargetCredentials`], so that kinds of credentials can be added. It may also have
+    /// [`Self::ALLOW_SAME_FILE_SYSTEM`].
     pub credentials: SecretDocument,
+}
+
+impl TargetSettings {
+    /// The key beside the credentials whose value `true` accepts a directory on the file system of the data.
+    pub const ALLOW_SAME_FILE_SYSTEM: &str = "allowSameFileSystem";
 }
 
 /// A document that `Debug` does not print.

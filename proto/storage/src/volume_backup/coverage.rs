@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, path::Path};
 
 use quorate_objects::{
     compose,
-    host_paths::REMOVABLE_MEDIA,
+    host_paths::{REMOVABLE_MEDIA, holds_data},
     json_list::items,
     kinds::{
         CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS,
@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::{
     history::last_backup,
-    schedule::local_volume,
+    schedule::{local_volume, needs_no_backup},
     verification::{Fault, Verification},
 };
 use crate::{
@@ -34,8 +34,23 @@ const WORKLOADS: [&Kind; 7] = [&CRONJOBS, &DAEMONSETS, &DEPLOYMENTS, &JOBS, &POD
 /// The host paths that hold no lasting data.
 const TRANSIENT_PATHS: [&str; 5] = ["/dev", "/proc", "/run", "/sys", "/var/run"];
 
+/// The directory in which storage drivers and device plugins keep their sockets and mounts.
+const KUBELET_DIRECTORY: &str = "/var/lib/kubelet";
+
+/// Directories of the system that hold its users' data.
+const HOME_DIRECTORIES: [&str; 2] = ["/home", "/root"];
+
 /// The types of a pod's volumes that refer to storage outside the cluster.
 const EXTERNAL_TYPES: [&str; 4] = ["fc", "flexVolume", "iscsi", "nfs"];
+
+/// Data that backups cannot include, and of which its owner has not said that it needs none.
+#[derive(Debug, Clone)]
+pub struct Uncovered {
+    /// The claim, the volume or the workload.
+    pub object: Object,
+    /// Each piece of its data, with the reason why no backup has it.
+    pub reasons: Vec<String>,
+}
 
 /// Returns the claims of the built-in classes that have no sound backup in the current target, with everything that
 /// [`never_backed_up`] returns. `None` selects all namespaces.
@@ -52,7 +67,11 @@ pub fn unprotected(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Unprotec
         }
         let has_backup = |target: &&BackupTarget| last_backup(&claim).is_some_and(|time| time >= target.created);
         let reason = match target.as_ref().filter(has_backup) {
+            None if needs_no_backup(snapshot, &claim) => continue,
             None => "it has no backup in the backup target",
+            Some(target) if is_beside_target(snapshot, target, &claim) && !target.allows_same_file_system => {
+                "the backup target is on a file system with data of its node; see `quorate problems`"
+            }
             Some(target) if verification(snapshot, target, &claim).damage().is_some() => {
                 "its backups may not restore; see `quorate problems`"
             }
@@ -64,32 +83,68 @@ pub fn unprotected(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Unprotec
     found
 }
 
-/// Returns the data that backups cannot include: claims of other classes, retained volumes, and the host paths
-/// and external storage that workloads write to. `None` selects all namespaces.
+/// Returns whether the backup target would be lost together with the node of a claim.
+#[must_use]
+pub fn is_beside_target(snapshot: &Snapshot, target: &BackupTarget, claim: &Object) -> bool {
+    let node = local_volume(snapshot, claim).and_then(persistent_volume::node_name);
+    node.is_some_and(|node| target.same_file_system.contains_key(node))
+}
+
+/// Returns one entry for each reason of [`uncovered`].
 #[must_use]
 pub fn never_backed_up(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<UnprotectedData> {
     let mut found = BTreeSet::new();
+    for Uncovered { object, reasons } in uncovered(snapshot, namespace) {
+        found.extend(reasons.into_iter().map(|reason| entry(&object, reason)));
+    }
+    found.into_iter().collect()
+}
+
+/// Returns the data that backups cannot include: claims of other classes, retained volumes, and the host paths
+/// and external storage that workloads write to. `None` selects all namespaces.
+#[must_use]
+pub fn uncovered(snapshot: &Snapshot, namespace: Option<&str>) -> Vec<Uncovered> {
+    let mut found = Vec::new();
     for claim in list(snapshot, &PERSISTENTVOLUMECLAIMS, namespace) {
-        let Some(volume) = snapshot.named_volume(&claim) else { continue };
-        if !persistent_volume::is_provisioned(&volume.object) && persistent_volume::is_bound_to(&volume.object, &claim)
-        {
-            found.insert(entry(&claim, format!("its volume {} is not of a built-in class", volume.object.name())));
+        let Some(volume) = snapshot.named_volume(&claim).map(|stored| &stored.object) else { continue };
+        let is_foreign = !persistent_volume::is_provisioned(volume) && persistent_volume::is_bound_to(volume, &claim);
+        if is_foreign && !is_ephemeral(&claim) {
+            let reason = format!("its volume {} is not of a built-in class", volume.name());
+            found.push(Uncovered { object: claim, reasons: vec![reason] });
         }
     }
     // A volume has no namespace, so only the list of the whole cluster has these.
     if namespace.is_none() {
-        for volume in list(snapshot, &PERSISTENTVOLUMES, None).iter().filter(|volume| is_retained(snapshot, volume)) {
-            found.insert(entry(volume, "it is retained without a claim".to_owned()));
+        for volume in list(snapshot, &PERSISTENTVOLUMES, None).into_iter().filter(|it| is_retained(snapshot, it)) {
+            found.push(Uncovered { object: volume, reasons: vec!["it is retained without a claim".to_owned()] });
         }
     }
     for workload in WORKLOADS.into_iter().flat_map(|kind| list(snapshot, kind, namespace)) {
-        if is_template_of_listed_owner(&workload) {
+        // The pod of `compose run` has the mounts of its service.
+        if is_template_of_listed_owner(&workload) || workload.label(compose::ONE_OFF_LABEL).is_some() {
             continue;
         }
         let Some(pod) = PodDefinition::find(&workload) else { continue };
-        found.extend(written_storage(snapshot, &workload, pod.spec).into_iter().map(|reason| entry(&workload, reason)));
+        let reasons = written_storage(snapshot, &workload, pod.spec);
+        if !reasons.is_empty() {
+            found.push(Uncovered { object: workload, reasons });
+        }
     }
-    found.into_iter().collect()
+    found.retain(|data| !needs_no_backup(snapshot, &data.object));
+    found
+}
+
+/// Returns whether a claim ends with its pod.
+#[must_use]
+pub fn is_ephemeral(claim: &Object) -> bool {
+    claim.controller().is_some_and(|owner| owner.kind == PODS.kind)
+}
+
+/// Returns whether a host path is neither a part of the system nor a socket, as far as its name tells.
+#[must_use]
+pub fn is_application_path(path: &Path) -> bool {
+    let is_socket = path.extension().is_some_and(|extension| extension == "sock" || extension == "socket");
+    holds_data(path) && !is_socket && !path.starts_with(KUBELET_DIRECTORY)
 }
 
 /// Returns the host paths that a workload declares to need no backup. An invalid annotation excludes none, so that
@@ -176,20 +231,23 @@ fn written_storage(snapshot: &Snapshot, workload: &Object, spec: &Value) -> Vec<
     let places: Vec<InPlace> = items(&spec["volumes"]).iter().filter_map(place_of).collect();
     let excluded = excluded_paths(workload);
     let advice = if workload.label(compose::PROJECT_LABEL).is_some() {
-        "; under `x-quorate.paths`, set it to `volume` to include it, or to `host` to exclude it"
+        "; run `quorate compose up` on its node, or set the path under `x-quorate.paths` to `volume` to include it, or \
+         to `host` to exclude it"
     } else {
         ""
     };
     let describe = |volume: &Value| {
         if let Some(path) = lasting_host_path(volume) {
-            let is_excluded = excluded.iter().any(|excluded| Path::new(path).starts_with(excluded));
+            let is_excluded = excluded.iter().any(|it| Path::new(path).starts_with(it) || volume["name"] == *it);
             let is_covered = places.iter().any(|place| place.contains(path));
-            let needs_no_warning = is_excluded || is_covered;
-            return (!needs_no_warning).then(|| format!("it writes to the host path {path:.200}{advice}"));
+            let has_data = is_application_path(Path::new(path)) || HOME_DIRECTORIES.contains(&path);
+            return (has_data && !is_excluded && !is_covered)
+                .then(|| format!("it writes to the host path {path:.200}{advice}"));
         }
         let kind = EXTERNAL_TYPES.into_iter().find(|kind| volume[kind].is_object())?;
         let name = volume["name"].as_str()?;
-        (volume[kind]["readOnly"] != true).then(|| format!("it writes to the {kind} volume {name}"))
+        let is_excluded = excluded.iter().any(|excluded| excluded == name);
+        (volume[kind]["readOnly"] != true && !is_excluded).then(|| format!("it writes to the {kind} volume {name}"))
     };
     items(&spec["volumes"]).iter().filter(|volume| is_written(spec, volume)).filter_map(describe).collect()
 }

@@ -22,6 +22,10 @@ pub const FAILURE: &str = "quorate.dev/backup-failure";
 /// The time from a failure to the retry.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 
+/// The limits of [`grace_seconds`].
+const MIN_GRACE: u64 = 120;
+const MAX_GRACE: u64 = 6 * 3600;
+
 /// The failed backups since the last successful one.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Failure {
@@ -31,6 +35,12 @@ pub struct Failure {
     pub count: u32,
     /// The reason of the latest.
     pub error: String,
+}
+
+/// Returns the time by which a scheduled backup may be late before it counts as missed.
+#[must_use]
+pub fn grace_seconds(every_seconds: u64) -> u64 {
+    (every_seconds / 2).clamp(MIN_GRACE, MAX_GRACE)
 }
 
 /// Returns the time of a claim's last backup, as a Unix timestamp.

@@ -151,6 +151,14 @@ pub fn resolve_schedule(claim: &Object, namespace: Option<&Object>, site: Option
     })
 }
 
+/// Returns whether the owner of an object has turned its backups off, or those of its namespace.
+#[must_use]
+pub fn needs_no_backup(snapshot: &Snapshot, object: &Object) -> bool {
+    let namespace = object.namespace().and_then(|name| snapshot.find(&NAMESPACES, None, name));
+    let inherited = || ScheduleSettings::read(&namespace?.object).every;
+    ScheduleSettings::read(object).every.or_else(inherited) == Some(Interval::Never)
+}
+
 /// Returns the volume of a claim, if it is bound to one of the built-in class. Only these are backed up.
 #[must_use]
 pub fn local_volume<'a>(snapshot: &'a Snapshot, claim: &Object) -> Option<&'a Object> {

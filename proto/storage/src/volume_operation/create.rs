@@ -28,7 +28,7 @@ pub use self::{
     replicas::{check_migration, only_current_copy_on, replication_of, switch_target},
 };
 use super::{Action, NodeRef, Operation, OperationVolume, Origin};
-use crate::{backup_target::BackupTarget, persistent_volume, volume_backup::restores, volume_space};
+use crate::{backup_target::BackupTarget, in_place, persistent_volume, volume_backup::restores, volume_space};
 
 mod claims;
 mod error;
@@ -353,6 +353,7 @@ pub fn operation_volume(claim: &Object) -> OperationVolume {
         claim: claim.name().to_owned(),
         claim_uid: claim.uid().to_owned(),
         requested_bytes: volume_space::requested_bytes(claim),
+        is_separate: in_place::is_separate(claim),
         ..OperationVolume::default()
     }
 }

@@ -192,6 +192,7 @@ impl State {
         let volume = BackedUpVolume {
             used_bytes: None,
             release: None,
+            is_separate: false,
             claim: own.claim.clone(),
             directory: name.to_owned(),
             requested_bytes: own.requested_bytes,

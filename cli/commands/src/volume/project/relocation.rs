@@ -42,7 +42,9 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
     // A replicated volume can only switch to its other copy.
     let can_move =
         |volume: &&VolumeSummary| volume.replicas.is_empty() || volume.replicas.iter().any(|copy| copy.node == node);
-    let mut sources = by_node(project.volumes.iter().filter(can_move));
+    let (separate, own): (Vec<_>, Vec<_>) =
+        project.volumes.iter().partition(|volume| project.separate_path(&volume.claim).is_some());
+    let mut sources = by_node(own.into_iter().filter(can_move));
     let has_arrived = sources.remove(&Some(node)).is_some();
     if has_arrived && sources.is_empty() {
         return Ok(writeln!(session.console.out, "Project {name} is already on node/{node}.")?);
@@ -56,7 +58,15 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
         };
         source_nodes.push(source);
     }
-    let obstacles = find_obstacles(&project, &source_nodes, target);
+    let mut obstacles = find_obstacles(&project, &source_nodes, target);
+    for volume in separate.into_iter().filter(|volume| sources.contains_key(&volume.node.as_deref())) {
+        let Some(path) = project.separate_path(&volume.claim) else { continue };
+        let needs_it = |workload: &&Object| bind_mounts::claim_names(workload).any(|claim| claim == volume.claim);
+        match project.workloads.iter().find(needs_it).map(Object::name) {
+            Some(service) => obstacles.push(format!("moves leave out {path}, and service {service} needs it")),
+            None => writeln!(session.console.err, "note: moves leave out {path}, which no service mounts")?,
+        }
+    }
     if !obstacles.is_empty() {
         return Err(ApiError::new(Reason::Conflict, what, obstacles.join("\n")).hint(OBSTACLE_HINT).into());
     }

@@ -77,6 +77,7 @@ impl<'a> Restoration<'a> {
         let default_node = local_node.filter(|_| project.volumes.is_empty() && !sources.is_tenant);
         let node = arguments.node.as_deref().map(node_name).or(default_node);
         let plan = Plan::new(&Situation {
+            name,
             project: &project,
             sources: &sources,
             nodes: &nodes,
@@ -126,15 +127,17 @@ impl<'a> Restoration<'a> {
     /// Fails if a restore does.
     pub async fn restore_data(self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
         let Self { name, arguments, plan, node, mut errors, .. } = self;
-        for (backup, claims) in &plan.restores {
-            let (snapshot, force) = (backup.clone(), arguments.force);
+        // The separate volumes come last, because they can take long.
+        let separate = plan.separate.into_iter().map(|(claim, backup)| (backup, vec![claim]));
+        let force = arguments.force;
+        for (snapshot, claims) in plan.restores.clone().into_iter().chain(separate) {
             let intent = match node.clone() {
                 Some(node) => Intent::RestoreOn { snapshot, node, force },
                 None => Intent::Restore { snapshot: Some(snapshot), from: None, force },
             };
             let mut undoable = claims.clone();
             undoable.retain(|claim| plan.replaced.contains(claim));
-            Box::pin(replace(session, claims, &intent, &undoable, arguments.wait)).await?;
+            Box::pin(replace(session, &claims, &intent, &undoable, arguments.wait)).await?;
         }
         errors.extend(plan.unrestorable);
         if arguments.wait.no_wait || !errors.is_empty() {
@@ -234,6 +237,11 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
         }
         let warning = backups::earlier_namespace_warning(backup, session.namespace());
         session.warn(warning.as_slice())?;
+    }
+    for (claim, backup) in &plan.separate {
+        let place = project.separate_path(claim).unwrap_or_else(|| "its path".to_owned());
+        let id = short_backup_id(backup);
+        writeln!(session.console.out, "Backup {id}: pvc/{claim}, but only if {place} has no files")?;
     }
     let unrestorable = plan.unrestorable.iter().map(|error| format!("{}: {}", error.what, error.because));
     let warnings: Vec<String> = plan.warnings.iter().cloned().chain(unrestorable).collect();

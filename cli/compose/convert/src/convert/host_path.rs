@@ -4,6 +4,12 @@ use std::path::Path;
 
 use crate::files::resolve;
 
+/// The directory for the volumes of global services, which Swarm creates on each node.
+pub(super) const PER_NODE_VOLUMES: &str = "/var/lib/quorate-compose";
+
+/// The extensions by which a path on another machine counts as a file.
+const FILE_EXTENSIONS: &str = "cfg cnf conf db env ini json log pem sqlite sqlite3 toml txt xml yaml yml";
+
 /// Paths that are alike on every node, with everything below them.
 const UNIFORM_TREES: &str = "/dev/full /dev/fuse /dev/mqueue /dev/net /dev/null /dev/random /dev/urandom /dev/zero \
     /etc/ca-certificates /etc/localtime /etc/machine-id /etc/os-release /etc/ssl/certs /etc/timezone /lib/modules \
@@ -41,6 +47,10 @@ pub(super) fn classify(path: &str) -> PathClass {
     } else {
         PathClass::Data
     }
+}
+
+pub(super) fn is_named_like_file(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| FILE_EXTENSIONS.split(' ').any(|known| extension == known))
 }
 
 pub(super) fn is_docker_socket(path: &str) -> bool {

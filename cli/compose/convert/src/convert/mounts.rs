@@ -11,6 +11,7 @@ use super::{
     external::external_name,
     file_mount,
     graph::{Group, Member},
+    host_path::PER_NODE_VOLUMES,
     mount_source::{Claim, Mount, MountOptions, Nfs, Source},
     mount_syntax::{Entry, EntryKind, MAX_MOUNTS, container_path, entries},
     workload::{Controller, Replication},
@@ -25,9 +26,6 @@ use crate::{
     site::Site,
     units,
 };
-
-/// The directory for the volumes of global services, which Swarm creates on each node.
-const PER_NODE_VOLUMES: &str = "/var/lib/quorate-compose";
 
 /// The tmpfs options that need no warning. The mount has `nosuid` and `nodev`, and is open to every user of its container.
 const HARMLESS_TMPFS_OPTIONS: [&str; 12] =

@@ -7,10 +7,12 @@ use std::{
 
 use super::{
     context::Context,
-    file_mount, known_keys,
+    file_mount,
+    host_path::PER_NODE_VOLUMES,
+    known_keys,
     mount_syntax::{self, EntryKind},
 };
-use crate::diagnostic::Result;
+use crate::{diagnostic::Result, files::resolve};
 
 /// The treatment of a path, and of everything below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +47,7 @@ impl PathChoices {
                 return Err(node.report(format!("{given} is absolute, and only a relative path can be a copy")));
             }
             let path = file_mount::local_path(context, given, node)?;
-            if !mounted.iter().any(|mount| mount.starts_with(&path)) {
+            if !mounted.iter().any(|mount| mount.starts_with(&path)) && !path.starts_with(PER_NODE_VOLUMES) {
                 context.ignore(node, "no service mounts that path, or one below it");
             }
             choices.insert(path, choice);
@@ -59,7 +61,7 @@ impl PathChoices {
     }
 }
 
-/// Returns the sources of the bind mounts of all profiles.
+/// Returns the sources of the bind mounts of all profiles, and the paths to which named volumes are bound.
 fn mounted_paths(context: &mut Context<'_>) -> Result<Vec<PathBuf>> {
     let root = context.root;
     let warning_count = context.warnings.len();
@@ -71,6 +73,12 @@ fn mounted_paths(context: &mut Context<'_>) -> Result<Vec<PathBuf>> {
                 paths.extend(file_mount::local_path(context, entry.source, entry.node).ok());
             }
         }
+    }
+    for (_, definition) in root.entries_of("volumes")? {
+        // A copy is read, because the keys of a definition that is never read cause no warnings.
+        let definition = definition.clone();
+        let device = definition.at(&["driver_opts", "device"]).and_then(|device| device.text().ok());
+        paths.extend(device.map(|device| resolve(Path::new("/"), device)));
     }
     context.warnings.truncate(warning_count);
     Ok(paths)

@@ -1,8 +1,8 @@
 //! The project claim: the one node of a project's data, and the claims that make that data a unit.
 //!
 //! A service with local data lists [`PROJECT_CLAIM`], and the claims in place of its bind mounts. These take
-//! the place of
-//! a node affinity, so the service follows when a move or a restore brings them to another node.
+//! the place of a node affinity, so the service follows when a move or a restore brings them to another node. A path
+//! outside the project's directory that a service writes to is a separate volume, which is not part of that unit.
 //!
 //! Invariant: a service joins the project claim only if that cannot separate it from its data or from its constraints.
 
@@ -11,7 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quorate_storage::in_place::{InPlace, MAX_FILES_BYTES};
+use quorate_storage::{
+    in_place::{InPlace, MAX_FILES_BYTES},
+    volume_backup::coverage,
+};
 use serde_json::json;
 
 use super::{
@@ -23,8 +26,8 @@ use super::{
     pinning::{Tie, Workload},
 };
 use crate::{
-    cluster::{Cluster, MountRecord, PROJECT_CLAIM, Pin, Place},
-    files::resolve,
+    cluster::{Cluster, ExistingClaim, MountRecord, PROJECT_CLAIM, Pin, Place},
+    files::{FileKind, resolve},
     names::dns_label,
     node::Node,
 };
@@ -35,6 +38,8 @@ pub(super) struct ListedClaim {
     /// `None` for a project claim without files, or one whose node is left to the scheduler.
     pub(super) place: Option<InPlace>,
     pub(super) node: Option<String>,
+    /// See [`quorate_storage::in_place::SEPARATE`].
+    pub(super) is_separate: bool,
 }
 
 /// The claims that hold a project together.
@@ -48,6 +53,8 @@ pub(super) struct DataLayout {
     pub(super) unpinned: BTreeSet<String>,
     /// See [`crate::ProjectStorage::released`].
     pub(super) released: BTreeSet<String>,
+    /// See [`MountRecord::unclaimable`].
+    pub(super) unclaimable: BTreeSet<String>,
 }
 
 /// A mount of a node's data.
@@ -55,6 +62,7 @@ struct DataPath<'b> {
     service: &'b str,
     path: &'b str,
     node: Option<&'b str>,
+    is_written: bool,
 }
 
 /// The decisions about mounts and pins from which the project claim follows.
@@ -72,10 +80,16 @@ impl DataLayout {
         self.claim_of(node, path).is_some()
     }
 
-    /// Returns whether a path is the whole directory of one of the claims.
+    /// Returns whether a path is the whole directory of a claim other than a separate volume.
     pub(super) fn is_root(&self, path: &str) -> bool {
-        let mut places = self.claims.values().filter_map(|claim| claim.place.as_ref());
+        let mut places =
+            self.claims.values().filter(|claim| !claim.is_separate).filter_map(|claim| claim.place.as_ref());
         places.any(|place| place.files.is_none() && place.directory == path)
+    }
+
+    /// Returns whether the innermost claim that contains a path on `node` is a separate volume.
+    fn is_separate(&self, node: Option<&str>, path: &str) -> bool {
+        self.claim_of(node, path).is_some_and(|(name, _)| self.claims[name].is_separate)
     }
 
     /// Returns the innermost claim that contains a path on `node`, and its place.
@@ -92,15 +106,17 @@ impl<'a, 'b> Planner<'a, 'b> {
     pub(super) fn plan(&self, context: &mut Context<'_>) -> DataLayout {
         let mut layout = DataLayout::default();
         let paths = self.data_paths();
-        self.place_directories(context, &paths, &mut layout);
+        for mounted in &paths {
+            self.place_path(context, mounted, &mut layout);
+        }
 
         let node = self.project_node(context, &paths);
         let members = self.members(node.as_deref(), &paths);
         if !members.is_empty() {
             let place = self.project_files(context, node.as_deref(), &paths, &layout);
-            layout.claims.insert(PROJECT_CLAIM.to_owned(), ListedClaim { place, node });
+            layout.claims.insert(PROJECT_CLAIM.to_owned(), ListedClaim { place, node, is_separate: false });
         }
-        for DataPath { service, path, node } in &paths {
+        for DataPath { service, path, node, .. } in &paths {
             let claim =
                 layout.claim_of(*node, path).map(|(name, _)| name.to_owned()).filter(|name| name != PROJECT_CLAIM);
             layout.listed.entry((*service).to_owned()).or_default().extend(claim);
@@ -121,53 +137,101 @@ impl<'a, 'b> Planner<'a, 'b> {
         for workload in self.workloads {
             let service = workload.group.name();
             let node = self.ties[service].node.as_deref();
-            paths.extend(workload.mounts.iter().filter_map(data_path).map(|path| DataPath { service, path, node }));
+            for mount in &workload.mounts {
+                let is_written = !mount.options.is_read_only;
+                paths.extend(data_path(mount).map(|path| DataPath { service, path, node, is_written }));
+            }
         }
         paths.sort_by_key(|mounted| Path::new(mounted.path));
         paths
     }
 
-    /// Adds a claim in place for each mounted directory that has one, or that belongs to the project.
-    fn place_directories(&self, context: &Context<'_>, paths: &[DataPath<'_>], layout: &mut DataLayout) {
+    /// Adds the claim in place of a mounted path, if it has one or needs one.
+    fn place_path(&self, context: &Context<'_>, mounted: &DataPath<'_>, layout: &mut DataLayout) {
+        let &DataPath { service, path, node, is_written } = mounted;
         let site = context.site;
-        for &DataPath { path, node, .. } in paths {
-            let is_local = node.is_some() && site.local_node.as_deref() == node;
-            // A directory has only the link to what is behind one of its symbolic links.
-            let holds = |place: &InPlace| {
-                let mut between = Path::new(path).ancestors().take_while(|it| *it != Path::new(&place.directory));
-                !is_local || !between.any(|it| context.files.system.metadata(it).is_ok_and(|found| found.is_symlink))
-            };
-            let existing = self.cluster.claim_in_place(path).filter(|(name, _)| *name != PROJECT_CLAIM);
-            let existing = existing.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(holds));
-            let is_exact =
-                existing.and_then(|(_, claim)| claim.in_place.as_ref()).is_some_and(|it| it.directory == path);
-            if !is_exact && layout.claim_of(node, path).is_some_and(|(_, place)| holds(place)) {
-                continue;
-            }
-            let choice = self.choices.of(Path::new(path));
-            if let Some((name, claim)) = existing {
-                if choice == Some(Choice::Host) && is_exact {
-                    layout.released.insert(name.to_owned());
-                    continue;
-                }
-                let node = claim.node.clone().or_else(|| node.map(str::to_owned));
-                layout.claims.insert(name.to_owned(), ListedClaim { place: claim.in_place.clone(), node });
-                continue;
-            }
-            let Some(node) = node.filter(|_| site.allows_paths_in_place()) else { continue };
-            let is_wanted = match choice {
-                Some(choice) => choice == Choice::Volume,
-                None => is_local && Path::new(path).starts_with(context.directory),
-            };
-            let is_file = is_local && Local::inspect(context.files, Path::new(path)) == Local::File;
-            let Some(place) = InPlace::parse(path, None).ok().filter(|_| is_wanted && !is_file) else { continue };
-            let name = self.free_name(context, path, node, layout);
-            layout.claims.insert(name, ListedClaim { place: Some(place), node: Some(node.to_owned()) });
+        let is_local = node.is_some() && site.local_node.as_deref() == node;
+        let choice = self.choices.of(Path::new(path));
+        let is_inside = self.is_in_project_directory(context, path, is_local);
+        // Such a path needs a claim of its own even inside a separate volume.
+        let joins_project = choice.map_or(is_local && is_inside, |choice| choice == Choice::Volume);
+        let is_outside = choice.is_none() && !is_inside && site.supports_separate_volumes;
+        let is_unclaimable = if is_local {
+            is_outside && is_network_or_special(context, path)
+        } else {
+            self.record.unclaimable.contains(path)
+        };
+        if is_unclaimable {
+            layout.unclaimable.insert(path.to_owned());
         }
+        let may_be_separate = is_outside && !is_unclaimable;
+
+        // A directory has only the link to what is behind one of its symbolic links.
+        let holds = |place: &InPlace| {
+            let is_own_path = |it: &Path| place.paths().iter().any(|own| own == it);
+            let mut between = Path::new(path).ancestors().take_while(|it| !is_own_path(it));
+            !is_local || !between.any(|it| context.files.system.metadata(it).is_ok_and(|found| found.is_symlink))
+        };
+        let existing = self.existing_claim(mounted, joins_project).filter(|(name, _)| !layout.released.contains(*name));
+        let existing = existing.filter(|(_, claim)| claim.in_place.as_ref().is_some_and(holds));
+        let is_exact = existing.is_some_and(|(_, claim)| is_whole_claim(claim, path));
+        let is_covered = layout.claim_of(node, path).is_some_and(|(_, place)| holds(place));
+        if !is_exact && is_covered && !(joins_project && layout.is_separate(node, path)) {
+            return;
+        }
+        if let Some((name, claim)) = existing {
+            let mut listed = ListedClaim {
+                place: claim.in_place.clone(),
+                node: claim.node.clone().or_else(|| node.map(str::to_owned)),
+                is_separate: claim.is_separate && !joins_project,
+            };
+            if is_exact && (choice == Some(Choice::Host) || is_outside && !may_be_separate) {
+                layout.released.insert(name.to_owned());
+                return;
+            }
+            // Only an `up` on the node knows where the project's directory is, and what is at the path.
+            if is_exact && is_local && may_be_separate {
+                listed.is_separate = true;
+                listed.place = new_place(context, path, is_local).or(listed.place);
+            }
+            layout.claims.insert(name.to_owned(), listed);
+            return;
+        }
+
+        let is_separate = may_be_separate && is_written && coverage::is_application_path(Path::new(path));
+        // With the pin claim, the scheduler chooses one node. With constraints, each replica may have its own.
+        let has_pin_claim = self.ties[service].anchor.as_ref().is_some_and(|anchor| anchor.pin == Pin::Claim);
+        if !(joins_project || is_separate) || !(node.is_some() || has_pin_claim) || !site.allows_paths_in_place() {
+            return;
+        }
+        // The project claim holds the single files in the project's directory.
+        let Some(place) = new_place(context, path, is_local).filter(|it| it.files.is_none() || !is_inside) else {
+            return;
+        };
+        let name = self.free_name(context, path, node, layout);
+        layout.claims.insert(name, ListedClaim { place: Some(place), node: node.map(str::to_owned), is_separate });
+    }
+
+    fn is_in_project_directory(&self, context: &Context<'_>, path: &str, is_local: bool) -> bool {
+        if is_local {
+            return Path::new(path).starts_with(context.directory);
+        }
+        let place = self.cluster.claims.get(PROJECT_CLAIM).and_then(|claim| claim.in_place.as_ref());
+        place.is_some_and(|place| Path::new(path).starts_with(&place.directory))
+    }
+
+    /// Returns the project's innermost claim that can hold a mounted path, unless that is the project claim.
+    fn existing_claim(&self, mounted: &DataPath<'_>, joins_project: bool) -> Option<(&'b str, &'b ExistingClaim)> {
+        let can_hold = |claim: &ExistingClaim| {
+            // Services on different nodes use different directories of the same name.
+            let is_on_node = claim.node.as_deref().zip(mounted.node).is_none_or(|(own, node)| own == node);
+            !claim.is_separate || is_on_node && (!joins_project || is_whole_claim(claim, mounted.path))
+        };
+        self.cluster.innermost_claim(mounted.path, can_hold).filter(|(name, _)| *name != PROJECT_CLAIM)
     }
 
     /// Returns the name for a new claim in place. It is that of an existing one whose directory has been renamed.
-    fn free_name(&self, context: &Context<'_>, path: &str, node: &str, layout: &DataLayout) -> String {
+    fn free_name(&self, context: &Context<'_>, path: &str, node: Option<&str>, layout: &DataLayout) -> String {
         let is_recorded = |place: &InPlace| {
             let mut places = self.record.directories.values().map(|directory| &directory.place);
             places.any(|recorded| matches!(recorded, Place::Host { path, .. } if place.contains(path)))
@@ -176,7 +240,7 @@ impl<'a, 'b> Planner<'a, 'b> {
             _ if layout.claims.contains_key(name) || self.mounts_claim(name) => false,
             Some(claim) => {
                 let is_abandoned = claim.in_place.as_ref().is_some_and(|place| !is_recorded(place));
-                claim.is_own && is_abandoned && claim.node.as_deref() == Some(node)
+                claim.is_own && is_abandoned && !claim.is_separate && claim.node.as_deref() == node
             }
             None => true,
         };
@@ -302,7 +366,10 @@ impl<'a, 'b> Planner<'a, 'b> {
         // The services of other profiles need theirs too.
         wanted.extend(existing.iter().flat_map(InPlace::paths).filter(|path| is_present(path)));
         wanted.retain(|path| self.choices.of(path) != Some(Choice::Host));
-        wanted.retain(|path| !layout.contains(node, &path.to_string_lossy()));
+        wanted.retain(|path| {
+            let path = path.to_string_lossy();
+            !layout.contains(node, &path) || layout.is_separate(node, &path)
+        });
 
         let mut files = BTreeSet::new();
         for path in &wanted {
@@ -322,6 +389,32 @@ impl<'a, 'b> Planner<'a, 'b> {
         let directory = context.directory.to_str().filter(|_| !files.is_empty())?;
         InPlace::parse(directory, Some(&json!(files).to_string())).ok()
     }
+}
+
+/// Returns whether a path is all that a claim in place holds.
+fn is_whole_claim(claim: &ExistingClaim, path: &str) -> bool {
+    claim.in_place.as_ref().is_some_and(|place| place.paths() == [Path::new(path)])
+}
+
+/// Returns the place that holds exactly one directory or file. `is_local` tells whether it is on this machine.
+fn new_place(context: &Context<'_>, path: &str, is_local: bool) -> Option<InPlace> {
+    let whole = Path::new(path);
+    let is_file = match is_local {
+        true => Local::inspect(context.files, whole) == Local::File,
+        false => host_path::is_named_like_file(whole),
+    };
+    if !is_file {
+        return InPlace::parse(path, None).ok();
+    }
+    let files = json!([whole.file_name()?.to_str()?]).to_string();
+    InPlace::parse(whole.parent()?.to_str()?, Some(&files)).ok()
+}
+
+/// Returns whether a path of this machine is on a network mount, or is a socket, a pipe or a device.
+fn is_network_or_special(context: &Context<'_>, path: &str) -> bool {
+    let mut existing = Path::new(path).ancestors().filter_map(|path| context.files.system.metadata(path).ok());
+    let nearest = existing.find(|found| found.kind != FileKind::File);
+    nearest.is_some_and(|found| found.kind == FileKind::Other || found.is_on_network)
 }
 
 /// Returns the env files of all services, which the conversion has yet to read. It reports their mistakes then.

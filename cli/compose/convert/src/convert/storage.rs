@@ -6,7 +6,7 @@ use std::{
 };
 
 use quorate_storage::{
-    in_place::{HOST_FILES, HOST_PATH},
+    in_place::{HOST_FILES, HOST_PATH, SEPARATE},
     persistent_volume,
 };
 use serde_json::{Value, json};
@@ -100,6 +100,7 @@ impl<'a> Storage<'a> {
                 .plan(context);
         }
         project.record.services.retain(|service, _| !layout.unpinned.contains(service));
+        project.record.unclaimable.clone_from(&layout.unclaimable);
         project.released.clone_from(&layout.released);
         Ok(Self { mounts, ties, layout, choices, claims: Claims::default(), project })
     }
@@ -238,10 +239,11 @@ impl<'a> Storage<'a> {
         let mut storage = ServiceStorage::default();
         let tie = self.ties.get(group.name());
         for mount in group.members.iter().filter_map(|member| self.mounts.get(member.name)).flatten() {
-            if let Source::PerNode { path, .. } = &mount.source {
-                storage.host_paths.insert(path.clone());
-            }
-            let Some(path) = project_claim::data_path(mount) else { continue };
+            let path = match &mount.source {
+                Source::PerNode { path, .. } => Some(path.as_str()),
+                _ => project_claim::data_path(mount),
+            };
+            let Some(path) = path else { continue };
             storage.host_paths.insert(path.to_owned());
             if self.choices.of(Path::new(path)) == Some(Choice::Host) {
                 storage.excluded_paths.insert(path.to_owned());
@@ -259,6 +261,7 @@ impl<'a> Storage<'a> {
             let is_here = claim.node.is_some() && claim.node == context.site.local_node;
             if let Some(place) = claim.place.as_ref().filter(|place| is_here && place.files.is_none()) {
                 self.project.local_directories.insert(place.directory.clone());
+                self.project.separate_directories.extend(claim.is_separate.then(|| place.directory.clone()));
             }
             let is_bound = context.site.claim(name).is_some_and(|existing| existing.is_bound);
             if let Some(node) = claim.node.as_ref().filter(|_| !is_bound) {
@@ -331,6 +334,9 @@ impl Claims {
             object["spec"]["storageClassName"] = json!(persistent_volume::CLASS);
             let Some(place) = &claim.place else { continue };
             object["metadata"]["annotations"][HOST_PATH] = json!(place.directory);
+            if claim.is_separate {
+                object["metadata"]["annotations"][SEPARATE] = json!("true");
+            }
             if let Some(files) = &place.files {
                 object["metadata"]["annotations"][HOST_FILES] = json!(json!(files).to_string());
             }

@@ -8,7 +8,7 @@ mod project_claim;
 use std::collections::BTreeMap;
 
 use quorate_proto::rpc::image_config::ImageConfig;
-use quorate_storage::in_place::{HOST_FILES, HOST_PATH, InPlace};
+use quorate_storage::in_place::{HOST_FILES, HOST_PATH, InPlace, SEPARATE};
 
 use super::*;
 use crate::{
@@ -48,6 +48,7 @@ impl World {
     fn up(&mut self, machine: &str, services: &str) -> Result<Project, String> {
         let mut site = Site { cluster: Some(self.cluster.clone()), ..Site::default() };
         site.forbids_host_paths = self.forbids_host_paths;
+        site.supports_separate_volumes = true;
         site.local_node = (machine != "laptop").then(|| machine.to_owned());
         if let Some(volumes) = self.image_volumes.clone() {
             let config = ImageConfig { volumes, ..ImageConfig::default() };
@@ -73,6 +74,7 @@ impl World {
                 let annotations = &object(&project, "PersistentVolumeClaim", name)["metadata"]["annotations"];
                 let claim = self.cluster.claims.get_mut(name).unwrap();
                 claim.role = annotations[ROLE_ANNOTATION].as_str().map(ClaimRole::parse);
+                claim.is_separate = annotations[SEPARATE] == "true";
                 let files = annotations[HOST_FILES].as_str();
                 claim.in_place = annotations[HOST_PATH].as_str().map(|path| InPlace::parse(path, files).unwrap());
             }

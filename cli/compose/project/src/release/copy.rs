@@ -2,7 +2,7 @@
 //!
 //! The data belongs to the project. It is usually a service without any volume that migrates the database.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_args::compose::DataCopyFlag;
 use quorate_client::{
@@ -21,7 +21,7 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_storage::{
-    in_place::InPlace,
+    in_place::{self, InPlace},
     volume_backup::{Interval, ScheduleSettings, restores::UNDO_DAYS},
 };
 
@@ -55,13 +55,22 @@ pub(crate) async fn before(
     for claim in claims.iter().filter(|claim| ScheduleSettings::read(claim).every == Some(Interval::Never)) {
         wanted.remove(claim.name());
     }
+    // A separate volume may be large, and a rollback must not replace what other programs have written there.
+    let mut separate = BTreeMap::new();
+    for claim in &claims {
+        if let Some(path) = in_place::separate_path(claim) {
+            wanted.remove(claim.name());
+            separate.insert(claim.name(), path);
+        }
+    }
     let mut copy = DataCopy::default();
     if flag != DataCopyFlag::Never && !wanted.is_empty() {
         copy = Box::pin(release_copy::take(session, &wanted, flag == DataCopyFlag::Always)).await?;
     }
     let is_copied = |claim: &&String| copy.parts.iter().any(|part| part.claims.contains(claim));
     let missed: Vec<&str> = wanted.iter().filter(|claim| !is_copied(claim)).map(String::as_str).collect();
-    let left_out = written.iter().filter(|claim| !is_copied(claim)).cloned().collect();
+    let left_out = written.iter().filter(|claim| !is_copied(claim));
+    let left_out = left_out.map(|claim| separate.get(claim.as_str()).unwrap_or(claim).clone()).collect();
     if !missed.is_empty() && flag != DataCopyFlag::Never {
         let remedy = "`--data-copy always` waits for it, and `x-quorate.no-data-copy` leaves a volume out";
         session.warn(&[format!("this release has no copy of {} ({remedy})", missed.join(", "))])?;
@@ -111,7 +120,8 @@ pub(crate) fn describe(copy: &DataCopy) -> String {
     });
     let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(" and ");
     match (names.is_empty(), copy.left_out.is_empty()) {
-        (true, _) => "no copy".to_owned(),
+        (true, true) => "no copy".to_owned(),
+        (true, false) => format!("no copy of {}", copy.left_out.join(", ")),
         (false, true) => names,
         (false, false) => format!("{names} without {}", copy.left_out.join(", ")),
     }

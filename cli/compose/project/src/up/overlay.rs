@@ -9,7 +9,7 @@ use quorate_compose::{
 use quorate_objects::kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS};
 use quorate_proto::error::ApiError;
 use quorate_storage::{
-    in_place::{HOST_FILES, HOST_PATH, InPlace},
+    in_place::{HOST_FILES, HOST_PATH, InPlace, SEPARATE},
     replicated_volume,
 };
 use serde_json::json;
@@ -43,6 +43,7 @@ pub(super) fn apply(
                 replicated_class,
                 node: project.storage.placements.get(name_of(claim)).cloned(),
                 in_place: directory.and_then(|it| InPlace::parse(it, annotations[HOST_FILES].as_str()).ok()),
+                is_separate: annotations[SEPARATE] == "true",
                 ..ExistingClaim::default()
             };
             cluster.claims.entry(name_of(claim).to_owned()).or_insert(new_claim);

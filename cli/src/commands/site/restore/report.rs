@@ -102,8 +102,8 @@ pub(super) fn print_warnings(plan: &SitePlan, console: &mut Console<'_>) -> io::
     if !plan.resumes_schedules {
         writeln!(
             console.err,
-            "warning: scheduled backups are suspended, in case the old site still uses the target; resume them with \
-             `quorate backup schedule --cluster --every DURATION`"
+            "note: scheduled backups are suspended until the old site has missed one; if it is gone, resume them now \
+             with `quorate backup schedule --cluster --every DURATION`"
         )?;
     }
     Ok(())

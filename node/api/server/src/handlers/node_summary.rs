@@ -7,17 +7,18 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::{
-    error::{ApiError, Reason, chain},
+    error::{ApiError, Reason},
     kv::txn::Document,
     rpc::{Response, nodes::NodeSummary},
 };
 
 pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, ApiError> {
-    let failed = |cause: String| ApiError::new(Reason::Internal, "failed to summarize the nodes", cause);
-    let has_confining_options =
-        feature_gate::is_open(snapshot, Capability::ConfiningOptions).map_err(|error| failed(chain(&error)))?;
-    let summary = NodeSummary { user, has_confining_options, ..summarize(snapshot) };
-    let encoded = serde_json::to_vec(&summary).map_err(|error| failed(error.to_string()))?;
+    let supports_separate_volumes = feature_gate::is_open(snapshot, Capability::SeparateVolumes)?;
+    let has_confining_options = feature_gate::is_open(snapshot, Capability::ConfiningOptions)?;
+    let summary = NodeSummary { user, has_confining_options, supports_separate_volumes, ..summarize(snapshot) };
+    let encoded = serde_json::to_vec(&summary).map_err(|error| {
+        ApiError::new(Reason::Internal, "failed to encode the summary of the nodes", error.to_string())
+    })?;
     Ok(Response::Overview(Document(encoded.into())))
 }
 

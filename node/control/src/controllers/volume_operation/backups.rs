@@ -13,7 +13,7 @@ use quorate_storage::{
         self, claim_metadata, coverage, namespace_identity, restores,
         verification::{Verdict, Verification},
     },
-    volume_operation::{Origin, Sample, StepOutcome, create::CreateError},
+    volume_operation::{Origin, Sample, StepOutcome, StepResult, create::CreateError},
 };
 
 use super::{
@@ -55,8 +55,11 @@ pub(super) fn prepare(change: &mut Change<'_>) -> Result<(), Obstacle> {
 ///
 /// # Errors
 /// Waits while the target's record is unreadable.
-pub(super) fn commit(change: &mut Change<'_>, verdict: Option<&Verdict>) -> Result<(), Obstacle> {
+pub(super) fn commit(change: &mut Change<'_>, result: &StepResult) -> Result<(), Obstacle> {
     let target = BackupTarget::read(change.objects)?;
+    if let Some((target, paths)) = target.as_ref().zip(result.beside_target.as_ref()) {
+        record_file_system(change, target, paths)?;
+    }
     locks::release(change);
     let (now, objects) = (change.now(), change.objects);
     // Daily releases would keep the schedule from ever being due, and their backups are kept for a shorter time.
@@ -67,7 +70,7 @@ pub(super) fn commit(change: &mut Change<'_>, verdict: Option<&Verdict>) -> Resu
             volume_backup::record_success(next, now);
         }
         let Some(target) = &target else { continue };
-        if let Some(verdict) = verdict {
+        if let Some(verdict) = &result.verdict {
             record_verdict(next, target, verdict, now);
         }
         // restic does not write data again that the repository seems to have.
@@ -84,6 +87,20 @@ pub(super) fn commit(change: &mut Change<'_>, verdict: Option<&Verdict>) -> Resu
     }
     change.announce("Normal", "Succeeded", &message);
     Ok(())
+}
+
+/// Records whether the node of a backup has data on the target's file system, at these `paths`.
+fn record_file_system(change: &mut Change<'_>, target: &BackupTarget, paths: &[String]) -> Result<(), Obstacle> {
+    let Some(node) = change.operation.node.clone() else { return Ok(()) };
+    let path = paths.first().map(|path| format!("{path:.200}"));
+    if target.same_file_system.get(&node.name) == path.as_ref() {
+        return Ok(());
+    }
+    let edit = |target: &mut BackupTarget| {
+        target.same_file_system.remove(&node.name);
+        target.same_file_system.extend(path.map(|path| (node.name, path)));
+    };
+    edit_target(change, edit).map_err(Obstacle::Fail)
 }
 
 /// Records a test restore on its claims.

@@ -7,7 +7,7 @@ use quorate_objects::{
 use quorate_policy::admission::admit_writes;
 use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
-    persistent_volume,
+    in_place, persistent_volume,
     replicated_volume::{self, SLOT},
     volume_backup::restores::{self, PastRestore},
     volume_operation::{Action, HOLD, create::Hold, markers},
@@ -106,12 +106,19 @@ pub(super) fn cloned_claim(change: &mut Change<'_>) {
     filled_claims(change, Phase::Succeeded);
 }
 
-/// Lets pods start on the claims of a restore, and records it on them so that it can be undone.
-pub(super) fn restored_claims(change: &mut Change<'_>) {
+/// Lets pods start on the claims of a restore, and records it on them so that it can be undone. The `spared` claims
+/// have kept their files.
+pub(super) fn restored_claims(change: &mut Change<'_>, spared: &[String]) {
     let operation = change.operation.clone();
     let time = change.now();
     for claim in change.claims() {
-        let node = operation.node.as_ref().filter(|_| !Hold::awaits_data(&claim.object));
+        let name = claim.object.name();
+        let spared_path = in_place::separate_path(&claim.object).filter(|_| spared.iter().any(|it| it == name));
+        if let Some(path) = &spared_path {
+            let command = format!("quorate restore claim {name} -n {}", claim.object.namespace().unwrap_or_default());
+            change.operation.error = Some(format!("{path} already has files, which stay; `{command}` replaces them"));
+        }
+        let node = operation.node.as_ref().filter(|_| !Hold::awaits_data(&claim.object) && spared_path.is_none());
         let restore = PastRestore {
             operation: operation.id.clone(),
             time,
@@ -137,6 +144,7 @@ fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
     }
     change.enter(next_phase);
     let message = match (&change.operation.action, &change.operation.undoes) {
+        _ if change.operation.error.is_some() => "Kept the files of a separate volume".to_owned(),
         (Action::Clone { source }, _) => format!("Copied from claim {}", source.claim),
         (_, Some(undone)) => format!("Brought back the data from before restore {undone}"),
         _ if change.operation.checkpoint.is_some() => "Restored from a checkpoint".to_owned(),

@@ -1,7 +1,7 @@
 //! The turn of a pending operation: limits on concurrency, and the operations that it must not overlap.
 //!
 //! Backups and verifications have their own slots, so they never delay a move, a restore or a clone of another
-//! claim. A namespace gets at most half of a node's slots.
+//! claim. So do the backups of separate volumes, which can take days. A namespace gets at most half of a node's slots.
 
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::volume_operation::{AWAITS_COMMAND, Action, Actor, NodeRef, Operation};
@@ -18,6 +18,7 @@ struct Slots {
 }
 
 const BACKUP_SLOTS: Slots = Slots { name: "backups", per_node: 2, per_namespace: 4 };
+const SEPARATE_SLOTS: Slots = Slots { name: "backups of separate volumes", per_node: 2, per_namespace: 4 };
 const TRANSFER_SLOTS: Slots = Slots { name: "moves, migrations, restores and clones", per_node: 4, per_namespace: 8 };
 const VERIFICATION_SLOTS: Slots = Slots { name: "verifications", per_node: 2, per_namespace: 2 };
 
@@ -97,8 +98,9 @@ fn has_slot(operation: &Operation) -> bool {
     }
 }
 
-const fn slots_of(operation: &Operation) -> Slots {
+fn slots_of(operation: &Operation) -> Slots {
     match operation.action {
+        Action::Backup { .. } if operation.volumes.iter().any(|volume| volume.is_separate) => SEPARATE_SLOTS,
         Action::Backup { .. } => BACKUP_SLOTS,
         Action::Verify | Action::TestRestore => VERIFICATION_SLOTS,
         _ => TRANSFER_SLOTS,

@@ -27,6 +27,10 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
         }
         return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
     }
+    let mut own = change.operation.volumes.iter().filter(|volume| volume.claim_uid == claim.uid());
+    if own.any(|volume| change.operation.spares_files_of(volume)) {
+        return Ok(Some(place)); // Others may use the path, because none of their files is replaced.
+    }
     if let Some(target) = change.operation.target() {
         let target = &change.node(Some(target))?.object;
         check_vacant(change, &place, target)?;
@@ -44,7 +48,8 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
 /// Fails if there is another.
 pub(super) fn check_all_writers(change: &Change<'_>) -> Result<(), Obstacle> {
     let node = &change.node(change.operation.node.as_ref())?.object;
-    let mut places = change.operation.volumes.iter().filter_map(|volume| volume.in_place.as_ref());
+    let replaced = change.operation.volumes.iter().filter(|volume| !change.operation.spares_files_of(volume));
+    let mut places = replaced.filter_map(|volume| volume.in_place.as_ref());
     places.try_for_each(|place| check_writers(change, place, node))
 }
 

@@ -7,6 +7,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use quorate_objects::{
+    compose,
     kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS, PODS, STATEFULSETS},
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -16,7 +17,7 @@ use quorate_proto::{
     rpc::volume::Phase,
 };
 use quorate_storage::{
-    persistent_volume,
+    in_place, persistent_volume,
     replicated_volume::Slot,
     volume_operation::{
         Action, NodeRef, Operation,
@@ -237,6 +238,17 @@ impl<'a> Placement<'a> {
 
     /// Checks that the pods' other volumes allow a node. With `keeps_pods`, so must their bindings.
     fn check_ties(&self, node: &Object, keeps_pods: bool) -> Result<(), String> {
+        // A project and its separate volumes are restored apart, and its future pods need both on one node.
+        if keeps_pods && self.pods.is_empty() {
+            let elsewhere = self.data_nodes.iter().filter(|(_, data_node)| *data_node != node.name());
+            let mut others = elsewhere.filter_map(|(key, _)| self.objects.get(key)).map(|stored| &stored.object);
+            let is_tied = |other: &&Object| {
+                self.claims.iter().any(|own| is_separate_volume_of(own, other) || is_separate_volume_of(other, own))
+            };
+            if let Some(other) = others.find(is_tied) {
+                return Err(format!("claim {} of the same project is on another node", other.name()));
+            }
+        }
         for pod in &self.pods {
             let pod = &pod.object;
             if keeps_pods && pod.as_pod().node_name().is_some_and(|bound| bound != node.name()) {
@@ -263,6 +275,11 @@ impl<'a> Placement<'a> {
                 || persistent_volume::is_accessible_from(&volume.object, node)
         })
     }
+}
+
+fn is_separate_volume_of(claim: &Object, project_claim: &Object) -> bool {
+    let is_same_project = claim.label(compose::PROJECT_LABEL) == project_claim.label(compose::PROJECT_LABEL);
+    is_same_project && in_place::is_separate(claim) && compose::is_project_claim(project_claim)
 }
 
 /// Returns the active pods of the claims or, if there are none, those that a StatefulSet will create.

@@ -10,7 +10,7 @@ use quorate_storage::{
     backup_target::BackupTarget,
     replicated_volume::Slot,
     volume_operation::{
-        Action, Operation, Origin, StepOutcome, StepResult,
+        Action, Operation, OperationVolume, Origin, StepOutcome, StepResult,
         create::{self, ClaimData, CreateError},
     },
 };
@@ -54,14 +54,14 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
     replicas::check_served(change)?;
     let result = take_result(change)?;
     let is_done = result.is_some();
-    let verdict = result.and_then(|result| result.verdict);
+    let result = result.unwrap_or_default();
     // The result of these exists now, whatever has happened meanwhile.
     match change.operation.action {
         Action::Backup { .. } if is_done && phase == Phase::Copying => {
-            return backups::commit(change, verdict.as_ref());
+            return backups::commit(change, &result);
         }
         Action::TestRestore if is_done && phase == Phase::Copying => {
-            return backups::commit_test(change, verdict.as_ref());
+            return backups::commit_test(change, result.verdict.as_ref());
         }
         Action::SiteBackup { .. } if is_done => return backups::commit_site(change),
         Action::Verify if is_done => {
@@ -109,6 +109,8 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
         (Phase::Copying, false) if matches!(change.operation.action, Action::Migrate { .. }) => {
             replicas::check_unformatted(change, NODE_TIMEOUT)?;
         }
+        // Nothing is replaced, so no pod has to stop.
+        (Phase::Copying, true) if spares_all_data(change, &result) => commit::restored_claims(change, &result.spared),
         (Phase::Copying, true) => stopping::begin(change, all)?,
         (Phase::Stopping, true) => stopping::end(change)?,
         (Phase::Stopping, false) => stopping::supervise(change)?,
@@ -123,6 +125,14 @@ fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {
         _ => {}
     }
     Ok(())
+}
+
+/// Returns whether all claims of a restore have data, and keep it.
+fn spares_all_data(change: &Change<'_>, result: &StepResult) -> bool {
+    let volumes = &change.operation.volumes;
+    let is_spared =
+        |volume: &OperationVolume| change.operation.spares_files_of(volume) && result.spared.contains(&volume.claim);
+    volumes.iter().all(is_spared) && change.claims_with_data().len() == volumes.len()
 }
 
 /// Adds the result of the phase's step to the record. Returns it if the step is done.
@@ -198,8 +208,8 @@ fn roll_forward(change: &mut Change<'_>) -> Result<(), Obstacle> {
     replicas::check_served(change)?;
     let node = change.node(change.operation.node.as_ref())?;
     match change.operation.outcome.clone() {
-        Some(StepOutcome::Done(_)) => {
-            commit::restored_claims(change);
+        Some(StepOutcome::Done(result)) => {
+            commit::restored_claims(change, &result.spared);
             Ok(())
         }
         Some(StepOutcome::Failed { error }) => Err(ending::retry(change, &error)),

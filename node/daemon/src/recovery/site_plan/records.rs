@@ -60,7 +60,7 @@ pub(super) fn transactions(snapshot: &Snapshot, restored: &RestoredCluster<'_>) 
 }
 
 /// Points the cluster at the target that it was restored from. Its schedules are suspended, because
-/// the old cluster may still be running, and retention here would delete its backups.
+/// the old cluster may still be running, and backups of two clusters would make every later restore ask which is meant.
 fn backup_target(snapshot: &Snapshot, restored: &RestoredCluster<'_>) -> Result<Option<Txn>, PlanError> {
     let old = BackupTarget::read(snapshot)?;
     let Some((plan, credentials)) = restored.site else {
@@ -74,6 +74,8 @@ fn backup_target(snapshot: &Snapshot, restored: &RestoredCluster<'_>) -> Result<
     target.location = plan.location.clone();
     target.is_suspended = !plan.resumes_schedules;
     target.configured = restored.now;
+    target.restored_from = Some(plan.backup.clone());
+    target.same_file_system.clear();
     Ok(Some(target.write_with_credentials(credentials, snapshot, Txn::new())?))
 }
 

@@ -14,7 +14,7 @@ use quorate_volume::repository::{self, Repository, RepositoryError, SnapshotId};
 use tokio::{sync::watch, time::timeout};
 
 use super::{context::LeaderStep, verification};
-use crate::{backup::access, site::catalog, step::StepError};
+use crate::{backup::access, site::catalog, step::StepError, target::Target};
 
 /// The longest time for which pruning waits for the repository. New backups and restores in the
 /// namespace wait as long.
@@ -40,7 +40,7 @@ pub(super) async fn after_backup(step: &LeaderStep<'_>) -> Result<(), StepError>
 
     let _permit = step.shared.pruning.acquire().await;
     let repository = &opened.repository;
-    let pruned = unlocking(repository, || apply_retention(step, &target.cluster, repository)).await;
+    let pruned = unlocking(repository, || apply_retention(step, &target, repository)).await;
     let pruned = pruned.map_err(|error| failed(format!("{}: {}", repository.location(), access::describe(&error))));
     step.shared.pass.report(pruned.as_ref());
     pruned
@@ -154,14 +154,20 @@ where
     }
 }
 
-async fn apply_retention(step: &LeaderStep<'_>, cluster: &str, repository: &Repository) -> Result<(), RepositoryError> {
-    let operation = &step.operation;
+async fn apply_retention(
+    step: &LeaderStep<'_>,
+    target: &Target,
+    repository: &Repository,
+) -> Result<(), RepositoryError> {
+    let (operation, cluster) = (&step.operation, target.cluster.as_str());
     let listed = repository.snapshots().await?;
     let snapshot = step.snapshot();
     let mut doomed = abandoned(&snapshot, cluster, &listed);
     // Only a backup that has succeeded, and has not failed its test restore, makes older ones expire.
     if operation.action.is_scheduled() && operation.error.is_none() {
-        let backups = repository::to_backups(&listed, cluster);
+        let mut backups = repository::to_backups(&listed, cluster);
+        // In a restored site, a backup that names no cluster is the former one's.
+        backups.retain(|backup| backup.cluster.is_some() || target.settings.restored_from.is_none());
         let namespace = step.namespace().unwrap_or_default();
         let surplus = volume_backup::surplus(&snapshot, namespace, &backups, operation.snapshot.as_deref(), step.now());
         doomed.extend(surplus.iter().filter_map(|id| SnapshotId::parse(id)));

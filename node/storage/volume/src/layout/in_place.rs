@@ -101,6 +101,35 @@ impl Layout {
         write(&self.made.join(name), "").await
     }
 
+    /// Makes the files that a volume in place has its data, instead of the copy that `marker` stands for. Returns `false`
+    /// if it has at most directories, or if the installation of that copy has begun.
+    ///
+    /// # Errors
+    /// Fails if its paths cannot be read.
+    pub async fn adopt_files(
+        &self,
+        work: &WorkDir,
+        name: &str,
+        place: &InPlace,
+        marker: &str,
+    ) -> Result<bool, VolumeError> {
+        if self.marker(name).await?.as_deref() == Some(marker) {
+            return Ok(false);
+        }
+        for path in place.paths() {
+            if !exists(&path).await? {
+                continue;
+            }
+            let first_file = ["-name", WORKSPACE, "-prune", "-o", "!", "-type", "d", "-printf", "found", "-quit"];
+            if !work.program("find", &["-H"]).arg(path).args(first_file).run().await?.stdout.is_empty() {
+                create_directory(&self.volume(name)?).await?;
+                write(&self.made.join(name), "").await?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the directory of a volume in place without symbolic links.
     async fn resolve(&self, place: &InPlace) -> Result<PathBuf, VolumeError> {
         let given = Path::new(&place.directory);

@@ -14,7 +14,7 @@ use quorate_proto::{
     clock::Timestamp,
     rpc::volume::{BackedUpRelease, BackedUpVolume, BackupSnapshot, ClaimMetadata, MAX_VOLUMES},
 };
-use quorate_storage::volume_backup::selection;
+use quorate_storage::{in_place::SEPARATE, volume_backup::selection};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -233,6 +233,8 @@ impl Snapshot {
             volume.is_restored = self.values(RESTORED).any(|claim| claim == volume.claim);
             volume.metadata = self.metadata(&volume.claim);
             volume.release = volume.metadata.as_ref().and_then(release_of);
+            let annotations = volume.metadata.as_ref().map(|metadata| &metadata.annotations);
+            volume.is_separate = annotations.and_then(|it| it.get(SEPARATE)).is_some_and(|value| value == "true");
             volume.used_bytes = self.of_claim(USED, &volume.claim).and_then(|bytes| bytes.parse().ok());
         }
         Some(BackupSnapshot {

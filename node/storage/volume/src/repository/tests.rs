@@ -60,6 +60,7 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
 
     let described = BackedUpVolume {
         release: None,
+        is_separate: false,
         claim: "data".to_owned(),
         directory: "pvc-1".to_owned(),
         requested_bytes: 5,

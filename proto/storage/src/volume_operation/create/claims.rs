@@ -11,7 +11,7 @@ use quorate_proto::rpc::volume::MAX_VOLUMES;
 
 use super::{error::CreateError, hold::Hold, pods::pods_using};
 use crate::{
-    persistent_volume,
+    in_place, persistent_volume,
     replicated_volume::{Health, ReplicatedVolume, Slot, record::Phase},
     volume_operation::NodeRef,
 };
@@ -168,16 +168,23 @@ fn data_node<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<&'a Stored, C
 /// others, by name. Ephemeral volumes are not added, because they end with their pod.
 ///
 /// # Errors
-/// Fails if there are more than [`MAX_MOVED_VOLUMES`].
+/// Fails if there are more than [`MAX_MOVED_VOLUMES`], or if one is a separate volume.
 pub fn with_shared_claims<'a>(
     snapshot: &'a Snapshot,
     claims: &[&'a Object],
     node: &Object,
 ) -> Result<Vec<&'a Object>, CreateError> {
-    follow_ties(snapshot, claims, node, |_| true, MAX_MOVED_VOLUMES)
+    let group = follow_ties(snapshot, claims, node, |_| true, MAX_MOVED_VOLUMES)?;
+    for claim in &group {
+        if let Some(path) = in_place::separate_path(claim) {
+            return Err(CreateError::SeparateVolume { claim: claim.name().to_owned(), path });
+        }
+    }
+    Ok(group)
 }
 
 /// Like [`with_shared_claims`], for a backup. A project with more claims than one operation takes is backed up in parts.
+/// A separate volume is tied to no other.
 ///
 /// # Errors
 /// Fails if even the claims that share a pod are more than [`MAX_VOLUMES`].
@@ -186,9 +193,10 @@ pub fn backup_group<'a>(
     claims: &[&'a Object],
     node: &Object,
 ) -> Result<Vec<&'a Object>, CreateError> {
-    match follow_ties(snapshot, claims, node, |_| true, MAX_VOLUMES) {
+    match follow_ties(snapshot, claims, node, |claim| !in_place::is_separate(claim), MAX_VOLUMES) {
         Err(CreateError::TooManyVolumes { .. }) => {
-            follow_ties(snapshot, claims, node, |claim| !compose::is_project_claim(claim), MAX_VOLUMES)
+            let can_tie = |claim: &Object| !in_place::is_separate(claim) && !compose::is_project_claim(claim);
+            follow_ties(snapshot, claims, node, can_tie, MAX_VOLUMES)
         }
         whole => whole,
     }
@@ -235,7 +243,7 @@ fn tied_claims<'a>(snapshot: &'a Snapshot, claim: &'a Object) -> Vec<&'a Object>
     let is_local_data = |candidate: &Object| {
         let is_local = snapshot.named_volume(candidate).is_some_and(|volume| Slot::of(&volume.object).is_none());
         let has_data = !compose::is_pin_claim(candidate) && !compose::is_import_unfinished(candidate);
-        is_local && has_data && !candidate.is_terminating()
+        is_local && has_data && !candidate.is_terminating() && !in_place::is_separate(candidate)
     };
     for stored in snapshot.list_in(&PERSISTENTVOLUMECLAIMS, claim.namespace().unwrap_or_default()) {
         let other = &stored.object;

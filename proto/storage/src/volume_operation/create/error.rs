@@ -178,6 +178,17 @@ pub enum CreateError {
         /// The node.
         node: String,
     },
+    /// A move would need a separate volume.
+    #[error(
+        "moves leave out {path} (claim {claim}), and its services must not start without it: to move it too, set it to \
+         `volume` under `x-quorate.paths`, or delete the claim if nothing uses it"
+    )]
+    SeparateVolume {
+        /// The claim.
+        claim: String,
+        /// Its path.
+        path: String,
+    },
     /// A claim ties a Compose project to its node.
     #[error(
         "claim {claim} keeps a Compose project with the directories and devices of node {node}, which do not move: \

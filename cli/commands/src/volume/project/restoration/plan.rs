@@ -20,6 +20,8 @@ use crate::volume::{backups::selection_error, restore::has_data};
 
 /// What the cluster and the backup target have of a project, and what the user asks for.
 pub(super) struct Situation<'a> {
+    /// The name of the project.
+    pub(super) name: &'a str,
     pub(super) project: &'a Project,
     pub(super) sources: &'a Sources,
     /// Empty if the user may not list nodes.
@@ -41,6 +43,8 @@ pub(super) struct Plan {
     pub(super) restores: BTreeMap<String, Vec<String>>,
     /// Those of them whose current data is replaced, and can be brought back.
     pub(super) replaced: BTreeSet<String>,
+    /// The ID of the backup of each separate volume, by its claim. One that has files keeps them.
+    pub(super) separate: BTreeMap<String, String>,
     /// The claims that have no data and get none.
     pub(super) unrestorable: Vec<ApiError>,
     pub(super) warnings: Vec<String>,
@@ -59,6 +63,10 @@ impl Plan {
             match situation.choose(claim) {
                 Ok(backup) => drop(chosen.insert(claim, backup)),
                 Err(SelectError::NoBackup(_) | SelectError::MissingClaim { .. }) => plan.leave_out(situation, claim),
+                Err(error) if situation.is_separate(claim) => {
+                    let command = format!("quorate restore claim {claim} -n {}", situation.namespace);
+                    plan.warnings.push(format!("pvc/{claim} needs `{command}`, because {error}"));
+                }
                 Err(error) => return Err(selection_error(situation.what, &error, situation.namespace)),
             }
         }
@@ -74,10 +82,15 @@ impl Plan {
                 }
                 plan.replace(situation, volume)?;
             }
-            plan.restores.entry(backup).or_default().push(claim.to_owned());
+            if situation.is_separate(claim) {
+                plan.replaced.remove(claim);
+                plan.separate.insert(claim.to_owned(), backup);
+            } else {
+                plan.restores.entry(backup).or_default().push(claim.to_owned());
+            }
         }
         let creates_objects = situation.sources.objects.as_ref().is_some_and(|objects| !objects.created.is_empty());
-        if plan.restores.is_empty() && !creates_objects {
+        if plan.restores.is_empty() && plan.separate.is_empty() && !creates_objects {
             let hint = format!("`quorate backup list -n {}` lists the backups", situation.namespace);
             return Err(ApiError::new(Reason::NotFound, situation.what, "found no backup of its volumes").hint(hint));
         }
@@ -136,6 +149,15 @@ impl Situation<'_> {
         volume.node.as_deref().is_some_and(|node| self.is_ready(node))
     }
 
+    /// The latest backup of a claim tells this once the claim is deleted.
+    fn is_separate(&self, claim: &str) -> bool {
+        if self.project.volume(claim).is_some() {
+            return self.project.separate_path(claim).is_some();
+        }
+        let latest = self.sources.volumes.iter().rev().find_map(|backup| selection::volume_of(backup, claim));
+        latest.is_some_and(|volume| volume.is_separate)
+    }
+
     /// Returns the project's claims, with those that only its backups still know.
     fn wanted_claims(&self) -> BTreeSet<&str> {
         let Sources { volumes: backups, named, objects, .. } = self.sources;
@@ -151,6 +173,10 @@ impl Situation<'_> {
                 relevant.retain(is_own);
             }
             let whole = relevant.iter().copied().rfind(|backup| selection::volume_of(backup, PROJECT_CLAIM).is_some());
+            let of_project = relevant.iter().flat_map(|backup| &backup.volumes).filter(|volume| {
+                volume.is_separate && volume.release.as_ref().is_some_and(|release| release.project == self.name)
+            });
+            wanted.extend(of_project.map(|volume| volume.claim.as_str()));
             if let Some(backup) = named.as_ref().or(whole) {
                 relevant = vec![backup];
             }
@@ -167,6 +193,9 @@ impl Situation<'_> {
     /// Returns the ID of a claim's backup.
     fn choose(&self, claim: &str) -> Result<String, SelectError> {
         let Sources { volumes: backups, named, objects, .. } = self.sources;
+        // The backup of the project's other data lacks a separate volume.
+        let named =
+            named.as_ref().filter(|named| !self.is_separate(claim) || selection::volume_of(named, claim).is_some());
         let current = self.project.volume(claim).and_then(|volume| volume.volume.as_deref());
         // The site backup tells which volume a deleted claim had.
         if let Some(objects) = objects
@@ -179,7 +208,7 @@ impl Situation<'_> {
             return selection::select_for_site(backups, wanted, moment, self.now).map(|backup| backup.id);
         }
         let wanted = [WantedClaim { name: claim, volume: current }];
-        let id = named.as_ref().map(|backup| backup.id.as_str());
+        let id = named.map(|backup| backup.id.as_str());
         selection::select(backups, &wanted, id, self.now).map(|backup| backup.id.clone())
     }
 }
@@ -224,6 +253,7 @@ mod tests {
             .unwrap()
         });
         Plan::new(&Situation {
+            name: "shop",
             project: &project,
             sources: &sources,
             nodes: &nodes,

@@ -20,6 +20,12 @@ impl World {
         self.cluster.follow_moves();
     }
 
+    fn separate_paths(&self) -> String {
+        let separate = self.cluster.claims.values().filter(|claim| claim.is_separate);
+        let paths = separate.flat_map(|claim| claim.in_place.as_ref().unwrap().paths());
+        paths.map(|path| path.display().to_string()).collect::<Vec<_>>().join(" ")
+    }
+
     fn files_of_project_claim(&self) -> String {
         let place = self.cluster.claims[PROJECT_CLAIM].in_place.as_ref();
         place.and_then(|place| place.files.as_ref()).map(|files| files.join(" ")).unwrap_or_default()
@@ -36,8 +42,9 @@ fn claims_take_the_place_of_a_pin_unless_something_cannot_move() {
         ("a: <volumes: ['./conf/a:/a']>", "/shop/conf/a compose-home", ""),
         ("a: <volumes: ['./conf/new:/n', './conf:/c']>", "/shop/conf /shop/conf/new bind-conf compose-home", ""),
         ("a: <volumes: ['./a_b:/1', './a-b:/2']>", "/shop/a_b /shop/a-b bind-a-b bind-a-b-2 compose-home", ""),
-        ("a: <volumes: ['/srv/m:/m', 'x:/x']>", "/srv/m x compose-home @n1", ""),
-        ("a: <volumes: ['../m:/m']>", "/m compose-home @n1", ""),
+        ("a: <volumes: ['/srv/m:/m', 'x:/x']>", "/srv/m x bind--srv-m compose-home", ""),
+        ("a: <volumes: ['/srv/m:/m:ro', 'x:/x']>", "/srv/m x compose-home @n1", ""),
+        ("a: <volumes: ['../m:/m']>", "/m bind--m compose-home", ""),
         ("a: <volumes: ['x:/x'], devices: [/dev/sda]>", "x compose-home @n1", ""),
         (
             "a: <ports: ['127.0.0.1:1:1']>, b: <volumes: ['x:/x']>",
@@ -120,11 +127,12 @@ fn project_of_release_0_3_keeps_its_paths_and_its_copies() {
 fn file_includes_and_excludes_paths() {
     let services = "a: <volumes: ['./cache:/c', '/srv/photos:/p']>";
     let mut world = world(&[]);
-    assert_eq!(world.storage("n1", services), "/shop/cache /srv/photos bind-cache compose-home @n1");
+    assert_eq!(world.storage("n1", services), "/shop/cache /srv/photos bind--srv-photos bind-cache compose-home");
     world.choices = "./cache: host, /srv/photos: volume";
     let project = world.up("n1", services).unwrap();
     assert_eq!(describe(&project), "/shop/cache /srv/photos bind--srv-photos compose-home @n1");
     assert_eq!(project.storage.released, BTreeSet::from(["bind-cache".to_owned()]));
+    assert_eq!(world.separate_paths(), "");
     let annotations = &workload(&project, "a")["metadata"]["annotations"];
     assert_eq!(annotations["quorate.dev/backup-exclude-paths"], r#"["/shop/cache"]"#);
 
@@ -134,4 +142,48 @@ fn file_includes_and_excludes_paths() {
         let error = world.up("n1", services).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn written_path_outside_the_project_is_a_separate_volume() {
+    for (mounts, choices, expected) in [
+        ("'/srv/photos:/p', '/srv/photos/new:/n', './data:/d'", "", "/srv/photos"),
+        ("'/srv/app.db:/f'", "", "/srv/app.db"),
+        ("'/srv/photos:/p'", "/srv: host", ""),
+        ("'/srv/photos:/p'", "/srv: volume", ""),
+        ("'/mnt/nas/films:/f', '/mnt/nas/missing:/m'", "", ""),
+        ("'/var/log/app:/l', '/etc:/e', '/etc/localtime:/t', '/tmp/db.sock:/s'", "", ""),
+    ] {
+        let mut world = world(&["/srv/app.db", "/mnt/nas/films/a"]);
+        world.choices = choices;
+        let services = format!("a: <volumes: [{mounts}]>");
+        let first = world.storage("n1", &services);
+        for machine in ["n1", "n2"] {
+            assert_eq!(world.separate_paths(), expected, "{mounts} {choices}");
+            assert_eq!(world.storage(machine, &services), first, "{mounts} {choices} on {machine}");
+        }
+    }
+}
+
+#[test]
+fn separate_volume_does_not_swallow_the_volumes_below_it() {
+    let mut world = world(&[]);
+    world.choices = "/srv/db: volume";
+    for _ in 0..2 {
+        let storage = world.storage("n1", "browser: <volumes: ['/srv:/s']>, db: <volumes: ['/srv/db:/d']>");
+        assert_eq!(storage, "/srv bind--srv compose-home; /srv/db bind--srv-db compose-home");
+        assert_eq!(world.separate_paths(), "/srv");
+    }
+}
+
+#[test]
+fn same_path_on_two_nodes_is_two_separate_volumes() {
+    let on = |node: &str| {
+        format!("<volumes: ['/srv/a:/a'], deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}>")
+    };
+    let services = format!("a: {}, b: {}", on("n1"), on("n2"));
+    let mut world = world(&[]);
+    let first = world.storage("laptop", &services);
+    assert_eq!(world.separate_paths(), "/srv/a /srv/a");
+    assert_eq!(world.storage("laptop", &services), first);
 }

@@ -26,7 +26,7 @@ use quorate_proto::{
     },
 };
 use quorate_storage::{
-    in_place::{HOST_FILES, HOST_PATH, InPlace},
+    in_place::{HOST_FILES, HOST_PATH, InPlace, SEPARATE},
     persistent_volume, replicated_volume,
     volume_backup::{
         claim_metadata,
@@ -277,6 +277,7 @@ fn missing_metadata(claim: &Object, recorded: &ClaimMetadata) -> Option<WriteOpe
     // An existing claim decides where its data is.
     annotations.remove(HOST_PATH);
     annotations.remove(HOST_FILES);
+    annotations.remove(SEPARATE);
     if labels.is_empty() && annotations.is_empty() {
         return None;
     }

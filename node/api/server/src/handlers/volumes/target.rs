@@ -15,6 +15,7 @@ use quorate_storage::{
     volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, namespace_identity},
     volume_operation::Operation,
 };
+use serde_json::{Map, Value};
 
 use super::{internal, may_see_site, short_id};
 use crate::{backend::Caller, budgets::Tenant, handlers::Shared};
@@ -38,11 +39,15 @@ impl Shared {
         settings: &TargetSettings,
     ) -> Result<TargetStatus, ApiError> {
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
-        let (location, credentials) = parse_settings(settings, &snapshot)?;
+        let ParsedSettings { location, credentials, allows_same_file_system } = parse_settings(settings, &snapshot)?;
         drop(snapshot);
         self.check_real_volumes(NOT_SET)?;
         let fresh = BackupTarget::new(short_id(request), location, self.clock.wall().as_second());
-        let next = |snapshot: &Snapshot| next_target(snapshot, fresh.clone(), &credentials);
+        let next = |snapshot: &Snapshot| {
+            let mut target = next_target(snapshot, fresh.clone(), &credentials)?;
+            target.allows_same_file_system |= allows_same_file_system;
+            Ok(target)
+        };
         self.store_target(NOT_SET, request, &credentials, next).await
     }
 
@@ -63,7 +68,8 @@ impl Shared {
             }
             check_unused(NOT_RESET, snapshot)?;
             let fresh = BackupTarget::new(short_id(request), old.location, now);
-            Ok(BackupTarget { schedule: old.schedule, is_suspended: old.is_suspended, ..fresh })
+            let BackupTarget { schedule, is_suspended, restored_from, allows_same_file_system, .. } = old;
+            Ok(BackupTarget { schedule, is_suspended, restored_from, allows_same_file_system, ..fresh })
         };
         self.store_target(NOT_RESET, request, &credentials, next).await
     }
@@ -202,20 +208,29 @@ fn require(what: &str, snapshot: &Snapshot) -> Result<BackupTarget, ApiError> {
     })
 }
 
+struct ParsedSettings {
+    location: Location,
+    credentials: TargetCredentials,
+    allows_same_file_system: bool,
+}
+
 /// An empty password stands for the stored one, if the location stays the same.
-fn parse_settings(settings: &TargetSettings, snapshot: &Snapshot) -> Result<(Location, TargetCredentials), ApiError> {
+fn parse_settings(settings: &TargetSettings, snapshot: &Snapshot) -> Result<ParsedSettings, ApiError> {
     let invalid = |because: String| ApiError::new(Reason::Invalid, NOT_SET, because);
     let location = Location::parse(&settings.location).map_err(|error| invalid(error.to_string()))?;
     // The parser's message can quote a value.
-    let mut given: TargetCredentials = serde_json::from_slice(&settings.credentials.0.0).map_err(|error| {
-        invalid(format!("the credentials have an unknown or malformed field at column {}", error.column()))
+    let malformed = |_| {
+        invalid("the credentials have an unknown or malformed field".to_owned())
             .hint("use a client of the same release as the cluster")
-    })?;
+    };
+    let mut fields: Map<String, Value> = serde_json::from_slice(&settings.credentials.0.0).map_err(malformed)?;
+    let allows_same_file_system = fields.remove(TargetSettings::ALLOW_SAME_FILE_SYSTEM) == Some(Value::Bool(true));
+    let mut given: TargetCredentials = serde_json::from_value(fields.into()).map_err(malformed)?;
     if given.password.is_empty() && BackupTarget::read(snapshot)?.is_some_and(|stored| stored.location == location) {
         given.password = require_credentials(NOT_SET, snapshot)?.password;
     }
     let credentials = credentials::normalize(location.backend(), &given).map_err(|error| invalid(error.to_string()))?;
-    Ok((location, credentials))
+    Ok(ParsedSettings { location, credentials, allows_same_file_system })
 }
 
 /// Returns the target that results from setting `fresh`.

@@ -1,7 +1,7 @@
 //! Warnings about backup annotations that are valid but have no effect.
 
 use quorate_objects::{
-    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS},
+    kinds::{NAMESPACES, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS},
     object::Object,
     pod::container_options::PodDefinition,
     snapshot::Snapshot,
@@ -9,7 +9,7 @@ use quorate_objects::{
 use quorate_storage::{
     backup_target::BackupTarget,
     volume_backup::{
-        COMMAND, CONTAINER, EVERY, FREEZE_LIMIT, Interval, SCHEDULE_ANNOTATIONS, ScheduleSettings, TIMEOUT,
+        COMMAND, CONTAINER, EVERY, FREEZE_LIMIT, Interval, NEVER, SCHEDULE_ANNOTATIONS, ScheduleSettings, TIMEOUT,
     },
 };
 use serde_json::Value;
@@ -38,7 +38,7 @@ fn inspect(object: &Object, snapshot: &Snapshot) -> Vec<String> {
         warnings.extend(unserved_schedule("metadata", annotations, object.at(&["spec"]), snapshot));
     } else if kind == NAMESPACES.kind {
         warnings.extend(unserved_schedule("metadata", annotations, None, snapshot));
-    } else {
+    } else if kind != PERSISTENTVOLUMES.kind || annotations[EVERY] != NEVER {
         warnings.extend(misplaced_schedule("metadata", annotations));
     }
     if kind != PODS.kind {

@@ -4,7 +4,7 @@ use quorate_objects::compose::{PROJECT_CLAIM, PROJECT_LABEL};
 use quorate_policy::pod_security::ENFORCE;
 use quorate_proto::rpc::volume::MAX_VOLUMES;
 use quorate_storage::{
-    in_place::HOST_PATH,
+    in_place::{HOST_PATH, SEPARATE},
     volume_operation::{create::MAX_MOVED_VOLUMES, markers},
 };
 
@@ -162,5 +162,88 @@ fn restore_and_move_refuse_while_another_project_writes_to_the_directory() {
             let error = cluster.operation(&id).error;
             assert_eq!(error.is_some_and(|error| error.contains("project blog also writes")), is_refused, "{path}");
         }
+    }
+}
+
+const LIBRARY: &str = "bind-library";
+
+/// Returns a project with a volume in place and a separate volume, which another project writes to as well.
+fn project_with_library() -> Cluster {
+    let mut cluster = project(1);
+    let mut library = claim(LIBRARY);
+    library["metadata"]["labels"] = json!({PROJECT_LABEL: "shop"});
+    library["metadata"]["annotations"] = json!({SELECTED_NODE: "n1", HOST_PATH: "/media", SEPARATE: "true"});
+    cluster.apply(library);
+    let container = json!({"name": "app", "image": "app", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    cluster.apply(json!({
+        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "writer", "labels": {PROJECT_LABEL: "blog"}},
+        "spec": {"nodeName": "n1", "containers": [container], "volumes": [{"name": "data", "hostPath": {"path": "/media"}}]},
+    }));
+    cluster.run();
+    cluster
+}
+
+fn start_service(cluster: &mut Cluster) {
+    let mut web = crate::testing::deployment("web", 1, "web:1");
+    let volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+    web["spec"]["template"]["spec"]["volumes"] = json!([PROJECT_CLAIM, "bind-0", LIBRARY].map(volume));
+    cluster.apply(web);
+    cluster.run();
+}
+
+#[test]
+fn backup_of_a_separate_volume_neither_joins_nor_delays_the_others() {
+    let mut cluster = project_with_library();
+    start_service(&mut cluster);
+    let long = cluster.start_operation(cluster.plan_backup(LIBRARY, false));
+    cluster.complete_steps_until(&long, Phase::Copying);
+    let id = cluster.start_operation(cluster.plan_backup("bind-0", false));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.operation(&long).status().claims, [LIBRARY]);
+    assert_eq!(cluster.operation(&id).status().claims, ["bind-0", PROJECT_CLAIM]);
+}
+
+#[test]
+fn move_leaves_a_separate_volume_out_and_no_service_without_it() {
+    let mut cluster = project_with_library();
+    assert_eq!(cluster.plan_move("bind-0", Some("n2")).unwrap().status().claims, ["bind-0", PROJECT_CLAIM]);
+    start_service(&mut cluster);
+    for claim in ["bind-0", LIBRARY] {
+        let refusal = cluster.plan_move(claim, None).unwrap_err().to_string();
+        assert!(refusal.starts_with("moves leave out /media"), "{refusal}");
+    }
+}
+
+#[test]
+fn restore_that_spares_a_separate_volume_stops_no_pod_and_says_so() {
+    let mut cluster = project_with_library();
+    start_service(&mut cluster);
+    let id = cluster.start_operation(cluster.plan_restore(LIBRARY));
+    cluster.complete_steps_until(&id, Phase::Copying);
+    cluster.report_result(&id, StepResult { spared: vec![LIBRARY.to_owned()], ..StepResult::default() });
+    assert_eq!(cluster.operation_phase(&id), Phase::Cleaning);
+    assert!(cluster.operation_error(&id).starts_with("/media already has files"));
+    assert!(cluster.is_released(LIBRARY));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+
+    let named = [RestoredClaim { claim: cluster.stored_claim(LIBRARY), from: Some(LIBRARY) }];
+    let planned = cluster.new_operation().restore(&cluster.objects, "default", &named, BACKUP.to_owned(), None, false);
+    let id = cluster.start_operation(planned);
+    assert!(cluster.operation_error(&id).contains("project blog also writes"));
+}
+
+#[test]
+fn each_backup_records_whether_its_node_shares_the_file_system_of_the_target() {
+    let mut cluster = database();
+    for (reported, is_recorded) in [(Some(vec!["/srv".to_owned()]), true), (None, true), (Some(Vec::new()), false)] {
+        let id = cluster.start_operation(cluster.plan_backup(DATA, false));
+        cluster.complete_steps_until(&id, Phase::Copying);
+        let snapshot = Some(BACKUP.to_owned());
+        cluster.report_result(&id, StepResult { snapshot, beside_target: reported, ..StepResult::default() });
+        let target = BackupTarget::read(&cluster.objects).unwrap().unwrap();
+        assert_eq!(target.same_file_system.contains_key("n1"), is_recorded);
+        let node = cluster.objects.find(&NODES, None, "n1").unwrap();
+        let loss = crate::node_loss::predict(&cluster.objects, node, true, &cluster.context());
+        assert_eq!(loss.volumes[0].backup_age_seconds.is_none(), is_recorded, "{loss:?}");
     }
 }

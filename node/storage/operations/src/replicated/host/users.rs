@@ -126,6 +126,7 @@ mod tests {
             root: root.into(),
             mount_point: mount_point.into(),
             is_shared: false,
+            is_network: false,
         }
     }
 
