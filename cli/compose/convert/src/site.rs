@@ -40,7 +40,7 @@ impl Site {
     /// machine that is no node is a copy for development.
     #[must_use]
     pub fn may_take_over(&self) -> bool {
-        self.record().is_none() || self.local_node.is_some()
+        self.record().is_none() || self.local_node.is_some() || self.confined_node.is_some()
     }
 
     /// Returns whether the project may get new volumes in place, and real paths in place of read-only copies.

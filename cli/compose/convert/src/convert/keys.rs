@@ -98,12 +98,8 @@ const REMEDIES: [(&str, &str); 4] = [
     ("cgroup_parent", "set the limits of each service, or a ResourceQuota for the namespace"),
 ];
 
-/// The options of Docker's bridge driver that close something, with the value that leaves it open.
-const CONFINING_NETWORK_OPTIONS: [(&str, &str); 3] = [
-    ("com.docker.network.bridge.enable_icc", "true"),
-    ("com.docker.network.bridge.enable_ip_masquerade", "true"),
-    ("com.docker.network.bridge.host_binding_ipv4", "0.0.0.0"),
-];
+/// The option of Docker's bridge driver that can keep a network's members from reaching the outside.
+const MASQUERADE_OPTION: &str = "com.docker.network.bridge.enable_ip_masquerade";
 
 /// Returns the entry that allows the key at `path` to be ignored.
 pub(crate) fn find_ignored(path: &str) -> Option<&'static IgnoredKeys> {
@@ -137,12 +133,8 @@ fn accept_defaults(service: &Node) {
 fn accept_network_keys(root: &Node, service: &Node) -> Result<()> {
     for (name, attachment) in service.entries_of("networks")? {
         let Some(definition) = root.definition("networks", name) else { continue };
-        for (key, open) in CONFINING_NETWORK_OPTIONS {
-            let option = definition.get("driver_opts").and_then(|options| options.get(key));
-            if let Some(option) = option.filter(|option| !is_text(option, open)) {
-                let hint = "give each port its address, mark the network `internal`, or use separate networks";
-                return Err(refusal(key, option).hint(hint));
-            }
+        if let Some(option) = definition.at(&["driver_opts", MASQUERADE_OPTION]).filter(|it| !is_text(it, "true")) {
+            return Err(refusal(MASQUERADE_OPTION, option).hint("mark the network `internal`"));
         }
         if let Some(node) = definition.get("enable_ipv6").filter(|node| is_text(node, "false")) {
             node.mark_read();

@@ -142,8 +142,8 @@ fn keys_that_confine_or_must_run_are_refused_unless_they_are_honoured() {
         let error = error(&web(keys));
         assert!(error.contains(expected), "{keys}: {error}");
     }
-    let closed = "networks: {n: {driver_opts: {com.docker.network.bridge.host_binding_ipv4: 127.0.0.1}}}";
-    assert!(error(&format!("{}{closed}", web("networks: [n]"))).contains("host_binding_ipv4"));
+    let closed = "networks: {n: {driver_opts: {com.docker.network.bridge.enable_ip_masquerade: false}}}";
+    assert!(error(&format!("{}{closed}", web("networks: [n]"))).contains("enable_ip_masquerade"));
 
     let keys = "runtime: runsc\ncpu_quota: 50000\ntmpfs: ['/tmp:noexec']\n\
         logging: {options: {max-size: 1k, max-file: 32}}\ndeploy: {placement: {constraints: [node.role == manager]}}";
