@@ -105,7 +105,8 @@ fn check(node: &Object) -> Vec<Finding> {
     if ready.status() == Some("Unknown") {
         // Its other conditions are as old as its last heartbeat.
         let finding = Finding::error("NodeNotReady", format!("it is unreachable: {}", message(ready)));
-        let hint = "check the machine's power and network, and that its daemon runs";
+        let hint =
+            "check the machine's power and network, and run `quorate status` there: its daemon may wait for its disk";
         return vec![finding.hint(hint).since(changed(ready), 0)];
     }
     let mut findings = Vec::new();
