@@ -142,8 +142,6 @@ pub(crate) struct Resolver {
     /// The project's ReplicaSets that have pods.
     deployed: Vec<Object>,
     engine_id: Option<String>,
-    /// Whether the cluster has refused to resolve names.
-    was_refused: bool,
     is_quiet: bool,
 }
 
@@ -155,8 +153,7 @@ impl Resolver {
         deployed.retain(|set| set.as_workload().replicas().is_some_and(|replicas| replicas != 0));
         let names = project.services.iter().flat_map(|service| service.images.clone()).collect();
         let (entries, loaded) = (saved.clone(), Vec::new());
-        let mut resolver =
-            Self { entries, saved, names, loaded, deployed, engine_id: None, was_refused: false, is_quiet };
+        let mut resolver = Self { entries, saved, names, loaded, deployed, engine_id: None, is_quiet };
         resolver.read_loaded(session).await?;
         Ok(resolver)
     }
@@ -217,7 +214,7 @@ impl Resolver {
         (!ids.is_empty()).then(|| LoadedName { name: self.reference(name), ids, retained_as: None })
     }
 
-    /// Provides an image for `up`. If the user may not resolve names, the nodes do so for each template.
+    /// Provides an image for `up`. Without its description, the data in a `VOLUME` would get no claim.
     pub(crate) async fn build_or_obtain(
         &mut self,
         session: &mut Session<'_>,
@@ -230,8 +227,7 @@ impl Resolver {
         if !image.is_built_first(mode, is_loaded) {
             match Box::pin(self.obtain(session, image.name, image.policy.unwrap_or(PullPolicy::Missing))).await {
                 Err(Failure::Unobtainable(error)) if can_build => note(session, &error, "building it instead")?,
-                Err(Failure::Forbidden(_)) if can_build => {}
-                result => return self.tolerate_refusal(session, result),
+                result => return Ok(result?),
             }
         }
         for build in &image.builds {
@@ -239,27 +235,8 @@ impl Resolver {
         }
         self.read_loaded(session).await?;
         // The result may equal an earlier build, which a pull has superseded since.
-        let pulled = self.entries.remove(image.name);
-        let result = Box::pin(self.obtain(session, image.name, PullPolicy::Build)).await;
-        if let Some(entry) = pulled.filter(|_| result.is_err()) {
-            // The last known volumes are safer than none.
-            self.entries.insert(image.name.to_owned(), Entry { origin: Origin::Loaded, digest: None, ..entry });
-        }
-        self.tolerate_refusal(session, result)
-    }
-
-    fn tolerate_refusal(&mut self, session: &mut Session<'_>, result: Result<(), Failure>) -> Result<(), CliError> {
-        let Err(Failure::Forbidden(error)) = &result else { return Ok(result?) };
-        if !self.was_refused {
-            self.was_refused = true;
-            writeln!(
-                session.console.err,
-                "warning: {}: {}; `up` does not update images, and ignores the VOLUME and HEALTHCHECK of new ones, so \
-                 a replaced pod loses the data in a VOLUME that the file does not mount",
-                error.what, error.because
-            )?;
-        }
-        Ok(())
+        self.entries.remove(image.name);
+        Ok(Box::pin(self.obtain(session, image.name, PullPolicy::Build)).await?)
     }
 
     /// Decides which image a name refers to, and pulls it if `policy` says so.
