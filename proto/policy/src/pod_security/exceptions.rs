@@ -13,17 +13,17 @@ use std::{
 };
 
 use quorate_objects::{
-    compose::PROJECT_LABEL,
+    compose::{PROJECT_LABEL, is_project_claim},
     host_paths::holds_data,
     kinds::{
-        CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, REPLICATIONCONTROLLERS,
-        STATEFULSETS,
+        CRONJOBS, DAEMONSETS, DEPLOYMENTS, JOBS, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS, REPLICASETS,
+        REPLICATIONCONTROLLERS, STATEFULSETS,
     },
     object::Object,
     pod::container_options::PodDefinition,
     snapshot::Snapshot,
 };
-use quorate_storage::in_place::InPlace;
+use quorate_storage::{in_place::InPlace, persistent_volume};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -126,11 +126,7 @@ impl Exceptions {
         }
         let definition = PodDefinition::find(object)?;
         // A claim keeps the pod on the node that has the data. The same path of another node may be someone else's.
-        let listed = items(definition.spec, "volumes").filter_map(|volume| {
-            let name = volume["persistentVolumeClaim"]["claimName"].as_str()?;
-            place_of(&snapshot.find(&PERSISTENTVOLUMECLAIMS, object.namespace(), name)?.object)
-        });
-        let listed: BTreeSet<PathBuf> = listed.flat_map(|place| place.paths()).collect();
+        let listed = reachable_paths(definition.spec, object.namespace().unwrap_or_default(), snapshot);
         let is_excepted = |volume: &Value| {
             let path = host_path(volume).filter(|path| listed.contains(*path));
             path.is_some_and(|path| self.allows_path(path, writes_to(definition.spec, volume)))
@@ -146,6 +142,23 @@ impl Exceptions {
         }
         Violations::of_definition(level, PodDefinition { spec: &spec, ..definition })
     }
+}
+
+/// Returns the paths of the volumes in place that a pod lists, and of the others on their node. An earlier release of a
+/// project does not list a claim that has been added since.
+fn reachable_paths(spec: &Value, namespace: &str, snapshot: &Snapshot) -> BTreeSet<PathBuf> {
+    let node_of = |claim: &Object| {
+        let volume = &snapshot.find(&PERSISTENTVOLUMES, None, claim.as_claim().bound_volume()?)?.object;
+        persistent_volume::node_name(volume).filter(|_| persistent_volume::is_bound_to(volume, claim))
+    };
+    let is_listed = |claim: &Object| {
+        items(spec, "volumes").any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim.name())
+    };
+    let claims = || snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).map(|stored| &stored.object);
+    let is_tying = |claim: &&Object| is_listed(claim) && (place_of(claim).is_some() || is_project_claim(claim));
+    let nodes: BTreeSet<&str> = claims().filter(is_tying).filter_map(node_of).collect();
+    let reachable = claims().filter(|claim| is_listed(claim) || node_of(claim).is_some_and(|it| nodes.contains(it)));
+    reachable.filter_map(place_of).flat_map(|place| place.paths()).collect()
 }
 
 /// Iterates over the objects of a namespace that run pods or will create some, templates first.

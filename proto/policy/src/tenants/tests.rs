@@ -97,6 +97,30 @@ fn project_keeps_exactly_its_paths_and_ports() {
 }
 
 #[test]
+fn earlier_release_mounts_a_path_whose_claim_is_on_the_node_of_one_that_it_lists() {
+    for (node, is_admitted) in [("n1", true), ("n2", false)] {
+        let mut snapshot = project();
+        for (name, node) in [("compose-home", "n1"), ("bind-data", node)] {
+            let mut claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some("shop"), name).unwrap().object.clone();
+            claim.merge(&json!({"metadata": {"uid": name}, "spec": {"volumeName": name}}));
+            let terms = json!([{"matchExpressions": [{"values": [node]}]}]);
+            let spec = json!({"claimRef": {"uid": name}, "nodeAffinity": {"required": {"nodeSelectorTerms": terms}}});
+            let volume =
+                json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec});
+            put(&mut snapshot, &claim);
+            put(&mut snapshot, &Object::from_value(volume).unwrap());
+        }
+        let confined = with_baseline(&namespace(), &snapshot).unwrap();
+        put(&mut snapshot, &confined);
+        let mut earlier = spec("/srv/shop/data", false, 8080);
+        earlier["volumes"].as_array_mut().unwrap().remove(1);
+        let mut pod = object("v1", "Pod", "web", &json!({"spec": earlier}));
+        let verdict = Admission::for_namespace("shop", &snapshot).admit_create(&PODS, &mut pod);
+        assert_eq!(verdict.is_ok(), is_admitted, "{node}: {verdict:?}");
+    }
+}
+
+#[test]
 fn paths_that_give_a_node_are_an_obstacle() {
     let harmless = ["/root/shop/data", "/home/ada/photos", "/mnt/media"];
     let harmful = ["/etc/cron.d", "/var/lib/quorate", "/var", "/root/.ssh", "/home/ada", "/srv/shop/data/db"];

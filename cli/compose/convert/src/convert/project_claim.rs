@@ -353,7 +353,9 @@ impl<'a, 'b> Planner<'a, 'b> {
                 format!("the project's files are in {} on node {node}, and backups have those", place.directory);
             context.warn(context.root.report(message).hint("this command uses the files here; keep both the same"));
         }
-        if node.is_none() || site.local_node.as_deref() != node || belongs_to_other || !site.allows_paths_in_place() {
+        let is_confined = node.is_some() && site.confined_node.as_deref() == node;
+        let can_choose = node.is_some() && site.local_node.as_deref() == node && site.allows_paths_in_place();
+        if belongs_to_other || !(can_choose || is_confined) {
             return existing;
         }
 
@@ -370,6 +372,9 @@ impl<'a, 'b> Planner<'a, 'b> {
             let path = path.to_string_lossy();
             !layout.contains(node, &path) || layout.is_separate(node, &path)
         });
+        if is_confined {
+            return existing.inspect(|place| warn_of_new_files(context, place, &wanted));
+        }
 
         let mut files = BTreeSet::new();
         for path in &wanted {
@@ -388,6 +393,15 @@ impl<'a, 'b> Planner<'a, 'b> {
         }
         let directory = context.directory.to_str().filter(|_| !files.is_empty())?;
         InPlace::parse(directory, Some(&json!(files).to_string())).ok()
+    }
+}
+
+/// Names the files of the project that its claim cannot gain, because Pod Security allows no further path.
+fn warn_of_new_files(context: &mut Context<'_>, place: &InPlace, wanted: &[PathBuf]) {
+    let is_new = |path: &&PathBuf| path.starts_with(&place.directory) && !place.contains(&path.to_string_lossy());
+    for path in wanted.iter().filter(is_new).collect::<BTreeSet<_>>() {
+        let warning = context.root.report(format!("a restore does not write {} to the node", path.display()));
+        context.warn(warning.hint("Pod Security allows no new path; the release has its contents, but keep a copy"));
     }
 }
 
