@@ -247,3 +247,15 @@ fn each_backup_records_whether_its_node_shares_the_file_system_of_the_target() {
         assert_eq!(loss.volumes[0].backup_age_seconds.is_none(), is_recorded, "{loss:?}");
     }
 }
+
+#[test]
+fn restore_of_a_deleted_claim_in_place_returns_to_the_node_that_has_its_files() {
+    for node in ["n1", "n2"] {
+        let mut cluster = project(1);
+        let mut library = claim(LIBRARY);
+        library["metadata"]["annotations"] = json!({SELECTED_NODE: node, HOST_PATH: "/media", SEPARATE: "true"});
+        cluster.apply(library);
+        let id = cluster.start_operation(cluster.plan_restore(LIBRARY));
+        assert_eq!(cluster.operation(&id).node.unwrap().name, node);
+    }
+}

@@ -255,14 +255,14 @@ fn detach_claim(backup: &Snapshot, claim: &Object, manifest: &mut Object) -> boo
         return false; // It waits for the volume that it names.
     }
     manifest.unset(&["spec", "volumeName"]);
-    if !compose::is_pin_claim(claim) {
-        return true;
-    }
-    // A pin claim has no data. It keeps its project on the node that has the project's directories.
-    if let Some(node) = volume.and_then(persistent_volume::node_name) {
+    // These keep a project on the node that has its directories, which may be newer than the backup.
+    let is_tied =
+        compose::is_pin_claim(claim) || compose::is_project_claim(claim) || claim.annotation(HOST_PATH).is_some();
+    if let Some(node) = volume.and_then(persistent_volume::node_name).filter(|_| is_tied) {
         manifest.set(&["metadata", "annotations", SELECTED_NODE], node);
     }
-    false
+    // A pin claim has no data.
+    !compose::is_pin_claim(claim)
 }
 
 /// Returns the names of the claims that an object owns, or that come from its templates or those of its StatefulSets.
