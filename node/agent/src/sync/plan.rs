@@ -14,7 +14,11 @@ use std::{
 };
 
 use quorate_objects::{
-    accessors::ContainerStatus, k8s::api::core::v1 as core, kinds::NODES, pod::task, snapshot::Snapshot,
+    accessors::ContainerStatus,
+    k8s::api::core::v1 as core,
+    kinds::NODES,
+    pod::{DISPLACED_UNTIL, task},
+    snapshot::Snapshot,
 };
 use quorate_proto::clock::{Instant, rfc3339};
 use quorate_runtime::{
@@ -292,6 +296,11 @@ fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, con
     plan_post_start_hooks(bound, &decisions, observed, memory, context, &mut plan);
     if let MountState::Pending(why) = mount::plan_mount(bound, memory, sandbox, context, &mut plan) {
         mark_waiting(&decisions, why.as_ref(), &mut plan);
+        return plan;
+    }
+    // Its replacement may have done the work. The controller decides which of the two stays.
+    if bound.annotation(task::MAX_RESTARTS).is_some() && bound.annotation(DISPLACED_UNTIL).is_some() {
+        mark_waiting(&decisions, None, &mut plan);
         return plan;
     }
     if run_state::awaits_new_files(memory, context, &plan) {

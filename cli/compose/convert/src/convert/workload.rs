@@ -105,7 +105,7 @@ pub(super) fn replication(
         // Without the image, its default command may be a server's.
         (_, None) if runs_default_command(service) && image_config(context, &group.members[0])?.is_none() => None,
         (_, None) => Some(0),
-        (_, Some(Restart::OnFailure { retries })) => Some(retries).filter(|retries| *retries < UNLIMITED_RETRIES),
+        (_, Some(Restart::OnFailure { retries })) => Some(retries),
         (_, Some(Restart::Always)) => None,
     };
     if let (Controller::Job { .. }, Some(RestartPolicy { restart: Restart::Always, node })) = (controller, policy) {

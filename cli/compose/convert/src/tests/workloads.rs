@@ -71,7 +71,7 @@ fn only_a_task_has_a_limit_of_restarts() {
         ("command: bill\ndeploy: {mode: global}", Some("0")),
         ("deploy: {mode: replicated-job}", Some("0")),
         ("restart: on-failure:4", Some("4")),
-        ("restart: on-failure", None),
+        ("restart: on-failure", Some("1000000")),
         ("restart: always", None),
         ("restart: no", None),
         ("command: serve\nports: [80]", None),

@@ -79,6 +79,8 @@ struct Tracker<'a> {
     has_failed_pod: bool,
     /// Whether a container has started, even if it has exited since and no poll has seen it running.
     has_started: bool,
+    /// Whether a container has run for this command, so that a later replacement of its pod need not.
+    has_run: bool,
     /// A new pod that was not ready. A rollback by the cluster deletes it.
     unready_pod: Option<Object>,
 }
@@ -96,6 +98,7 @@ impl<'a> Tracker<'a> {
             refused_since: None,
             has_failed_pod: false,
             has_started: false,
+            has_run: false,
             unready_pod: None,
         }
     }
@@ -115,6 +118,7 @@ impl<'a> Tracker<'a> {
         let mut new_pods =
             readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
         self.has_started |= new_pods.clone().any(task::has_finished);
+        self.has_run |= new_pods.clone().any(|pod| task::has_finished(pod) && !task::has_inherited_exit(pod));
         if stored.is_true(ROLLED_BACK) && state.phase == Phase::Failed {
             let cause = self.unready_pod.as_ref().and_then(readiness::pod_problem);
             state.problem = cause.map(|cause| format!("{cause}; the previous version runs again")).or(state.problem);
@@ -195,7 +199,7 @@ impl<'a> Tracker<'a> {
     /// Runs the new pods that have taken over an exit, as after a return to an earlier definition. Returns whether
     /// there was one.
     async fn run_heirs(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
-        let repeats = matches!(&self.step.action, Action::Write(update) if !update.keeps_finished);
+        let repeats = matches!(&self.step.action, Action::Write(update) if !update.keeps_finished) && !self.has_run;
         let mut new_pods =
             readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
         match new_pods.find(|pod| task::has_finished(pod) && task::has_inherited_exit(pod)) {

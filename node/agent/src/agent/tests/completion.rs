@@ -146,3 +146,18 @@ async fn pod_that_is_created_with_a_final_exit_starts_no_container() {
     assert!(!sim.runtime.all_containers().iter().any(quorate_runtime::Container::is_running_workload));
     sim.running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn displaced_task_starts_no_container() {
+    let sim = sim();
+    let mut pod = pod_of("web", &["web"]);
+    pod["metadata"]["annotations"]["quorate.dev/max-restarts"] = json!("0");
+    let reinstated = pod.clone();
+    pod["metadata"]["annotations"]["quorate.dev/displaced-until"] = json!("2100-01-01T00:00:00Z");
+    sim.store.put(pod);
+    sleep(Duration::from_secs(60)).await;
+    assert!(!sim.runtime.all_containers().iter().any(quorate_runtime::Container::is_running_workload));
+    sim.store.put(reinstated);
+    sim.store.until_ready("web").await;
+    sim.running.stop().await;
+}

@@ -2,14 +2,15 @@
 //!
 //! A displaced pod whose node has returned is reinstated once it is available again. It may need
 //! some time, because readiness probes often fail during a partition. At its deadline, it is kept
-//! only if no replica is in a better state.
+//! only if no replica is in a better state. A task does not restart while it is displaced, so the pod
+//! that has come furthest stays as soon as the node returns.
 //!
 //! Invariant: one transaction reinstates a pod and deletes its replacement, so the number of
 //! replicas does not exceed `spec.replicas` and the number of ready replicas does not decrease.
 
 use std::cmp::Reverse;
 
-use quorate_objects::snapshot::Stored;
+use quorate_objects::{pod::task, snapshot::Stored};
 use quorate_proto::kv::txn::Txn;
 
 use super::MAX_PODS_PER_STEP;
@@ -41,7 +42,9 @@ pub(super) fn plan(
     let mut count = replicas.len();
     let mut steps = Vec::new();
     for (index, pod) in displaced.iter().enumerate() {
-        let is_surplus = index >= desired;
+        // The replacement takes over the exit. Another run would be requested of both pods.
+        let is_spent = pod.object.as_pod().is_lost() && task::has_finished(&pod.object);
+        let is_surplus = index >= desired || is_spent;
         if !is_surplus && !is_due(set, pod, state, context, decision) {
             continue;
         }
@@ -77,6 +80,9 @@ fn is_due(
     if pod.object.as_pod().is_lost() {
         return false;
     }
+    if pod.object.annotation(task::MAX_RESTARTS).is_some() {
+        return true;
+    }
     let left = displacement::time_left(&pod.object, context.wall);
     let wait = available_in(pod, min_ready(&set.object), state, context).map_or(left, |wait| wait.min(left));
     if !wait.is_zero() {
@@ -87,8 +93,9 @@ fn is_due(
     wait.is_zero()
 }
 
-/// Ranks a pod by how close it is to serving: bound, then running, then ready.
-fn progress(pod: &Stored) -> (bool, bool, bool) {
+/// Ranks a pod by how far it has come: bound, then running, then ready, then finished.
+fn progress(pod: &Stored) -> (bool, bool, bool, bool) {
+    let has_finished = task::has_finished(&pod.object);
     let pod = pod.object.as_pod();
-    (pod.is_ready(), pod.status().phase() == Some("Running"), pod.node_name().is_some())
+    (has_finished, pod.is_ready(), pod.status().phase() == Some("Running"), pod.node_name().is_some())
 }

@@ -250,3 +250,28 @@ fn task_that_was_stopped_for_another_run_is_replaced_by_one_that_runs() {
     cluster.settle();
     assert_eq!((cluster.active("web").len(), finished_pods(&cluster)), (2, 0));
 }
+
+#[test]
+fn one_pod_of_a_task_remains_after_an_outage_and_it_is_the_finished_one() {
+    let exit = json!({"name": "web", "state": {"terminated": {"exitCode": 0}}});
+    let unready = json!({"type": "Ready", "status": "False"});
+    let finished = json!({"status": {"phase": "Running", "containerStatuses": [exit], "conditions": [unready]}});
+    let displaced = |is_lost: bool| {
+        let annotations = json!({"quorate.dev/displaced-until": "2100-01-01T00:00:00Z"});
+        json!({"metadata": {"annotations": annotations}, "status": {"reason": is_lost.then_some("NodeLost")}})
+    };
+    let (mut cluster, original) = tasks_with(&json!({"exitCode": 0}));
+    cluster.patch(&original, &displaced(true));
+    cluster.settle();
+    assert_eq!((cluster.active("web").len(), finished_pods(&cluster)), (2, 1), "finished before the outage");
+
+    let (mut cluster, original) = tasks_with(&json!({"exitCode": 143, "reason": "Interrupted"}));
+    cluster.patch(&original, &displaced(true));
+    cluster.settle();
+    let others: Vec<_> =
+        cluster.active("web").iter().map(|pod| pod.key.clone()).filter(|key| *key != original).collect();
+    others.iter().for_each(|pod| cluster.patch(pod, &finished));
+    cluster.patch(&original, &displaced(false));
+    cluster.settle();
+    assert_eq!((cluster.active("web").len(), finished_pods(&cluster)), (2, 2), "finished by its replacement");
+}
