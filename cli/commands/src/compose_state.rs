@@ -3,5 +3,6 @@
 pub mod apply_guard;
 mod image_volumes;
 pub mod inventory;
+pub mod namesakes;
 pub mod observed_storage;
 pub mod record;

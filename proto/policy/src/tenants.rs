@@ -44,7 +44,7 @@ pub enum Obstacle {
     #[error("{0} would violate {1}")]
     Workload(String, Violations),
     /// This volume in place could no longer be used.
-    #[error("claim {0} has a path that gives control of its node, or that is inside another volume")]
+    #[error("claim {0} has a path that gives control of its node, or that is inside or around another volume")]
     Claim(String),
     /// Nodes of the last release would ignore the exceptions.
     #[error("its volumes in place or its ports would stop working until `quorate upgrade finalize` has run")]

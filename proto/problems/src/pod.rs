@@ -117,8 +117,8 @@ fn check_task(pod: &Object) -> Option<Finding> {
     let name = container.name().unwrap_or_default();
     let cause = format!("container {name} {}; it is not restarted", describe_exit(container.state().terminated()?));
     let hint = format!(
-        "read `quorate logs {} -n {}`, and run it again with `quorate compose start`; to have it restarted after \
-         every failure, set `restart: on-failure`",
+        "read `quorate logs {} -n {}`, and run it again with `quorate compose start {name}`; to have it restarted \
+         after every failure, set `restart: on-failure`",
         pod.name(),
         pod.namespace().unwrap_or("default")
     );

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-use std::process::Command;
+use std::{path::Path, process::Command};
 
 use super::{cluster::DevCluster, output::CommandOutput};
 
@@ -18,10 +18,10 @@ pub struct ProjectDirectory<'a> {
 }
 
 impl<'a> ProjectDirectory<'a> {
-    /// Refers to a directory that need not exist. The last component of `name` is the project's name.
+    /// Refers to a directory that need not exist. The last component of `name`, which may be absolute, is the project's name.
     #[must_use]
     pub fn new(cluster: &'a DevCluster, host: &'a str, name: &str) -> Self {
-        Self { cluster, host, path: format!("{PARENT}/{name}") }
+        Self { cluster, host, path: Path::new(PARENT).join(name).display().to_string() }
     }
 
     /// Like [`Self::new`], and creates the directory.

@@ -27,7 +27,7 @@ fn up(cluster: &DevCluster, project: &str, ports: &str) -> Netns {
 #[test]
 fn compose_ports_are_as_open_as_in_docker_and_show_the_client() {
     let cluster = DevCluster::up();
-    cluster.load_images();
+    cluster.load_guestbook_images();
     let (host, outside) = (Netns::host("n1"), Netns::outside());
     let ports = format!("'2525:25', '2525:25/udp', '127.0.0.1:8001:81', '{}:8002:82'", host.address);
     let (mail, neighbour) = (up(&cluster, "mail", &ports), up(&cluster, "blog", ""));

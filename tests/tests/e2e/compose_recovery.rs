@@ -54,7 +54,7 @@ fn project_is_backed_up_moved_and_restored_after_the_loss_of_its_machine() {
     let cluster = DevCluster::up();
     cluster.load_guestbook_images();
     set_backup_target(&cluster);
-    let first = deploy(&cluster, "n2");
+    let first = deploy(&cluster, "n2", "shop");
     let [second, third] = ["n3", "n1"].map(|host| ProjectDirectory::new(&cluster, host, "shop"));
     assert!(first.exists() && !second.exists() && !third.exists(), "the hosts must not share the directory");
     let files = first.shell(DESCRIBE_FILES);
@@ -104,7 +104,9 @@ fn project_is_updated_moved_and_restored_after_its_namespace_has_got_an_editor()
     let cluster = DevCluster::up();
     cluster.load_guestbook_images();
     set_backup_target(&cluster);
-    let first = deploy(&cluster, "n2");
+    // The rest of `/run` belongs to the system, and no namespace keeps such a path.
+    let directory = "/run/media/shop";
+    let first = deploy(&cluster, "n2", directory);
     let files = first.shell(DESCRIBE_FILES);
     let _ = cluster.run_ok("user add ada --role edit -n shop");
     assert!(cluster.run_ok("get namespace shop -o yaml").contains("enforce: baseline"));
@@ -112,7 +114,7 @@ fn project_is_updated_moved_and_restored_after_its_namespace_has_got_an_editor()
     let _ = first.compose_ok("up --force-recreate");
     check_data(&cluster, &first, "n2", "tea\n");
     let _ = cluster.run_ok("compose -p shop move n3");
-    let second = ProjectDirectory::new(&cluster, "n3", "shop");
+    let second = ProjectDirectory::new(&cluster, "n3", directory);
     assert_eq!(second.shell(DESCRIBE_FILES), files);
     back_up(&cluster);
 
@@ -198,7 +200,10 @@ fn target_on_the_file_system_of_the_data_is_refused_or_reported() {
     let _ = cluster.run_ok("compose -p shop backup");
     let target = cluster.directory().join("target").display().to_string();
     let _ = shop.shell(&format!("cp -a {target}/. /srv/backups; mount --bind /srv/backups {target}"));
-    cluster.run("compose -p shop backup").assert_error(1, &["is on a file system with data of its node"]);
+    // It lists the backups that it has made all the same.
+    let incomplete = cluster.run("compose -p shop backup");
+    assert_eq!(incomplete.code, Some(1), "{incomplete}");
+    assert!(incomplete.stderr.contains("is on a file system with data of its node"), "{incomplete}");
     assert!(cluster.run("problems").stdout.contains("BackupOnSameFileSystem"));
 
     let _ = cluster.run_ok(&format!("volume target set {target} --password-file password --allow-same-file-system"));
@@ -216,8 +221,8 @@ fn set_backup_target(cluster: &DevCluster) {
 }
 
 /// Starts the project on a host, and puts data into each of its volumes.
-fn deploy<'a>(cluster: &'a DevCluster, host: &'a str) -> ProjectDirectory<'a> {
-    let shop = ProjectDirectory::create(cluster, host, "shop");
+fn deploy<'a>(cluster: &'a DevCluster, host: &'a str, directory: &str) -> ProjectDirectory<'a> {
+    let shop = ProjectDirectory::create(cluster, host, directory);
     shop.write("compose.yaml", PROJECT);
     shop.write("nginx.conf", NGINX_CONFIG);
     shop.write(".env", "GREETING=welcome\n");

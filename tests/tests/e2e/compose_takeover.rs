@@ -152,7 +152,8 @@ fn docker_project_is_taken_over_updated_and_removed_with_its_data_intact() {
             busybox chown -R 33:44 /uploads; busybox chmod 750 /uploads; busybox ln -s ../../shared /uploads/link'"#,
     );
 
-    let refused = shop.compose_on_node("up");
+    shop.compose_on_node("up").assert_error(1, &["without the data in Docker's volumes", "--import-volumes"]);
+    let refused = shop.compose_on_node("up --no-import-volumes");
     assert_eq!(refused.code, Some(1), "{refused}");
     assert!(refused.stderr.contains("/data is in use by Docker: my_shop_db_1"), "{refused}");
     let refused = shop.compose_on_node("up --import-volumes files");

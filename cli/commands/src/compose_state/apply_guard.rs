@@ -4,7 +4,7 @@ use quorate_client::{error::CliError, session::Session};
 use quorate_compose::Project;
 use quorate_proto::error::{ApiError, Reason};
 
-use super::{image_volumes, observed_storage};
+use super::{image_volumes, namesakes, observed_storage};
 
 /// Fails if the objects of `project`, which was converted without a cluster, would hide or lose data. `is_trial`
 /// means that they will not be written.
@@ -15,6 +15,7 @@ pub async fn check(session: &mut Session<'_>, project: &Project, is_trial: bool)
         let error = ApiError::new(Reason::Invalid, format!("failed to apply project {}", project.id.name), because);
         return Err(error.hint("add `:ro`, or deploy the project with `quorate compose up`").into());
     }
+    Box::pin(namesakes::check(session, project, &Vec::from_iter(&project.services))).await?;
     Box::pin(image_volumes::check(session, project, is_trial)).await
 }
 

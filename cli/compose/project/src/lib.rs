@@ -24,7 +24,6 @@ mod images;
 mod lifecycle;
 mod list;
 mod logs;
-mod namesakes;
 mod port;
 mod port_ranges;
 mod prepare;

@@ -26,6 +26,7 @@ use quorate_client::{
 };
 use quorate_commands::{
     compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of},
+    compose_state::namesakes,
     resource::compose::{self, LocalFiles},
 };
 use quorate_compose::{ONE_OFF_LABEL, Options, Project, Service};
@@ -47,7 +48,7 @@ use crate::{
     admission,
     definitions::{self, Definitions},
     images::{self, BuildMode, Resolver},
-    namesakes, port_ranges, prepare, ps,
+    port_ranges, prepare, ps,
     readiness::{self, Phase},
     shared_data, site, storage, takeover,
     volume_population::{self, PopulationSettings},

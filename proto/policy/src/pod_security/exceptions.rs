@@ -73,8 +73,14 @@ impl Exceptions {
                 found.ports.extend(containers(spec).flat_map(|it| items(it, "ports")).filter_map(host_port));
             }
         }
+        // The users of the outer path could replace the inner one with a link to any path of the node.
+        let others = snapshot.list(&PERSISTENTVOLUMECLAIMS).filter(|it| it.object.namespace() != Some(namespace));
+        let foreign: Vec<PathBuf> = others.filter_map(|it| place_of(&it.object)).flat_map(|it| it.paths()).collect();
+        let is_nested = |path: &Path| {
+            foreign.iter().any(|other| other != path && (other.starts_with(path) || path.starts_with(other)))
+        };
         for place in snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).filter_map(|it| place_of(&it.object)) {
-            for path in place.paths().into_iter().filter(|path| !controls_node(path)) {
+            for path in place.paths().into_iter().filter(|path| !controls_node(path) && !is_nested(path)) {
                 // A project that is down mounts nothing. Its directories then hold data, and its files do not.
                 if is_written.get(path.as_path()).copied().unwrap_or(place.files.is_none()) {
                     found.paths.insert(path);

@@ -121,6 +121,17 @@ fn earlier_release_mounts_a_path_whose_claim_is_on_the_node_of_one_that_it_lists
 }
 
 #[test]
+fn path_inside_or_around_that_of_another_namespace_is_an_obstacle() {
+    for (path, is_obstacle) in [("/srv/shop/data/tv", true), ("/srv", true), ("/srv/shop/data", false)] {
+        let mut snapshot = project();
+        let mut other = claim("bind-media", &json!({HOST_PATH: path}));
+        other.set(&["metadata", "namespace"], "media");
+        put(&mut snapshot, &other);
+        assert_eq!(with_baseline(&namespace(), &snapshot).is_err(), is_obstacle, "{path}");
+    }
+}
+
+#[test]
 fn paths_that_give_a_node_are_an_obstacle() {
     let harmless = ["/root/shop/data", "/home/ada/photos", "/mnt/media"];
     let harmful = ["/etc/cron.d", "/var/lib/quorate", "/var", "/root/.ssh", "/home/ada", "/srv/shop/data/db"];

@@ -127,10 +127,10 @@ impl<'a> Restoration<'a> {
     /// Fails if a restore does.
     pub async fn restore_data(self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
         let Self { name, arguments, plan, node, mut errors, .. } = self;
-        // The separate volumes come last, because they can take long.
+        // The separate volumes come first. A service that starts without one may write to it, and those files would stay.
         let separate = plan.separate.into_iter().map(|(claim, backup)| (backup, vec![claim]));
         let force = arguments.force;
-        for (snapshot, claims) in plan.restores.clone().into_iter().chain(separate) {
+        for (snapshot, claims) in separate.chain(plan.restores.clone()) {
             let intent = match node.clone() {
                 Some(node) => Intent::RestoreOn { snapshot, node, force },
                 None => Intent::Restore { snapshot: Some(snapshot), from: None, force },

@@ -115,7 +115,10 @@ pub(super) fn restored_claims(change: &mut Change<'_>, spared: &[String]) {
         let name = claim.object.name();
         let spared_path = in_place::separate_path(&claim.object).filter(|_| spared.iter().any(|it| it == name));
         if let Some(path) = &spared_path {
-            let command = format!("quorate restore claim {name} -n {}", claim.object.namespace().unwrap_or_default());
+            let namespace = claim.object.namespace().unwrap_or_default();
+            // The next backup has the files that stay, and would then be the latest.
+            let choice = operation.snapshot.as_ref().map(|id| format!(" --snapshot {id:.8}")).unwrap_or_default();
+            let command = format!("quorate restore claim {name} -n {namespace}{choice}");
             change.operation.error = Some(format!("{path} already has files, which stay; `{command}` replaces them"));
         }
         let node = operation.node.as_ref().filter(|_| !Hold::awaits_data(&claim.object) && spared_path.is_none());

@@ -13,7 +13,7 @@ use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 
 /// Fails for each new volume of `services` whose name another project already uses.
-pub(crate) async fn check(session: &Session<'_>, project: &Project, services: &[&Service]) -> Result<(), CliError> {
+pub async fn check(session: &Session<'_>, project: &Project, services: &[&Service]) -> Result<(), CliError> {
     let mounts = services.iter().flat_map(|service| &service.claims);
     let mounts: Vec<&ClaimMount> = mounts.filter(|mount| has_own_name(&mount.origin, &project.engine_name)).collect();
     if mounts.is_empty() {
