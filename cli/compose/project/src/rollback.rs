@@ -22,8 +22,9 @@ use quorate_commands::{
 use quorate_compose::{Project, ProjectId};
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, DataCopy, Release, Source},
-    kinds::PERSISTENTVOLUMECLAIMS,
+    kinds::{JOBS, PERSISTENTVOLUMECLAIMS},
     object::Object,
+    pod::{run_state, task::MAX_RESTARTS},
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
 use quorate_proto::{
@@ -292,6 +293,21 @@ impl EarlierRelease {
             named: &[],
             kept: &NONE,
             spared: &[],
+        }
+    }
+
+    /// Leaves out the tasks that have already run on restored data. Among the `workloads` that a restore has brought
+    /// back, those are stopped, or missing if they were Jobs.
+    pub(crate) fn spare_finished_tasks(&mut self, workloads: &[Object]) {
+        for service in &self.project.services {
+            let is_finished = match workloads.iter().find(|stored| stored.name() == service.name) {
+                Some(stored) => {
+                    let annotations = stored.as_workload().pod_annotations_json();
+                    run_state::is_stopped(stored) && annotations.is_some_and(|all| all.get(MAX_RESTARTS).is_some())
+                }
+                None => service.workload.object["kind"] == *JOBS.kind,
+            };
+            self.settings.finished_tasks.extend(is_finished.then(|| service.name.clone()));
         }
     }
 

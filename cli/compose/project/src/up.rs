@@ -82,6 +82,8 @@ pub(crate) struct UpSettings {
     pub(crate) keeps_running: bool,
     /// Whether a task that has finished runs again only if its definition is new.
     pub(crate) keeps_finished: bool,
+    /// The tasks that count as finished, and stay as they are.
+    pub(crate) finished_tasks: Vec<String>,
     pub(crate) no_start: bool,
     pub(crate) removes_orphans: bool,
     pub(crate) quiet_pull: bool,
@@ -124,6 +126,7 @@ impl UpSettings {
             recreates_dependencies: arguments.always_recreate_deps,
             keeps_running: arguments.no_recreate,
             keeps_finished: false,
+            finished_tasks: Vec::new(),
             no_start: arguments.no_start,
             removes_orphans: arguments.remove_orphans,
             quiet_pull: arguments.quiet_pull,

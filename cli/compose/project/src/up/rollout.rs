@@ -86,7 +86,9 @@ impl Rollout<'_> {
                 false => self.settings.recreates_dependencies,
             };
             let keeps_finished = self.settings.keeps_finished;
-            updates.insert(service.name.clone(), Update { inputs, recreates, stays_stopped: false, keeps_finished });
+            let is_finished = self.settings.finished_tasks.contains(&service.name);
+            let update = Update { inputs, recreates, stays_stopped: false, keeps_finished, is_finished };
+            updates.insert(service.name.clone(), update);
         }
         Ok(updates)
     }

@@ -39,6 +39,8 @@ pub(super) struct Update {
     pub(super) stays_stopped: bool,
     /// Whether a task that has finished with the same definition stays finished.
     pub(super) keeps_finished: bool,
+    /// Whether it is a task that has finished, although no pod shows that.
+    pub(super) is_finished: bool,
 }
 
 /// A workload after its write.
@@ -57,6 +59,9 @@ pub(super) async fn apply(
     objects: &[Object],
     deadline: Instant,
 ) -> Result<Written, CliError> {
+    if update.is_finished {
+        return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
+    }
     let mut manifest = compose::to_manifest(&service.workload, "apply")?;
     // The controller would start a second rollout, without waiting for the dependencies.
     manifest.object.unset(&["metadata", "annotations", RESTART_ON_CONFIG_CHANGE]);

@@ -11,11 +11,11 @@ use quorate_objects::{
     compose,
     identity::{DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP},
     kinds::{
-        CONFIGMAPS, CSISTORAGECAPACITIES, EVENTS, JOBS, Kind, LEASES, NAMESPACES, PERSISTENTVOLUMECLAIMS, PODS,
-        RESOURCEQUOTAS, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
+        CONFIGMAPS, CSISTORAGECAPACITIES, DEPLOYMENTS, EVENTS, JOBS, Kind, LEASES, NAMESPACES, PERSISTENTVOLUMECLAIMS,
+        PODS, REPLICASETS, RESOURCEQUOTAS, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
     },
     object::Object,
-    pod::container_options::PodDefinition,
+    pod::{container_options::PodDefinition, run_state, task},
     snapshot::Snapshot,
 };
 use quorate_policy::{
@@ -129,6 +129,9 @@ pub(super) fn plan(
                 manifest.unset(&["metadata", "annotations", HOST_PATH]);
                 manifest.unset(&["metadata", "annotations", HOST_FILES]);
             }
+            if kind == &DEPLOYMENTS && is_finished_task(backup, object) {
+                manifest.set(&["metadata", "annotations", run_state::STOPPED], "0");
+            }
             let is_held = kind == &PERSISTENTVOLUMECLAIMS && detach_claim(backup, object, &mut manifest);
             if is_held {
                 claims.insert(object.name().to_owned(), object.as_claim().volume_name().unwrap_or_default().to_owned());
@@ -159,6 +162,14 @@ pub(super) fn plan(
     }
     creations.sort_by_key(|creation| creation.stage);
     NamespacePlan { creations, claims, void_bindings, images }
+}
+
+/// Returns whether all pods of a Deployment have finished. New ones would repeat their work on the restored data.
+fn is_finished_task(backup: &Snapshot, deployment: &Object) -> bool {
+    let sets = backup.controlled_by(&REPLICASETS, deployment);
+    let pods = sets.into_iter().flat_map(|set| backup.controlled_by(&PODS, &set.object));
+    let active: Vec<&Object> = pods.map(|pod| &pod.object).filter(|pod| pod.as_pod().is_active()).collect();
+    !active.is_empty() && active.into_iter().all(task::has_finished)
 }
 
 fn display_name(kind: &Kind, object: &Object) -> String {
