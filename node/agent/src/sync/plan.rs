@@ -295,12 +295,12 @@ fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, con
     plan_limit_updates(&decisions, observed, memory, context, &mut plan);
     plan_post_start_hooks(bound, &decisions, observed, memory, context, &mut plan);
     if let MountState::Pending(why) = mount::plan_mount(bound, memory, sandbox, context, &mut plan) {
-        mark_waiting(&decisions, why.as_ref(), &mut plan);
+        start_order::mark_waiting(&decisions, why.as_ref(), &mut plan);
         return plan;
     }
     // Its replacement may have done the work. The controller decides which of the two stays.
     if bound.annotation(task::MAX_RESTARTS).is_some() && bound.annotation(DISPLACED_UNTIL).is_some() {
-        mark_waiting(&decisions, None, &mut plan);
+        start_order::mark_waiting(&decisions, None, &mut plan);
         return plan;
     }
     if run_state::awaits_new_files(memory, context, &plan) {
@@ -312,7 +312,7 @@ fn plan_active(bound: &BoundPod, observed: &[&Container], memory: &PodState, con
         if !running && context.busy.is_empty() && plan.actions.is_empty() {
             plan_sandbox_start(bound, observed, context, &mut plan);
         }
-        mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
+        start_order::mark_waiting(&decisions, memory.setup_error.as_ref(), &mut plan);
         return plan;
     };
     let decisions = start_order::defer_starts(bound, observed, memory, decisions, &mut plan);
@@ -540,24 +540,6 @@ fn plan_sandbox_start(bound: &BoundPod, observed: &[&Container], context: Contex
         context,
         Action::StartSandbox(Box::new(runtime_spec::sandbox_spec(bound, context.config, attempt))),
     );
-}
-
-/// Sets the waiting reason of the containers that will start once the pod is set up.
-fn mark_waiting(decisions: &[(&core::Container, Stage, ContainerAction)], error: Option<&Waiting>, plan: &mut PodPlan) {
-    let initial = decisions
-        .iter()
-        .any(|(_, stage, decision)| *stage == Stage::Init && !matches!(decision, ContainerAction::Done { .. }));
-    for (container, stage, decision) in decisions {
-        if matches!(decision, ContainerAction::Start { .. }) {
-            let reason = if initial && *stage == Stage::Main {
-                WaitingReason::PodInitializing
-            } else {
-                WaitingReason::ContainerCreating
-            };
-            let waiting = error.cloned().unwrap_or_else(|| Waiting::new(reason, ""));
-            plan.waiting.entry(container.name.clone()).or_insert(waiting);
-        }
-    }
 }
 
 /// Plans the containers that may start now: init containers sequentially, then app containers.

@@ -55,6 +55,24 @@ pub(super) fn defer_starts<'a>(
     decisions
 }
 
+/// Sets the waiting reason of the containers that will start once the pod is set up.
+pub(super) fn mark_waiting(decisions: &[Decision<'_>], error: Option<&Waiting>, plan: &mut PodPlan) {
+    let initial = decisions
+        .iter()
+        .any(|(_, stage, decision)| *stage == Stage::Init && !matches!(decision, ContainerAction::Done { .. }));
+    for (container, stage, decision) in decisions {
+        if matches!(decision, ContainerAction::Start { .. }) {
+            let reason = if initial && *stage == Stage::Main {
+                WaitingReason::PodInitializing
+            } else {
+                WaitingReason::ContainerCreating
+            };
+            let waiting = error.cloned().unwrap_or_else(|| Waiting::new(reason, ""));
+            plan.waiting.entry(container.name.clone()).or_insert(waiting);
+        }
+    }
+}
+
 /// Returns the containers after which `container` starts.
 fn dependencies<'a>(bound: &'a BoundPod, container: &Container) -> Vec<&'a str> {
     match (&bound.options, &container.role) {
