@@ -13,12 +13,12 @@ use crate::{
     service_routing::PROBE_TIMEOUT,
 };
 
-/// Starts a project whose only service runs on `n1`, and returns its pod.
+/// Starts a project whose only service runs on `n1`, and returns its pod. [`Netns::pod`] needs its name to be `hello`.
 fn up(cluster: &DevCluster, project: &str, ports: &str) -> Netns {
     let file = cluster.directory().join(format!("{project}.yaml"));
     let keys = "image: guestbook/nginx:1, init: true, command: sleep 3600, restart: always";
     let deploy = "deploy: {placement: {constraints: [node.hostname == n1]}}";
-    fs::write(&file, format!("services: {{app: {{{keys}, {deploy}, ports: [{ports}]}}}}")).unwrap();
+    fs::write(&file, format!("services: {{hello: {{{keys}, {deploy}, ports: [{ports}]}}}}")).unwrap();
     let _ = cluster.run_ok(&format!("compose -p {project} -f {} up", file.display()));
     let pods = cluster.json(&format!("get pods -n {project}")).unwrap();
     Netns::pod(cluster, project, pods["items"][0]["metadata"]["name"].as_str().unwrap())

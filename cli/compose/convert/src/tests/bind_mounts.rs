@@ -318,9 +318,9 @@ fn image_volume_keeps_its_claim() {
     );
     assert_eq!(world.storage("n1", "db: <volumes: [/data]>"), "db-data-2 compose-home");
     let project = world.up("n1", "db: <scale: 2, volumes: [/data]>").unwrap();
-    assert!(
-        describe(&project).is_empty() && has_warning(&project, "/data of several replicas starts anew in each pod")
-    );
+    assert_eq!(pod(&project, "db")["volumes"].as_array().unwrap().len(), 1);
+    assert!(pod(&project, "db")["volumes"][0]["emptyDir"].is_object());
+    assert!(has_warning(&project, "/data of several replicas starts anew in each pod"));
     world.image_volumes = None;
     assert_eq!(world.storage("laptop", "db: <>"), "db-data-2 compose-home");
 }

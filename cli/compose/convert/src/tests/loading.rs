@@ -145,7 +145,7 @@ fn unknown_keys_are_errors_and_unused_keys_are_warnings() {
     assert_eq!(
         warnings(&project(&(web(keys) + "networks:\n  n: {ipam: {driver: a}}\n  unused: {driver: macvlan}"))),
         [
-            "compose.yaml:5: `logging` is not supported and is ignored",
+            "compose.yaml:5: `logging` is ignored: each node stores and rotates the logs, and sends them nowhere",
             "compose.yaml:8: `deploy.rollback_config` is not supported and is ignored",
             "compose.yaml:11: `networks.n.ipam` is not supported and is ignored",
         ]
