@@ -153,6 +153,12 @@ fn endpoints_and_host_ports_cannot_name_a_pod_of_another_namespace() {
     for manifest in [slice(&shop.pod_ip), endpoints(&shop.pod_ip)] {
         assert_refused(&apply(&cluster, &manifest), "a pod of the namespace `shop`");
     }
+
+    let ports = json!([{"containerPort": 80, "hostPort": 80, "hostIP": shop.pod_ip}]);
+    let spec = json!({"containers": [{"name": "web", "image": "web:1", "ports": ports}]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
+    assert_refused(&apply(&cluster, &pod), "pod range");
+
     // The default roles cannot write either kind.
     let tenant = add_user(&cluster, "ada", "--role admin -n lab");
     for manifest in [slice("198.51.100.7"), endpoints("198.51.100.7")] {
@@ -160,11 +166,6 @@ fn endpoints_and_host_ports_cannot_name_a_pod_of_another_namespace() {
         assert_refused(&output, "is forbidden");
         assert_accepted(&apply(&cluster, &manifest));
     }
-
-    let ports = json!([{"containerPort": 80, "hostPort": 80, "hostIP": shop.pod_ip}]);
-    let spec = json!({"containers": [{"name": "web", "image": "web:1", "ports": ports}]});
-    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-    assert_refused(&apply(&cluster, &pod), "pod range");
 }
 
 #[test]
