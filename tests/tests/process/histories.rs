@@ -61,9 +61,11 @@ fn cluster_with_images() -> LoopbackCluster {
 #[test]
 fn two_histories_are_kept_and_reported_until_one_is_chosen() {
     let mut cluster = cluster_with_images();
-    for node in MEMBERS {
+    for node in ["n1", "n2"] {
         cluster.kill(node);
     }
+    // A member that is killed forgets which entries of its last second were committed, and `newer` is that young.
+    cluster.stop("n3");
     for node in ["n1", "n2"] {
         boot_image(&mut cluster, node);
     }
