@@ -12,6 +12,7 @@ pub(crate) mod test_restore;
 use std::{pin::pin, time::Duration};
 
 use quorate_fs::atomic_file;
+use quorate_objects::{capability::Capability, feature_gate};
 use quorate_proto::{limits::backoff::Backoff, rpc::volume::BackedUpVolume};
 use quorate_storage::{
     volume_backup::selection,
@@ -20,9 +21,9 @@ use quorate_storage::{
 use quorate_volume::{
     error::VolumeError,
     files,
-    repository::{self, Provenance, Repository, RepositoryError, SnapshotId},
+    repository::{self, Provenance, Repository, RepositoryError, SnapshotId, WrittenSnapshot},
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::point_in_time::Volumes;
 use super::{
@@ -38,6 +39,9 @@ const SLOW_COMMAND: Duration = Duration::from_secs(5);
 
 /// The longest time between two attempts to write to a locked repository.
 const MAX_LOCK_DELAY: Duration = Duration::from_secs(20);
+
+/// The time for which a snapshot waits for the lock that its tag needs.
+const TAG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The repository of a step, and what is needed to describe its failures.
 struct Session<'a> {
@@ -189,7 +193,7 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
     let written = Box::pin(volumes.write()).await?;
     let sizes = claims.iter().zip(volumes.sizes().await?);
     let size_tags: Vec<String> = sizes.map(|(claim, bytes)| repository::used_tag(claim, bytes)).collect();
-    let marked = session.when_unlocked(|| repository.mark_complete(&written.snapshot, &size_tags)).await;
+    let marked = Box::pin(complete(session, &written.snapshot, &size_tags)).await;
     let id = marked.map_err(|error| session.error(&error))?;
     if written.can_be_parent
         && let Err(error) = repository.remember_parent(&names, &id).await
@@ -197,6 +201,27 @@ async fn write(session: &Session<'_>, sequence: u64) -> Result<(SnapshotId, Opti
         tracing::warn!(%error, "failed to record a backup as the parent of the next one");
     }
     Ok((id, written.frozen))
+}
+
+/// Makes a snapshot a backup. Since restic 0.18 a tag needs an exclusive lock, which the backup of a large library can
+/// withhold for days. A marker then stands for the tag. The tag is preferred, because users of restic select by it.
+async fn complete(
+    session: &Session<'_>,
+    snapshot: &WrittenSnapshot,
+    size_tags: &[String],
+) -> Result<SnapshotId, RepositoryError> {
+    // An unreadable release is reported elsewhere.
+    let reads_markers = feature_gate::is_open(&session.step.host.snapshot(), Capability::SeparateVolumes) == Ok(true);
+    let started = Instant::now();
+    let attempt = || async {
+        match session.repository.mark_complete(snapshot, size_tags).await {
+            Err(RepositoryError::Locked { .. }) if reads_markers && started.elapsed() >= TAG_TIMEOUT => {
+                session.repository.mark_complete_beside(snapshot, size_tags).await
+            }
+            marked => marked,
+        }
+    };
+    session.when_unlocked(attempt).await
 }
 
 /// Removes the lock that an interrupted restic has left. Only its own machine can tell that it has ended, and the

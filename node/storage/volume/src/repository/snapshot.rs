@@ -40,6 +40,9 @@ const REVISION: &str = "revision=";
 /// The start of the tag with the identity of the namespace.
 const NAMESPACE_IDENTITY: &str = "namespace-identity=";
 
+/// The start of the tag of a marker that stands for the tag [`COMPLETE`] of the snapshot with this full ID.
+const COMPLETES: &str = "completes=";
+
 /// The start of the tag with the size of a snapshot's files.
 const SIZE: &str = "size=";
 
@@ -156,7 +159,32 @@ pub fn parse_list(output: &str) -> serde_json::Result<Vec<Snapshot>> {
     };
     let mut snapshots: Vec<Snapshot> = listed.into_iter().flatten().map(convert).collect();
     snapshots.sort_by_key(|snapshot| snapshot.time);
-    Ok(snapshots)
+    Ok(merge_markers(snapshots))
+}
+
+/// Completes the snapshots that markers name, and hides those markers. One whose snapshot has been deleted stays, as an
+/// incomplete snapshot of its operation, and is pruned like the others.
+fn merge_markers(snapshots: Vec<Snapshot>) -> Vec<Snapshot> {
+    let (markers, mut merged): (Vec<Snapshot>, Vec<Snapshot>) =
+        snapshots.into_iter().partition(|snapshot| snapshot.values(COMPLETES).next().is_some());
+    let mut unused = Vec::new();
+    for marker in markers {
+        match merged.iter_mut().find(|snapshot| marker.values(COMPLETES).any(|id| id == snapshot.id.as_str())) {
+            Some(snapshot) => {
+                let sizes = marker.tags.into_iter().filter(|tag| tag.starts_with(SIZE) || tag.starts_with(USED));
+                snapshot.tags.extend(sizes.chain([COMPLETE.to_owned()]));
+            }
+            None => unused.push(marker),
+        }
+    }
+    unused.extend(merged);
+    unused
+}
+
+/// Returns the tags of a marker that completes a snapshot. `sizes` are its tags with sizes.
+pub(super) fn marker_tags(snapshot: &Snapshot, sizes: impl Iterator<Item = String>) -> Vec<String> {
+    let origin = snapshot.tags.iter().filter(|tag| tag.starts_with(OPERATION) || tag.starts_with(CLUSTER));
+    origin.cloned().chain(sizes).chain([format!("{COMPLETES}{}", snapshot.id)]).collect()
 }
 
 impl Snapshot {

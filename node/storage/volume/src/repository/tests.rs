@@ -111,6 +111,30 @@ async fn marked_snapshot_is_listed_and_restores_metadata() {
 }
 
 #[tokio::test]
+async fn marker_completes_a_snapshot_and_outlives_it_as_an_incomplete_one() {
+    let root = tempfile::tempdir().unwrap();
+    let repository = repository(&root, "secret");
+    repository.create().await.unwrap();
+    fs::create_dir(root.path().join("pvc-1")).unwrap();
+    fs::write(root.path().join("pvc-1/file"), "contents").unwrap();
+    let tags = ["operation=op1", "volume=data:pvc-1:5"].map(str::to_owned);
+    let directories = ["pvc-1".to_owned()];
+    let source =
+        Source { root: root.path(), directories: &directories, tags: &tags, parent: None, includes_mounts: false };
+    let written = repository.back_up(source, &|_| {}).await.unwrap();
+
+    let id = repository.mark_complete_beside(&written, &[used_tag("data", 7)]).await.unwrap();
+    let backups = repository.backups("c1").await.unwrap();
+    let listed: Vec<_> = backups.iter().map(|it| (it.id.as_str(), it.bytes, it.volumes[0].used_bytes)).collect();
+    assert_eq!(listed, [(id.as_str(), Some(8), Some(7))]);
+    assert_eq!(repository.snapshots().await.unwrap().len(), 1);
+
+    repository.forget(&[id]).await.unwrap();
+    let left = repository.snapshots().await.unwrap();
+    assert_eq!(Vec::from_iter(left.iter().map(|it| (it.is_complete(), it.operation()))), [(false, Some("op1"))]);
+}
+
+#[tokio::test]
 async fn six_corrupt_bytes_fail_the_check_and_the_test_restore() {
     let root = tempfile::tempdir().unwrap();
     let repository = repository(&root, "secret");

@@ -8,13 +8,18 @@ use serde::Deserialize;
 use tokio::{io::AsyncRead, net::unix::pipe, time::sleep};
 
 use super::{
-    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, SnapshotId, cache, command::Call, snapshot::size_tag,
+    COMPLETE, METADATA_TIMEOUT, Repository, RepositoryError, SnapshotId, cache,
+    command::Call,
+    snapshot::{marker_tags, size_tag},
 };
 use crate::{error::VolumeError, files::WORKSPACE, space::Space};
 
 /// The free space that the cache must leave. It is less than the reserve of copies, so that a node
 /// whose disk is nearly full can still be backed up.
 const CACHE_RESERVE: u64 = 256 << 20;
+
+/// The name and the contents of the file in a snapshot that exists only for its tags. restic refuses empty input.
+const MARKER: &str = "marker";
 
 const SPACE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -112,8 +117,7 @@ impl Repository {
     /// # Errors
     /// Fails if restic does.
     pub async fn write_marker(&self, tag: &str) -> Result<(), RepositoryError> {
-        // restic refuses empty input.
-        self.write_stream("marker", &[tag.to_owned()], tag.as_bytes(), &|_| {}).await.map(drop)
+        self.write_stream(MARKER, &[tag.to_owned()], MARKER.as_bytes(), &|_| {}).await.map(drop)
     }
 
     async fn write_stream(
@@ -214,6 +218,24 @@ impl Repository {
         let mut snapshots = self.snapshots().await?.into_iter();
         let marked = snapshots.find(|found| found.is_complete() && found.original.as_deref().is_some_and(is_original));
         marked.map(|snapshot| snapshot.id).ok_or_else(|| RepositoryError::NoSnapshot { detail: id.to_string() })
+    }
+
+    /// Like [`Self::mark_complete`], but writes a marker beside the snapshot, which needs no exclusive lock. The snapshot
+    /// keeps its ID. Release 0.5 takes it for an incomplete one.
+    ///
+    /// # Errors
+    /// Fails if the snapshot does not exist, or the repository cannot be written.
+    pub async fn mark_complete_beside(
+        &self,
+        written: &WrittenSnapshot,
+        tags: &[String],
+    ) -> Result<SnapshotId, RepositoryError> {
+        let mut snapshots = self.snapshots().await?.into_iter();
+        let found = snapshots.find(|snapshot| snapshot.id.as_str().starts_with(written.id.as_str()));
+        let snapshot = found.ok_or_else(|| RepositoryError::NoSnapshot { detail: written.id.to_string() })?;
+        let tags = marker_tags(&snapshot, tags.iter().cloned().chain([size_tag(written.bytes)]));
+        self.write_stream(MARKER, &tags, MARKER.as_bytes(), &|_| {}).await?;
+        Ok(snapshot.id)
     }
 
     /// Returns the snapshot that [`Self::remember_parent`] has stored on this machine for `directories`.
