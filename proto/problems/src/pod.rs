@@ -116,13 +116,16 @@ fn check_task(pod: &Object) -> Option<Finding> {
     let container = task::failed_container(pod)?;
     let name = container.name().unwrap_or_default();
     let cause = format!("container {name} {}; it is not restarted", describe_exit(container.state().terminated()?));
-    let hint = format!(
-        "read `quorate logs {} -n {}`, and run it again with `quorate compose start {name}`; to have it restarted \
-         after every failure, set `restart: on-failure`",
-        pod.name(),
-        pod.namespace().unwrap_or("default")
-    );
-    Some(Finding::error("TaskFailed", cause).hint(hint))
+    let logs = format!("`quorate logs {} -n {}`", pod.name(), pod.namespace().unwrap_or("default"));
+    Some(Finding::error("TaskFailed", cause).hint(failed_task_hint(&logs, name)))
+}
+
+/// Returns the ways forward for a Compose service that has failed and stays stopped. `logs` is a quoted command.
+pub(crate) fn failed_task_hint(logs: &str, service: &str) -> String {
+    format!(
+        "read {logs}, and run it again with `quorate compose start {service}`; to have it restarted after every \
+         failure, set `restart: on-failure`"
+    )
 }
 
 fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {

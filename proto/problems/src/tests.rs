@@ -186,6 +186,19 @@ fn task_that_has_failed_is_a_problem_unless_it_was_interrupted() {
 }
 
 #[test]
+fn failed_job_of_a_compose_service_has_the_hint_of_a_task() {
+    let failed = object("job", "seed", &conditions("Failed", "True", "", 60));
+    let hint = |job: &Object| {
+        let pod = owned(object("pod", "seed-a", &json!({"status": {"phase": "Failed"}})), job);
+        let mut found = problems(&[job.clone(), pod]).into_iter();
+        found.find(|problem| problem.reason == "JobFailed").unwrap().hint.unwrap()
+    };
+    assert!(!hint(&failed).contains("restart"));
+    let service = with(failed, &json!({"metadata": {"labels": {SERVICE_LABEL: "seed"}}}));
+    assert!(hint(&service).contains("`restart: on-failure`") && hint(&service).contains("compose start seed"));
+}
+
+#[test]
 fn reboots_are_no_crash_loop() {
     let in_sandbox = |age: i64| {
         let sandbox = json!({"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": ago(age)});

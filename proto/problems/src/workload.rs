@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
-    compose::{ONE_OFF_LABEL, POPULATION_SOURCE},
+    compose::{ONE_OFF_LABEL, POPULATION_SOURCE, SERVICE_LABEL},
     diagnosis::{Finding, Inspector, explain_command},
     kinds::{
         CRONJOBS, DAEMONSETS, DEPLOYMENTS, HORIZONTALPODAUTOSCALERS, JOBS, Kind, PODS, REPLICASETS,
@@ -220,7 +220,11 @@ fn check_job(snapshot: &Snapshot, job: &Object) -> Option<Finding> {
     if let Some(last) = failed_pods.max_by_key(|pod| pod.created) {
         let name = last.object.name();
         finding.cause = format!("{}; pod {name}: {}", finding.cause, pod::failure(&last.object));
-        finding = finding.hint(format!("run `quorate logs {name} -n {}`", job.namespace().unwrap_or("default")));
+        let logs = format!("`quorate logs {name} -n {}`", job.namespace().unwrap_or("default"));
+        finding = finding.hint(match job.label(SERVICE_LABEL) {
+            Some(service) => pod::failed_task_hint(&logs, service),
+            None => format!("run {logs}"),
+        });
     } else if let Some(evidence) = job.annotation(LAST_FAILURE) {
         finding.cause = format!("{}; {evidence}", finding.cause);
     }
