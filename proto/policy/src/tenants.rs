@@ -126,6 +126,14 @@ pub fn needs_baseline(namespace: &Object, snapshot: &Snapshot) -> bool {
     }
 }
 
+/// Gives a new Namespace the level `baseline` if it has tenants from the start. The controller could come later than
+/// their first pod.
+pub fn confine_new(namespace: &mut Object, snapshot: &Snapshot) {
+    if is_enabled(snapshot) && needs_baseline(namespace, snapshot) {
+        namespace.set(&["metadata", "labels", ENFORCE], SecurityLevel::Baseline.name());
+    }
+}
+
 /// Returns a Namespace with the level `baseline`, and with the exceptions for what is deployed in it.
 ///
 /// # Errors

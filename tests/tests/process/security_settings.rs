@@ -95,6 +95,11 @@ fn user_who_runs_pods_is_added_with_baseline_or_not_at_all() {
     let trusted = run("user add bob --role edit -A").stderr;
     assert!(trusted.contains("warning: the user can run privileged pods in drivers,"), "{trusted}");
     assert!(has_baseline("default") && !has_baseline("drivers"));
+
+    // No pod can be created between a namespace and its level.
+    let _ = run("create namespace later").expect_success();
+    let stored: serde_json::Value = serde_json::from_str(&run("get namespace later -o json").stdout).unwrap();
+    assert_eq!(stored["metadata"]["labels"]["pod-security.kubernetes.io/enforce"], "baseline");
 }
 
 #[test]

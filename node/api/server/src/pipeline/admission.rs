@@ -28,7 +28,7 @@ use quorate_objects::{
 };
 use quorate_policy::{
     admission::{Admission, AdmissionError, PlaceError},
-    security_settings,
+    security_settings, tenants,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -51,6 +51,9 @@ pub(crate) fn create(
     object: &mut Object,
     snapshot: &Snapshot,
 ) -> Result<Txn, StatusError> {
+    if kind == &NAMESPACES {
+        tenants::confine_new(object, snapshot);
+    }
     let Some(name) = object.namespace().filter(|_| kind.namespaced).map(str::to_owned) else { return Ok(Txn::new()) };
     let Some(namespace) = snapshot.find(&NAMESPACES, None, &name) else {
         return Err(subject.missing_namespace(&name));
