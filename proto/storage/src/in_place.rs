@@ -8,7 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_objects::object::Object;
+use quorate_objects::{compose, object::Object};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -106,6 +106,12 @@ impl InPlace {
 #[must_use]
 pub fn is_separate(claim: &Object) -> bool {
     claim.annotation(SEPARATE) == Some("true") && claim.annotation(HOST_PATH).is_some()
+}
+
+/// Returns whether the data of a claim, or of its project, outlasts the claim on its node.
+#[must_use]
+pub fn has_files_on_node(claim: &Object) -> bool {
+    claim.annotation(HOST_PATH).is_some() || compose::is_project_claim(claim)
 }
 
 /// Names the paths of a claim that is a separate volume.

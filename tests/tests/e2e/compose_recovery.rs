@@ -213,7 +213,7 @@ fn target_on_the_file_system_of_the_data_is_refused_or_reported() {
 }
 
 /// Makes a directory that all hosts share the backup target.
-fn set_backup_target(cluster: &DevCluster) {
+pub(crate) fn set_backup_target(cluster: &DevCluster) {
     let target = cluster.directory().join("target");
     fs::create_dir(&target).unwrap();
     fs::write(cluster.directory().join("password"), "correct horse battery").unwrap();
@@ -292,32 +292,4 @@ fn check_data(cluster: &DevCluster, shop: &ProjectDirectory<'_>, host: &str, ord
         let output = cluster.exec_on("n1", "curl -sS -m 3 --noproxy * http://10.99.0.1:8088/photo");
         ensure(output.stdout == "photo\n", output.to_string())
     });
-}
-
-#[test]
-fn restore_after_down_repeats_no_finished_task() {
-    let cluster = DevCluster::single_node();
-    cluster.load_guestbook_images();
-    set_backup_target(&cluster);
-    let shop = ProjectDirectory::create(&cluster, "n1", "shop");
-    let common = "image: guestbook/nginx:1, stop_grace_period: 1s, volumes: ['./data:/data']";
-    let run = "command: [sh, -c, 'echo run >>/data/runs']";
-    let services = format!(
-        "seed: {{{common}, {run}}}, migration: {{{common}, {run}}}, web: {{{common}, command: sleep 3600, \
-         restart: always, depends_on: {{migration: {{condition: service_completed_successfully}}}}}}"
-    );
-    shop.write("compose.yaml", &format!("services: {{{services}}}"));
-    let _ = shop.shell("install -d -m 777 data");
-    let _ = shop.compose_ok("up");
-    wait_for("the seed to finish", WAIT_TIMEOUT, || {
-        let listed = shop.compose_ok("ps -a seed");
-        ensure(listed.to_lowercase().contains("completed") || listed.to_lowercase().contains("exited"), listed)
-    });
-    let _ = shop.compose_ok("backup");
-    let _ = shop.compose_ok("down");
-
-    let _ = shop.compose_ok("restore --yes");
-    assert_eq!(shop.exec_ok("web", "cat /data/runs"), "run\nrun\n");
-    assert!(cluster.run_ok("get deployment seed -n shop -o yaml").contains("quorate.dev/stopped"));
-    assert_eq!(cluster.run_ok("get jobs -n shop -o name"), "");
 }

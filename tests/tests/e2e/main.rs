@@ -24,6 +24,7 @@ mod compose_recovery;
 mod compose_releases;
 mod compose_storage;
 mod compose_takeover;
+mod compose_tasks;
 mod container_options;
 mod containers;
 mod csi;

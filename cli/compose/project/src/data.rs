@@ -52,10 +52,7 @@ pub(crate) async fn restore(
     let mut earlier = None;
     if let Some(release) = &found {
         match Box::pin(EarlierRelease::prepare(session, &history, release, up::DEFAULT_TIMEOUT)).await {
-            Ok(mut prepared) => {
-                prepared.spare_finished_tasks(&inventory::list(session, project, WORKLOAD_KINDS).await?);
-                earlier = Some((release.number, prepared));
-            }
+            Ok(prepared) => earlier = Some((release.number, prepared)),
             // The data is worth restoring all the same.
             Err(error) => {
                 session.warn(&[format!("release {} cannot be deployed: {}", release.number, error.cause())])?;

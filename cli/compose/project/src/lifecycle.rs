@@ -23,7 +23,10 @@ use quorate_compose::{Condition, Options, PROJECT_LABEL};
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, SERVICES},
     object::Object,
-    pod::{run_state, task::has_finished},
+    pod::{
+        run_state,
+        task::{self, has_finished},
+    },
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -155,8 +158,7 @@ pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result
     let pods = inventory::list(session, project, &[&PODS]).await?;
     // A stop would prepare another run of a finished task.
     let is_finished_task = |service: &DeployedService| {
-        let mut own = readiness::pods(&pods, Some(&service.name)).peekable();
-        own.peek().is_some() && own.all(has_finished)
+        task::is_finished_workload(&service.workload, readiness::pods(&pods, Some(&service.name)))
     };
     let services: Vec<&DeployedService> = deployed.services.iter().filter(|it| !is_finished_task(it)).collect();
     let active = with_active_pods(&services).iter().map(|service| service.name.clone()).collect();
@@ -186,7 +188,8 @@ fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedSer
 /// Lets the new pods of a stopped workload run. Those that it has kept wait for [`start_pods`].
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
-    let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": {(run_state::STOPPED): null}}}));
+    let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null});
+    let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": annotations}}));
     for patch in [of_kept_pods, resume_patch(workload)].into_iter().flatten() {
         session.patch(kind_of(workload), workload.name(), &patch, false).await?;
     }

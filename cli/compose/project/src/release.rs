@@ -12,11 +12,16 @@ use quorate_client::{
     error::CliError,
     session::{Filter, Session},
 };
-use quorate_commands::{compose_state::inventory, image, volume::project::release_copy};
+use quorate_commands::{
+    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
+    image,
+    volume::project::release_copy,
+};
 use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
     compose::release::{CopyKind, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
-    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS},
+    pod::task,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -26,7 +31,7 @@ use quorate_storage::volume_backup;
 use serde_json::json;
 
 pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
-use crate::site;
+use crate::{readiness, site};
 
 /// The number of releases in the history.
 const HISTORY_LENGTH: usize = 10;
@@ -80,6 +85,7 @@ impl History {
         contents: &Contents,
         draft: Release,
     ) -> Result<(), ApiError> {
+        self.note_finished_tasks(session).await?;
         let number = self.next_number();
         let random = session.client.request_id().to_string();
         let repeated = match draft.source {
@@ -89,6 +95,7 @@ impl History {
         };
         let release = Release {
             commit: repeated.map_or_else(|| draft.commit.clone(), |repeated| repeated.commit.clone()),
+            finished_tasks: Some(repeated.and_then(|repeated| repeated.finished_tasks.clone()).unwrap_or_default()),
             id: format!("{number}-{}", &random[..8]),
             number,
             time: session.clock.wall().as_second(),
@@ -118,6 +125,27 @@ impl History {
         Ok(())
     }
 
+    /// Records which tasks of the current release have finished, so that a return to it does not repeat them. A service
+    /// that has been deleted since keeps its entry.
+    async fn note_finished_tasks(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        let Some(current) = self.releases.last_mut() else { return Ok(()) };
+        let objects = inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
+        let mut finished = current.finished_tasks.clone().unwrap_or_default();
+        for workload in objects.iter().filter(|object| object.kind() != PODS.kind) {
+            let Some(service) = service_of(workload) else { continue };
+            if task::is_finished_workload(workload, readiness::pods(&objects, Some(service))) {
+                finished.insert(service.to_owned());
+            } else {
+                finished.remove(service);
+            }
+        }
+        if current.finished_tasks.as_ref() == Some(&finished) {
+            return Ok(());
+        }
+        current.finished_tasks = Some(finished);
+        update(session, &self.project, current).await
+    }
+
     /// Makes the project's claims name the current release, which their next backups then record.
     pub(crate) async fn mark_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
         self.mark_claims_with(session, self.current().map(|current| current.id.as_str())).await
@@ -140,6 +168,7 @@ impl History {
         outcome: Outcome,
         cause: Option<String>,
     ) -> Result<(), ApiError> {
+        self.note_finished_tasks(session).await?;
         let Some(current) = self.releases.last_mut() else { return Ok(()) };
         // A repeated `up` has not waited, or has met a later fault, which is not the release's.
         if current.outcome == Outcome::Ready || (current.outcome, &current.cause) == (outcome, &cause) {

@@ -2,7 +2,11 @@
 //!
 //! Invariant: while data is replaced, every service is stopped, and only the release of that data starts afterwards.
 
-use std::{collections::BTreeMap, io::Read, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Read,
+    time::Duration,
+};
 
 use quorate_args::{
     compose::{ComposeRollback, DataCopyFlag},
@@ -13,7 +17,7 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_commands::{
-    compose_state::inventory::WORKLOAD_KINDS,
+    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
     volume::{
         follow, format,
         project::{confirm, release_copy},
@@ -24,7 +28,7 @@ use quorate_objects::{
     compose::release::{CopyKind, CopyPart, DataCopy, Release, Source},
     kinds::{JOBS, PERSISTENTVOLUMECLAIMS},
     object::Object,
-    pod::{run_state, task::MAX_RESTARTS},
+    pod::task,
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
 use quorate_proto::{
@@ -35,8 +39,8 @@ use serde_json::{Value, json};
 
 use crate::{
     admission, build, lifecycle, prepare,
-    release::{Contents, History, copy},
-    up::{self, Rollout, UpSettings},
+    release::{Contents, History, ReleasedService, copy},
+    up::{self, Rollout, Tasks, UpSettings},
     write,
 };
 
@@ -213,6 +217,21 @@ pub(crate) fn stays_stopped(mut error: CliError) -> CliError {
     error
 }
 
+/// Returns the services that a return to `release` must not run again. `workloads` are those that the project has now.
+fn finished_tasks(release: &Release, contents: &Contents, is_current: bool, workloads: &[Object]) -> BTreeSet<String> {
+    let has_finished = |service: &&ReleasedService| {
+        let is_job = service.workload["kind"] == *JOBS.kind;
+        let is_recorded = release.finished_tasks.as_ref().map_or(is_job, |tasks| tasks.contains(&service.name));
+        // The record may be older than a site backup, whose restore leaves out the Jobs that had finished.
+        let is_restored_as_finished = match workloads.iter().find(|stored| service_of(stored) == Some(&service.name)) {
+            Some(stored) => task::has_finished_earlier(stored),
+            None => is_job,
+        };
+        is_recorded || is_current && is_restored_as_finished
+    };
+    contents.services.iter().filter(has_finished).map(|service| service.name.clone()).collect()
+}
+
 /// An earlier release that the cluster would accept again.
 pub(crate) struct EarlierRelease {
     pub(crate) contents: Contents,
@@ -232,10 +251,14 @@ impl EarlierRelease {
         wait_timeout: Duration,
     ) -> Result<Self, CliError> {
         let contents = history.contents(session, release).await?;
-        Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await
+        let mut earlier = Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await?;
+        let objects = inventory::list(session, &history.project, WORKLOAD_KINDS).await?;
+        let except = finished_tasks(release, &earlier.contents, earlier.is_current, &objects);
+        earlier.settings.tasks = Tasks::RunChanged { except };
+        Ok(earlier)
     }
 
-    /// Like [`Self::prepare`], for contents that the caller has read, and may have changed.
+    /// Like [`Self::prepare`], for contents that the caller has read, and may have changed. A task that changes runs.
     pub(crate) async fn with_contents(
         session: &mut Session<'_>,
         history: &History,
@@ -253,8 +276,8 @@ impl EarlierRelease {
         write::preflight(session, &project, &prepare::selected(&project)).await?;
 
         let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));
-        let settings =
-            UpSettings { waits_for_health: true, keeps_finished: true, wait_timeout, ..UpSettings::default() };
+        let tasks = Tasks::RunChanged { except: BTreeSet::new() };
+        let settings = UpSettings { waits_for_health: true, tasks, wait_timeout, ..UpSettings::default() };
         let earlier = Self { contents, is_current, current, project, settings };
         Box::pin(earlier.rollout().fetch_images(session, earlier.current.as_ref())).await?;
         Ok(earlier)
@@ -293,21 +316,6 @@ impl EarlierRelease {
             named: &[],
             kept: &NONE,
             spared: &[],
-        }
-    }
-
-    /// Leaves out the tasks that have already run on restored data. Among the `workloads` that a restore has brought
-    /// back, those are stopped, or missing if they were Jobs.
-    pub(crate) fn spare_finished_tasks(&mut self, workloads: &[Object]) {
-        for service in &self.project.services {
-            let is_finished = match workloads.iter().find(|stored| stored.name() == service.name) {
-                Some(stored) => {
-                    let annotations = stored.as_workload().pod_annotations_json();
-                    run_state::is_stopped(stored) && annotations.is_some_and(|all| all.get(MAX_RESTARTS).is_some())
-                }
-                None => service.workload.object["kind"] == *JOBS.kind,
-            };
-            self.settings.finished_tasks.extend(is_finished.then(|| service.name.clone()));
         }
     }
 
@@ -391,6 +399,21 @@ mod tests {
         assert_eq!(choose(&releases, None).unwrap().number, 1);
         assert_eq!(choose(&releases, Some(3)).unwrap().number, 3);
         assert!(choose(&releases, Some(9)).is_err() && choose(&releases[..1], None).is_err());
+    }
+
+    #[test]
+    fn return_repeats_no_task_that_had_finished_and_starts_what_was_running() {
+        let service = |name: &str, kind: &str| json!({"name": name, "workload": {"kind": kind}});
+        let services = [service("seed", "Deployment"), service("worker", "Job"), service("migration", "Job")];
+        let contents: Contents = serde_json::from_value(json!({"services": services})).unwrap();
+        let finished = |recorded: Option<&[&str]>, is_current| {
+            let finished_tasks = recorded.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
+            let release = Release { finished_tasks, ..Release::default() };
+            Vec::from_iter(super::finished_tasks(&release, &contents, is_current, &[]))
+        };
+        assert_eq!(finished(Some(&["migration", "seed"]), false), ["migration", "seed"]);
+        assert_eq!(finished(None, false), ["migration", "worker"]);
+        assert_eq!(finished(Some(&["seed"]), true), ["migration", "seed", "worker"]);
     }
 
     #[test]

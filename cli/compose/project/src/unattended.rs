@@ -14,6 +14,8 @@ use quorate_commands::{
 use quorate_compose::Options;
 use quorate_objects::{
     compose::release::{Outcome, Release, Source},
+    object::Object,
+    pod::task,
     source::ImageWatch,
 };
 use quorate_proto::error::{ApiError, Reason};
@@ -152,7 +154,8 @@ impl WatchedRelease {
     /// Returns whether an update would change nothing but images. It must not start what a user has stopped.
     pub async fn is_running(&self, session: &Session<'_>) -> Result<bool, ApiError> {
         let workloads = inventory::list(session, &self.history.project, WORKLOAD_KINDS).await?;
-        let runs = |name: &str| workloads.iter().any(|it| service_of(it) == Some(name) && !lifecycle::is_stopped(it));
+        let is_stopped_by_user = |it: &Object| lifecycle::is_stopped(it) && !task::has_finished_earlier(it);
+        let runs = |name: &str| workloads.iter().any(|it| service_of(it) == Some(name) && !is_stopped_by_user(it));
         Ok(self.release.is_good() && self.contents.services.iter().all(|service| runs(&service.name)))
     }
 

@@ -80,10 +80,7 @@ pub(crate) struct UpSettings {
     pub(crate) forces_build: bool,
     pub(crate) recreates_dependencies: bool,
     pub(crate) keeps_running: bool,
-    /// Whether a task that has finished runs again only if its definition is new.
-    pub(crate) keeps_finished: bool,
-    /// The tasks that count as finished, and stay as they are.
-    pub(crate) finished_tasks: Vec<String>,
+    pub(crate) tasks: Tasks,
     pub(crate) no_start: bool,
     pub(crate) removes_orphans: bool,
     pub(crate) quiet_pull: bool,
@@ -94,6 +91,19 @@ pub(crate) struct UpSettings {
     pub(crate) replicas: BTreeMap<String, u16>,
     /// The commit that has the files, if `quorate follow` deploys them.
     pub(crate) commit: Option<String>,
+}
+
+/// The treatment of finished tasks in a deployment.
+#[derive(Debug, Default)]
+pub(crate) enum Tasks {
+    /// It runs them again, as Docker Compose does.
+    #[default]
+    RunAll,
+    /// It runs only those whose definition changes.
+    RunChanged {
+        /// The services that have finished with their new definition before.
+        except: BTreeSet<String>,
+    },
 }
 
 impl UpSettings {
@@ -125,8 +135,7 @@ impl UpSettings {
             forces_build: arguments.build,
             recreates_dependencies: arguments.always_recreate_deps,
             keeps_running: arguments.no_recreate,
-            keeps_finished: false,
-            finished_tasks: Vec::new(),
+            tasks: Tasks::RunAll,
             no_start: arguments.no_start,
             removes_orphans: arguments.remove_orphans,
             quiet_pull: arguments.quiet_pull,
@@ -157,6 +166,7 @@ impl UpSettings {
             no_build: true,
             no_deps: arguments.no_deps,
             wait_timeout: DEFAULT_TIMEOUT,
+            tasks: Tasks::RunChanged { except: BTreeSet::new() },
             replicas: replicas(&arguments.scale),
             ..Self::default()
         }

@@ -3,7 +3,7 @@
 //! Each is a ConfigMap, so that everyone who sees the project sees its history. The objects and files of a release
 //! contain passwords, and are in Secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +42,8 @@ pub struct Release {
     pub cause: Option<String>,
     /// The project's data from just before it. `None` if it has changed no image and no command.
     pub data_before: Option<DataCopy>,
+    /// The services that had finished as tasks when it last ran. `None` if release 0.5 has recorded it.
+    pub finished_tasks: Option<BTreeSet<String>>,
     /// Whether it has left the history, and remains only for the backups that name it.
     pub is_archived: bool,
 }

@@ -8,10 +8,13 @@ use super::{
     container_options::{has_completed, has_container_completed},
     run_state,
 };
-use crate::{accessors::ContainerStatus, object::Object};
+use crate::{accessors::ContainerStatus, kinds::JOBS, object::Object};
 
 /// The annotation of a pod with the number of restarts after which a container's failure is final.
 pub const MAX_RESTARTS: &str = "quorate.dev/max-restarts";
+
+/// The annotation of a workload that is stopped only because its task has finished in an earlier pod.
+pub const FINISHED_EARLIER: &str = "quorate.dev/finished-earlier";
 
 /// The reason of an exit that was not the container's own doing, in a pod with [`MAX_RESTARTS`].
 pub const INTERRUPTED_REASON: &str = "Interrupted";
@@ -40,6 +43,30 @@ pub fn failed_container(pod: &Object) -> Option<ContainerStatus<'_>> {
 #[must_use]
 pub fn has_finished(pod: &Object) -> bool {
     has_completed(pod) || failed_container(pod).is_some()
+}
+
+/// Returns whether a workload's task has ended, and runs again only on request. `pods` are the workload's.
+pub fn is_finished_workload<'a>(workload: &Object, pods: impl Iterator<Item = &'a Object>) -> bool {
+    if has_finished_earlier(workload) {
+        return true;
+    }
+    if workload.kind() == JOBS.kind {
+        return workload.is_true("Complete") || workload.is_true("Failed");
+    }
+    let mut active = pods.filter(|pod| pod.as_pod().is_active()).peekable();
+    active.peek().is_some() && active.all(has_finished)
+}
+
+/// Returns whether [`keep_finished`] has stopped a workload, and nobody has started it since.
+#[must_use]
+pub fn has_finished_earlier(workload: &Object) -> bool {
+    run_state::is_stopped(workload) && workload.annotation(FINISHED_EARLIER).is_some()
+}
+
+/// Keeps the pods of a manifest stopped, because they would repeat a task that has finished.
+pub fn keep_finished(manifest: &mut Object) {
+    manifest.set(&["metadata", "annotations", run_state::STOPPED], "0");
+    manifest.set(&["metadata", "annotations", FINISHED_EARLIER], "true");
 }
 
 /// Returns the statuses of the containers that have finished, unless a stop has prepared their next run.

@@ -481,6 +481,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The exits of the tasks that have finished, so that the pods that replace theirs do not run them again.",
     },
     Entry {
+        key: "quorate.dev/finished-earlier",
+        kinds: &[&DEPLOYMENTS, &DAEMONSETS, &JOBS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Marks a task that a rollback or a restore has written as stopped, because it had finished.",
+    },
+    Entry {
         key: "quorate.dev/paused",
         kinds: &[&PODS],
         location: Location::Annotation,

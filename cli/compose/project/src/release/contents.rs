@@ -9,7 +9,12 @@ use quorate_compose::{
     Sources, UpdateOrder, VARIABLES_SUFFIX, dns_label, written_claims,
 };
 use quorate_objects::{
-    accessors::PodSpec, host_paths::written_paths, kinds::Kind, object::Object, pod::run_state, source::UpdatePolicy,
+    accessors::PodSpec,
+    host_paths::written_paths,
+    kinds::Kind,
+    object::Object,
+    pod::{run_state, task},
+    source::UpdatePolicy,
 };
 use quorate_proto::error::{ApiError, Reason};
 use quorate_schema::patch::LAST_APPLIED;
@@ -273,9 +278,10 @@ impl ReleasedService {
 fn manifest_of(stored: &Object) -> Option<Value> {
     if !write::holds_data(stored) {
         let mut manifest: Value = serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?;
-        // `create` writes its manifests as stopped.
+        // `create` writes its manifests as stopped, and a rollback those of finished tasks.
         if let Some(annotations) = manifest.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
             annotations.remove(run_state::STOPPED);
+            annotations.remove(task::FINISHED_EARLIER);
         }
         return Some(manifest);
     }

@@ -12,9 +12,9 @@ use quorate_objects::{compose::release::Outcome, kinds::PODS, object::Object};
 use tokio::time::Instant;
 
 use super::{
-    UpSettings,
+    Tasks, UpSettings,
     start::{self, Action, Step},
-    workload::Update,
+    workload::{Rerun, Update},
 };
 use crate::{
     image_watch, images, prepare, readiness,
@@ -85,9 +85,12 @@ impl Rollout<'_> {
                 true => self.settings.force_recreate || self.settings.renew_anon_volumes,
                 false => self.settings.recreates_dependencies,
             };
-            let keeps_finished = self.settings.keeps_finished;
-            let is_finished = self.settings.finished_tasks.contains(&service.name);
-            let update = Update { inputs, recreates, stays_stopped: false, keeps_finished, is_finished };
+            let rerun = match &self.settings.tasks {
+                Tasks::RunAll => Rerun::Always,
+                Tasks::RunChanged { except } if except.contains(&service.name) => Rerun::Never,
+                Tasks::RunChanged { .. } => Rerun::IfChanged,
+            };
+            let update = Update { inputs, recreates, stays_stopped: false, rerun };
             updates.insert(service.name.clone(), update);
         }
         Ok(updates)

@@ -25,7 +25,7 @@ use quorate_proto::{
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::workload::{self, Update};
+use super::workload::{self, Rerun, Update};
 use crate::{
     lifecycle,
     readiness::{self, HealthWaiter, Obstacle, Phase, State},
@@ -199,7 +199,8 @@ impl<'a> Tracker<'a> {
     /// Runs the new pods that have taken over an exit, as after a return to an earlier definition. Returns whether
     /// there was one.
     async fn run_heirs(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
-        let repeats = matches!(&self.step.action, Action::Write(update) if !update.keeps_finished) && !self.has_run;
+        let repeats =
+            matches!(&self.step.action, Action::Write(update) if update.rerun == Rerun::Always) && !self.has_run;
         let mut new_pods =
             readiness::pods(objects, Some(self.name())).filter(|pod| !self.earlier_pods.contains(pod.uid()));
         match new_pods.find(|pod| task::has_finished(pod) && task::has_inherited_exit(pod)) {

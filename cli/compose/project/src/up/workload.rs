@@ -37,10 +37,17 @@ pub(super) struct Update {
     pub(super) recreates: bool,
     /// Whether its containers wait for `start`.
     pub(super) stays_stopped: bool,
-    /// Whether a task that has finished with the same definition stays finished.
-    pub(super) keeps_finished: bool,
-    /// Whether it is a task that has finished, although no pod shows that.
-    pub(super) is_finished: bool,
+    pub(super) rerun: Rerun,
+}
+
+/// The writes after which a task that has finished runs again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rerun {
+    Always,
+    /// Those that change its definition.
+    IfChanged,
+    /// None, because it has finished with this definition under an earlier release.
+    Never,
 }
 
 /// A workload after its write.
@@ -51,6 +58,10 @@ pub(super) struct Written {
     pub(super) earlier_pods: BTreeSet<String>,
 }
 
+impl Written {
+    const FINISHED: Self = Self { workload: None, earlier_pods: BTreeSet::new() };
+}
+
 /// Writes a service's workload. `objects` are those of the project.
 pub(super) async fn apply(
     session: &mut Session<'_>,
@@ -59,9 +70,6 @@ pub(super) async fn apply(
     objects: &[Object],
     deadline: Instant,
 ) -> Result<Written, CliError> {
-    if update.is_finished {
-        return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
-    }
     let mut manifest = compose::to_manifest(&service.workload, "apply")?;
     // The controller would start a second rollout, without waiting for the dependencies.
     manifest.object.unset(&["metadata", "annotations", RESTART_ON_CONFIG_CHANGE]);
@@ -96,10 +104,20 @@ pub(super) async fn apply(
     if update.stays_stopped {
         manifest.object.set(&["metadata", "annotations", run_state::STOPPED], "0");
     }
+    let is_finished = stored.is_some_and(|stored| has_finished_as(stored, pods.clone(), &manifest.object));
+    // A write would create a Job again, and end a stop.
+    let cannot_be_written = stored.is_some_and(|it| it.kind() == JOBS.kind || task::has_finished_earlier(it));
+    if update.rerun != Rerun::Always && is_finished && cannot_be_written {
+        return Ok(Written::FINISHED);
+    }
+    if update.rerun == Rerun::Never && !is_finished {
+        task::keep_finished(&mut manifest.object);
+        write::object(session, &manifest, deadline).await?;
+        let name = &service.name;
+        writeln!(session.console.err, "note: {name} had finished, and waits for `quorate compose start {name}`")?;
+        return Ok(Written::FINISHED);
+    }
     if let Some(stored) = stored {
-        if update.keeps_finished && has_completed_as(stored, &manifest.object) {
-            return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
-        }
         lifecycle::clear_stop(session, stored).await?;
     }
     let workload = write::object(session, &manifest, deadline).await?;
@@ -119,8 +137,8 @@ pub(super) async fn apply(
         let earlier_pods = pods.map(|pod| pod.uid().to_owned()).collect();
         return Ok(Written { workload: Some(workload), earlier_pods });
     }
-    if update.keeps_finished && pods.clone().any(task::has_finished) {
-        return Ok(Written { workload: None, earlier_pods: BTreeSet::new() });
+    if update.rerun != Rerun::Always && pods.clone().any(task::has_finished) {
+        return Ok(Written::FINISHED);
     }
     // As in Docker Compose, a finished service runs again. One that waits in a back-off gets a new
     // attempt now, because the user may have removed the cause.
@@ -134,11 +152,11 @@ pub(super) async fn apply(
     Ok(Written { workload: Some(workload), earlier_pods: BTreeSet::new() })
 }
 
-/// Returns whether a workload is a Job that has succeeded with the template of `desired`.
-fn has_completed_as(stored: &Object, desired: &Object) -> bool {
+/// Returns whether a workload with these pods has finished with the template of `desired`.
+fn has_finished_as<'a>(stored: &Object, pods: impl Iterator<Item = &'a Object>, desired: &Object) -> bool {
     let applied = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
     let is_same = applied.is_some_and(|applied| applied.pointer("/spec/template") == desired.as_workload().template());
-    stored.kind() == JOBS.kind && stored.is_true("Complete") && is_same
+    is_same && task::is_finished_workload(stored, pods)
 }
 
 /// Removes from a manifest that [`apply`] has written what `desired`, which comes from the file, cannot have.

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_objects::{compose, kinds::NODES, object::Object, snapshot::Stored};
+use quorate_objects::{compose, kinds::NODES, snapshot::Stored};
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     backup_target::BackupTarget,
@@ -221,17 +221,12 @@ fn place_restore<'a>(change: &mut Change<'a>, minimum_nodes: u32, all: &[Operati
     let objects = change.objects;
     let former = objects_of(&change.claims()).into_iter().find_map(|claim| {
         let node: &'a Stored = objects.find(&NODES, None, claim.annotation(persistent_volume::SELECTED_NODE)?)?;
-        Some(node).filter(|node| is_usable(node) && has_files_on_node(claim))
+        Some(node).filter(|node| is_usable(node) && in_place::has_files_on_node(claim))
     });
     if let Some(node) = former {
         return Ok(node);
     }
     placement::choose(change, None, all).map_err(|reason| Obstacle::Wait(format!("waiting, because {reason}")))
-}
-
-/// Returns whether the data of a claim, or of its project, outlasts the claim on its node.
-fn has_files_on_node(claim: &Object) -> bool {
-    claim.annotation(in_place::HOST_PATH).is_some() || compose::is_project_claim(claim)
 }
 
 fn start_clone(change: &mut Change<'_>, all: &[Operation], reserved: &mut BTreeSet<String>) -> Result<(), Obstacle> {

@@ -11,11 +11,12 @@ use quorate_objects::{
     compose,
     identity::{DEFAULT_SERVICE_ACCOUNT, ROOT_CA_CONFIG_MAP},
     kinds::{
-        CONFIGMAPS, CSISTORAGECAPACITIES, DEPLOYMENTS, EVENTS, JOBS, Kind, LEASES, NAMESPACES, PERSISTENTVOLUMECLAIMS,
-        PODS, REPLICASETS, RESOURCEQUOTAS, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, SERVICES, STATEFULSETS,
+        CONFIGMAPS, CSISTORAGECAPACITIES, DAEMONSETS, DEPLOYMENTS, EVENTS, JOBS, Kind, LEASES, NAMESPACES,
+        PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, RESOURCEQUOTAS, ROLEBINDINGS, SECRETS, SERVICEACCOUNTS, SERVICES,
+        STATEFULSETS,
     },
     object::Object,
-    pod::{container_options::PodDefinition, run_state, task},
+    pod::{container_options::PodDefinition, task},
     snapshot::Snapshot,
 };
 use quorate_policy::{
@@ -26,7 +27,7 @@ use quorate_policy::{
 };
 use quorate_proto::kv::{key::Key, txn::Document};
 use quorate_storage::{
-    in_place::{HOST_FILES, HOST_PATH},
+    in_place::{self, HOST_FILES, HOST_PATH},
     persistent_volume::{self, SELECTED_NODE},
     volume_backup::{
         claim_metadata,
@@ -129,8 +130,8 @@ pub(super) fn plan(
                 manifest.unset(&["metadata", "annotations", HOST_PATH]);
                 manifest.unset(&["metadata", "annotations", HOST_FILES]);
             }
-            if kind == &DEPLOYMENTS && is_finished_task(backup, object) {
-                manifest.set(&["metadata", "annotations", run_state::STOPPED], "0");
+            if [&DEPLOYMENTS, &DAEMONSETS].contains(&kind) && is_finished_task(backup, object) {
+                task::keep_finished(&mut manifest);
             }
             let is_held = kind == &PERSISTENTVOLUMECLAIMS && detach_claim(backup, object, &mut manifest);
             if is_held {
@@ -164,12 +165,11 @@ pub(super) fn plan(
     NamespacePlan { creations, claims, void_bindings, images }
 }
 
-/// Returns whether all pods of a Deployment have finished. New ones would repeat their work on the restored data.
-fn is_finished_task(backup: &Snapshot, deployment: &Object) -> bool {
-    let sets = backup.controlled_by(&REPLICASETS, deployment);
-    let pods = sets.into_iter().flat_map(|set| backup.controlled_by(&PODS, &set.object));
-    let active: Vec<&Object> = pods.map(|pod| &pod.object).filter(|pod| pod.as_pod().is_active()).collect();
-    !active.is_empty() && active.into_iter().all(task::has_finished)
+/// Returns whether all pods of a workload have finished. New ones would repeat their work on the restored data.
+fn is_finished_task(backup: &Snapshot, workload: &Object) -> bool {
+    let sets = backup.controlled_by(&REPLICASETS, workload).into_iter().map(|set| &set.object);
+    let pods = sets.chain([workload]).flat_map(|owner| backup.controlled_by(&PODS, owner));
+    task::is_finished_workload(workload, pods.map(|pod| &pod.object))
 }
 
 fn display_name(kind: &Kind, object: &Object) -> String {
@@ -267,8 +267,7 @@ fn detach_claim(backup: &Snapshot, claim: &Object, manifest: &mut Object) -> boo
     }
     manifest.unset(&["spec", "volumeName"]);
     // These keep a project on the node that has its directories, which may be newer than the backup.
-    let is_tied =
-        compose::is_pin_claim(claim) || compose::is_project_claim(claim) || claim.annotation(HOST_PATH).is_some();
+    let is_tied = compose::is_pin_claim(claim) || in_place::has_files_on_node(claim);
     if let Some(node) = volume.and_then(persistent_volume::node_name).filter(|_| is_tied) {
         manifest.set(&["metadata", "annotations", SELECTED_NODE], node);
     }
