@@ -1,7 +1,9 @@
 //! The state of a Compose project in the cluster, which `quorate apply` and `quorate compose` read.
 
 pub mod apply_guard;
+pub mod docker_volumes;
 mod image_volumes;
+pub mod internal_networks;
 pub mod inventory;
 pub mod namesakes;
 pub mod observed_storage;

@@ -153,6 +153,10 @@ fn docker_project_is_taken_over_updated_and_removed_with_its_data_intact() {
     );
 
     shop.compose_on_node("up").assert_error(1, &["without the data in Docker's volumes", "--import-volumes"]);
+    shop.compose_on_node("--dry-run up").assert_error(1, &["without the data in Docker's volumes"]);
+    let mut apply = shop.cluster.command("apply -f compose.yaml");
+    let applied = CommandOutput::capture(apply.current_dir(&shop.directory).env("DOCKER_HOST", N1_ENGINE), b"");
+    applied.assert_error(1, &["without the data in Docker's volumes: my_shop_uploads"]);
     let refused = shop.compose_on_node("up --no-import-volumes");
     assert_eq!(refused.code, Some(1), "{refused}");
     assert!(refused.stderr.contains("/data is in use by Docker: my_shop_db_1"), "{refused}");

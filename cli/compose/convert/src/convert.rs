@@ -28,7 +28,7 @@ mod logging;
 mod mount_source;
 mod mount_syntax;
 mod mounts;
-mod network;
+pub(crate) mod network;
 pub(crate) mod outline;
 mod path_choices;
 mod pinning;

@@ -2,7 +2,7 @@
 //!
 //! `quorate compose up` collects them. The default describes a conversion without a cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::rpc::image_config::ImageConfig;
 
@@ -23,6 +23,8 @@ pub struct Site {
     pub supports_separate_volumes: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
     pub has_docker_node: Option<bool>,
+    /// The shared networks that other projects define as `internal`.
+    pub internal_networks: BTreeSet<String>,
     /// The nodes, and the storage that the project already has. `None` without a cluster.
     pub cluster: Option<Cluster>,
     /// The images that have been resolved, by their names in the file.

@@ -93,6 +93,7 @@ pub(crate) async fn deploy(
     let draft = prepare::draft(&options)?;
     options.site.images = Resolver::open(session, &draft, true).await?.resolved();
     let mut project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
+    Box::pin(up::check_data(session, &project, &options, settings)).await?;
     let definitions = Definitions::read(session, &draft.id.name).await?;
     // A Secret's name depends on the current release.
     Box::pin(up::Before::read(session, &mut project, &options, &definitions)).await?;

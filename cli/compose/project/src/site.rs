@@ -14,7 +14,10 @@ use quorate_client::{
     output::decode_json,
     session::Session,
 };
-use quorate_commands::compose_state::observed_storage::{list_if_allowed, storage};
+use quorate_commands::compose_state::{
+    internal_networks,
+    observed_storage::{list_if_allowed, storage},
+};
 use quorate_compose::{ProjectId, Site};
 use quorate_objects::{
     kinds::{NAMESPACES, NODES},
@@ -54,27 +57,26 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     let is_in_cluster = |marker: &NodeMarker| {
         marker.cluster == status.cluster && (cluster.nodes.is_empty() || cluster.nodes.contains_key(&marker.name))
     };
-    let mut local_node = this_machine(Path::new(DAEMON_SOCKET)).await?.filter(is_in_cluster).map(|marker| marker.name);
-    let mut confined_node = None;
-    if local_node.is_some() && forbids_host_paths(session).await? {
-        confined_node = local_node.take(); // The project then gets claims, as it does from another machine.
-    }
+    let local_node = this_machine(Path::new(DAEMON_SOCKET)).await?.filter(is_in_cluster).map(|marker| marker.name);
     let mut site = Site {
         local_node,
-        confined_node,
+        internal_networks: internal_networks::observe(session, id).await?,
         lacks_confining_options: !summary.has_confining_options,
         supports_separate_volumes: summary.supports_separate_volumes,
         has_docker_node: summary.has_docker_node,
         cluster: Some(cluster),
         ..Site::default()
     };
-    check_volumes_in_place(session, &mut site).await?;
+    check_host_paths(session, &mut site).await?;
     Ok(site)
 }
 
-/// Finds out whether the user may create a volume in place. That depends on settings that only the server can read,
-/// and is known only once the namespace exists.
-pub(crate) async fn check_volumes_in_place(session: &Session<'_>, site: &mut Site) -> Result<(), ApiError> {
+/// Finds out whether the project may have host paths and volumes in place. That depends on settings that only the server
+/// can read, and is known only once the namespace exists.
+pub(crate) async fn check_host_paths(session: &Session<'_>, site: &mut Site) -> Result<(), ApiError> {
+    if site.local_node.is_some() && forbids_host_paths(session).await? {
+        site.confined_node = site.local_node.take(); // The project then gets claims, as it does from another machine.
+    }
     let mut claims = site.cluster.iter().flat_map(|cluster| cluster.claims.values());
     if claims.any(|claim| claim.is_own && claim.in_place.is_some()) {
         return Ok(());

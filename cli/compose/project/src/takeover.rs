@@ -13,6 +13,7 @@ use std::{
 };
 
 use quorate_client::{error::CliError, session::Session};
+use quorate_commands::compose_state::docker_volumes::docker;
 use quorate_compose::{Project, dns_label};
 use quorate_objects::{
     accessors::PodSpec,
@@ -23,7 +24,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
-use crate::{prepare::selected, volume_population::docker};
+use crate::prepare::selected;
 
 /// Timeout for listing the containers of an engine that the user has not asked to use.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);

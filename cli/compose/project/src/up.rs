@@ -26,7 +26,7 @@ use quorate_client::{
 };
 use quorate_commands::{
     compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of},
-    compose_state::namesakes,
+    compose_state::{docker_volumes, namesakes},
     resource::compose::{self, LocalFiles},
 };
 use quorate_compose::{ONE_OFF_LABEL, Options, Project, Service};
@@ -223,7 +223,6 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     // The objects depend on the images, and only a conversion tells which images there are.
     let draft = prepare::draft(&options)?;
     if !settings.shares_data {
-        Box::pin(shared_data::check_other_projects(session, &draft, &options, settings.one_off.as_ref())).await?;
         let scaled = settings.replicas.iter().filter(|(_, replicas)| **replicas > 1).map(|(name, _)| name.as_str());
         Box::pin(shared_data::confirm_scaling(session, &draft, &scaled.collect::<Vec<_>>())).await?;
     }
@@ -231,10 +230,9 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     let definitions = Definitions::read(session, &draft.id.name).await?;
     let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
     Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
-    Box::pin(namesakes::check(session, &draft, &prepare::selected(&draft))).await?;
-    Box::pin(check_new_volumes(&draft, &options, settings)).await?;
+    Box::pin(check_data(session, &draft, &options, settings)).await?;
     write::create_namespace(session, &draft).await?;
-    Box::pin(site::check_volumes_in_place(session, &mut options.site)).await?;
+    Box::pin(site::check_host_paths(session, &mut options.site)).await?;
     Box::pin(storage::check(session, &draft)).await?;
     // The files of a release are not on this machine, whatever node they once were on.
     let is_local = options.recorded_files.is_none();
@@ -325,13 +323,27 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     Ok(project)
 }
 
+/// Fails if the selected services would write to the data of others, or start without their own.
+pub(crate) async fn check_data(
+    session: &mut Session<'_>,
+    project: &Project,
+    options: &Options,
+    settings: &UpSettings,
+) -> Result<(), CliError> {
+    if !settings.shares_data {
+        Box::pin(shared_data::check_other_projects(session, project, options, settings.one_off.as_ref())).await?;
+    }
+    Box::pin(namesakes::check(session, project, &prepare::selected(project))).await?;
+    Box::pin(check_new_volumes(project, options, settings)).await
+}
+
 /// Fails if a new volume would start without the data that Docker has for it, unless the user has decided about that.
 async fn check_new_volumes(project: &Project, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
     let is_decided = settings.import_volumes || settings.no_import_volumes;
     if is_decided || options.recorded_files.is_some() || !options.site.may_take_over() {
         return Ok(());
     }
-    volume_population::refuse_takeover(project, &options.site).await
+    docker_volumes::refuse_takeover(project, |claim| options.site.claim(claim).is_some()).await
 }
 
 /// Writes the objects of the services, and the workloads that are new, whose containers wait for `start`.
@@ -363,7 +375,7 @@ pub(crate) fn adjust(mut project: Project, options: &Options, settings: &UpSetti
         }
         if let Some(path) = storage::own_anonymous_volume(service).filter(|_| *replicas > 1) {
             let because = format!("its replicas would write to the same anonymous volume {}", path.escape_debug());
-            return Err(refuse(&because, "set `deploy.replicas` in the file, which gives each pod its own"));
+            return Err(refuse(&because, "mount a tmpfs there, or a named volume that they may share"));
         }
         service.workload.object["spec"]["replicas"] = json!(replicas);
     }

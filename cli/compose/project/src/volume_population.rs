@@ -26,6 +26,7 @@ use quorate_client::{
 use quorate_commands::{
     apply::{self, WriteMode},
     compose_state::{
+        docker_volumes::EngineVolumes,
         inventory::{self, POLL_INTERVAL, WORKLOAD_KINDS, service_of},
         record,
     },
@@ -35,7 +36,7 @@ use quorate_commands::{
         transfer::{Contents, Upload},
     },
 };
-use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, Site, dns_label};
+use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
@@ -48,10 +49,8 @@ use quorate_proto::{
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-pub(crate) use self::engine::docker;
 use self::{
     addition::{Addition, UNFINISHED_KEY},
-    engine::EngineVolumes,
     plan::{Facts, POPULATED, POPULATION_SOURCE, Plan, Population, Source, Target},
     source::{container_directory, copy_engine_volume, ensure_finished_source_is_readable, ensure_source_is_idle},
 };
@@ -71,25 +70,6 @@ pub(crate) struct PopulationSettings {
     pub(crate) one_off: Option<String>,
     /// Whether this machine's directories and engine are no sources, because the files are those of a release.
     pub(crate) ignores_this_machine: bool,
-}
-
-/// Fails if the local Docker Engine has a volume for a claim of the selected services that does not exist yet.
-pub(crate) async fn refuse_takeover(project: &Project, site: &Site) -> Result<(), CliError> {
-    let mounts = project.services.iter().filter(|service| service.is_selected).flat_map(|service| &service.claims);
-    let new: Vec<_> = mounts.filter(|mount| site.claim(&mount.claim).is_none()).collect();
-    if new.is_empty() {
-        return Ok(());
-    }
-    let Some(engine) = EngineVolumes::observe_if_present(&project.engine_name).await else { return Ok(()) };
-    let volumes: BTreeSet<&str> = new.into_iter().filter_map(|mount| engine.volume_for(mount)).collect();
-    if volumes.is_empty() {
-        return Ok(());
-    }
-    let because =
-        format!("it would start without the data in Docker's volumes: {}", Vec::from_iter(volumes).join(", "));
-    let error = ApiError::new(Reason::Conflict, format!("failed to deploy project {}", project.id.name), because);
-    let hint = "run `quorate compose up --import-volumes` to copy that data, or `--no-import-volumes` to start empty";
-    Err(error.hint(hint).into())
 }
 
 /// Populates the claims of `services`. The time until `deadline` limits each wait, but not a copy that

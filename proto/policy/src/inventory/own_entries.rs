@@ -509,6 +509,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Marks a service that `quorate compose stop` has stopped, and holds its number of replicas.",
     },
     Entry {
+        key: "quorate.dev/compose-internal-networks",
+        kinds: &[&NETWORKPOLICIES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The shared networks that a service's project defines as `internal`, for the projects that join them.",
+    },
+    Entry {
         key: "quorate.dev/compose-unhealthy-after",
         kinds: &[&PODS],
         location: Location::Annotation,

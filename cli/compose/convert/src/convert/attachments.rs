@@ -18,6 +18,8 @@ pub(super) struct Network {
     /// Whether pods of other namespaces can join.
     pub(super) is_shared: bool,
     is_internal: bool,
+    /// Whether this project's file makes it `internal`.
+    pub(super) is_defined_as_internal: bool,
     /// Whether its members may connect to each other.
     pub(super) connects_members: bool,
     /// The address of the node on which a port is published, unless its entry names one.
@@ -63,6 +65,7 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
         name,
         is_shared: false,
         is_internal: false,
+        is_defined_as_internal: false,
         connects_members: true,
         host_address: None,
     };
@@ -73,7 +76,7 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
             let external = external_name(key, definition)?;
             let given_name = external.or(definition.text_of("name")?);
             network.is_shared = definition.flag("attachable")? || given_name.is_some();
-            network.is_internal = definition.flag("internal")?;
+            network.is_defined_as_internal = definition.flag("internal")?;
             if let Some(option) = definition.at(&["driver_opts", CONNECTIVITY_OPTION]) {
                 network.connects_members = match option.text()? {
                     "0" => false,
@@ -90,6 +93,8 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
             if let Some(name) = given_name {
                 network.name = dns_label(name);
             }
+            let is_internal_elsewhere = network.is_shared && context.site.internal_networks.contains(&network.name);
+            network.is_internal = network.is_defined_as_internal || is_internal_elsewhere;
         }
     }
     Ok(Some(network))

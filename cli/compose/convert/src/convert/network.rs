@@ -16,10 +16,16 @@ use super::{
     ports::{MAX_LISTED_PORTS, Port, Publication},
     traefik_labels,
 };
-use crate::{diagnostic::Result, project::Resource};
+use crate::{
+    diagnostic::Result,
+    project::{Project, Resource, Service},
+};
 
 /// The prefix of the label that marks the members of a network.
 const LABEL_PREFIX: &str = "network.compose.quorate.dev/";
+
+/// The annotation of a service's policy with the shared networks that its project defines as `internal`.
+pub const INTERNAL_NETWORKS: &str = "quorate.dev/compose-internal-networks";
 
 /// Attaches a pod to its networks, and returns its policy. A pod on the host's network has none.
 pub(super) fn policy(
@@ -77,6 +83,11 @@ pub(super) fn policy(
         body["metadata"]["annotations"][HOST_PORT_RULE] = json!(index.to_string());
         push(&mut spec["ingress"], json!({"ports": policy_ports(on_one_address)}));
     }
+    let closed = networks.iter().filter(|network| network.is_shared && network.is_defined_as_internal);
+    let closed: Vec<&str> = closed.map(|network| network.name.as_str()).collect();
+    if !closed.is_empty() {
+        body["metadata"]["annotations"][INTERNAL_NETWORKS] = json!(closed.join(","));
+    }
     if are_internal(&networks) {
         push(&mut spec["policyTypes"], json!("Egress"));
         if !peers.is_null() {
@@ -92,6 +103,20 @@ pub(super) fn policy(
     }
     body["spec"] = spec;
     context.object("NetworkPolicy", group.name(), Some(group.name()), &service.location, body).map(Some)
+}
+
+/// Returns a service that can connect to the outside although all its networks are among the `internal` ones of other
+/// projects. A conversion without a cluster does not know those.
+#[must_use]
+pub fn opened_service<'a>(project: &'a Project, internal: &BTreeSet<String>) -> Option<&'a str> {
+    let is_opened = |service: &&Service| {
+        let labels = service.workload.object["spec"]["template"]["metadata"]["labels"].as_object();
+        let keys = labels.into_iter().flat_map(|labels| labels.keys());
+        let mut networks = keys.filter_map(|key| key.strip_prefix(LABEL_PREFIX)).peekable();
+        let is_closed = service.resources.iter().any(|resource| resource.object["spec"]["egress"].is_array());
+        !is_closed && networks.peek().is_some() && networks.all(|name| internal.contains(name))
+    };
+    project.services.iter().find(is_opened).map(|service| service.name.as_str())
 }
 
 /// Returns the entries of a policy for these ports. Too many for a list become ranges.

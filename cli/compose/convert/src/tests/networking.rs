@@ -77,6 +77,23 @@ fn service_without_a_way_outside_publishes_nothing() {
 }
 
 #[test]
+fn internal_network_also_closes_a_project_that_joins_it() {
+    let owner = project(&(web("networks: [back, default]") + "networks: {back: {internal: true, name: vault}}"));
+    let declared = &object(&owner, "NetworkPolicy", "web")["metadata"]["annotations"][crate::INTERNAL_NETWORKS];
+    assert_eq!(declared, "vault");
+
+    let text = web("networks: [vault]\nports: ['81:81']") + "networks: {vault: {external: true}}";
+    let mut options = options();
+    options.site.internal_networks.insert("vault".to_owned());
+    let joined = convert_files(&options, &[("compose.yaml", &text)]).unwrap();
+    let policy = object(&joined, "NetworkPolicy", "web");
+    assert!(find(&joined, "Service", "web-published").is_none() && policy["spec"]["egress"].is_array());
+    assert!(policy["metadata"]["annotations"][crate::INTERNAL_NETWORKS].is_null());
+    assert_eq!(crate::opened_service(&joined, &options.site.internal_networks), None);
+    assert_eq!(crate::opened_service(&project(&text), &options.site.internal_networks), Some("web"));
+}
+
+#[test]
 fn bridge_options_that_restrict_access_are_honoured() {
     let options =
         "com.docker.network.bridge.host_binding_ipv4: 127.0.0.1, com.docker.network.bridge.enable_icc: 'false'";

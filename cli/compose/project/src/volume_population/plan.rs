@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_commands::compose_state::docker_volumes::EngineVolumes;
 use quorate_compose::{ClaimMount, ClaimOrigin, PROJECT_LABEL, ProjectId, SERVICE_LABEL, dns_label};
 pub(super) use quorate_objects::compose::{POPULATED, POPULATION_SOURCE};
 use quorate_objects::{
@@ -18,8 +19,6 @@ use quorate_objects::{
 use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::in_place::HOST_PATH;
 use serde_json::Value;
-
-use super::engine::EngineVolumes;
 
 const IMAGE: &str = "image";
 const DIRECTORY: &str = "directory";
