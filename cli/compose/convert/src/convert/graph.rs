@@ -153,7 +153,9 @@ fn by_profile<'a>(context: &Context<'_>, options: &Options, services: &Services<
     let mut enabled = Vec::new();
     for (name, node) in services {
         let own = node.texts_of("profiles")?;
-        if own.is_empty() || active.iter().any(|profile| *profile == "*" || own.contains(profile)) {
+        // As in Docker Compose, the empty profile is active unless another is, so that a variable can turn a service off.
+        let is_default = own.is_empty() || active.is_empty() && own.contains(&"");
+        if is_default || active.iter().any(|profile| *profile == "*" || own.contains(profile)) {
             enabled.push(*name);
         }
     }

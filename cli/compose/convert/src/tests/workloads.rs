@@ -291,3 +291,13 @@ fn built_image_also_gets_the_name_that_docker_gives_it() {
         assert_eq!(tags, expected, "{service}");
     }
 }
+
+#[test]
+fn empty_profile_enables_its_service_unless_another_profile_is_active() {
+    let text = web("profiles: ['${UNSET:-}']") + "  db: {image: db}\n";
+    let has_web = |profiles: &[&str]| {
+        let options = Options { profiles: profiles.iter().map(|name| (*name).to_owned()).collect(), ..options() };
+        find(&convert_files(&options, &[("compose.yaml", &text)]).unwrap(), "Deployment", "web").is_some()
+    };
+    assert_eq!([has_web(&[]), has_web(&["debug"])], [true, false]);
+}
