@@ -200,8 +200,8 @@ impl<'a> Plan<'a> {
         resources.append(&mut pod.resources);
         let update_order = self.update_order(&pod, &storage);
         let starts_first = update_order.stops_first_because.is_none();
-        if let Some(route) = self.routes.first().filter(|_| starts_first) {
-            update::await_port(&mut pod, route.port);
+        if starts_first {
+            update::await_port(&mut pod, &self.routes);
         }
         let mut workload = workload::convert(context, group, pod, replication, starts_first)?;
         if !storage.excluded_paths.is_empty() {

@@ -7,7 +7,8 @@ use quorate_storage::in_place::HOST_PATH;
 use serde_json::{Value, json};
 
 use super::{
-    context::Context, file_mount, graph::Group, health_check::UNLIMITED_FAILURES, pod::Pod, workload::AUTO_ROLLBACK,
+    context::Context, file_mount, graph::Group, health_check::UNLIMITED_FAILURES, pod::Pod, traefik::Route,
+    workload::AUTO_ROLLBACK,
 };
 use crate::{
     cluster::ClaimRole,
@@ -55,7 +56,11 @@ pub fn written_claims(spec: &Value) -> BTreeSet<&str> {
 }
 
 /// Makes a pod without a health check wait for its port, so that it gets no request before it listens.
-pub(super) fn await_port(pod: &mut Pod, port: u16) {
+///
+/// Of several routed ports, any may be idle, and waiting for that one would block the routes that work.
+pub(super) fn await_port(pod: &mut Pod, routes: &[Route]) {
+    let ports: BTreeSet<u16> = routes.iter().map(|route| route.port).collect();
+    let Some(port) = ports.first().filter(|_| ports.len() == 1) else { return };
     if PodSpec::new(&pod.spec).containers().all(|container| container.readiness_probe().is_none()) {
         let probe = json!({"tcpSocket": {"port": port}, "periodSeconds": 1, "failureThreshold": UNLIMITED_FAILURES});
         pod.spec["containers"][0]["startupProbe"] = probe;

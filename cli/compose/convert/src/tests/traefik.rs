@@ -199,3 +199,18 @@ fn ignored_middleware_gets_one_warning_if_a_router_names_it() {
     // An entry point may apply it, and then it restricts access.
     assert_eq!(ingresses(&[labels[0], "middlewares.m.forwardauth.address=http://sso"]).1.len(), 1);
 }
+
+#[test]
+fn pod_waits_for_a_port_only_if_all_its_routes_share_it() {
+    let probe = |admin_port: u16| {
+        let router = |name: &str, port: u16| {
+            format!(
+                "traefik.http.routers.{name}.rule: 'Host(`{name}.test`)', traefik.http.routers.{name}.service: {name}, \
+                 traefik.http.services.{name}.loadbalancer.server.port: {port}"
+            )
+        };
+        let project = project(&web(&format!("labels: {{{}, {}}}", router("admin", admin_port), router("web", 80))));
+        container(&project)["startupProbe"]["tcpSocket"]["port"].as_u64()
+    };
+    assert_eq!([probe(80), probe(9090)], [Some(80), None]);
+}
