@@ -38,6 +38,7 @@ pub use self::{
     traffic::{Canary, ClientLimits, CookieAffinity},
 };
 pub(crate) use self::{options::skipped_warning, pattern::path_size};
+use crate::network_settings::NetworkSettings;
 
 /// The name of the built-in IngressClass.
 pub const CLASS: &str = "quorate";
@@ -45,6 +46,8 @@ pub const CLASS: &str = "quorate";
 pub const CONTROLLER: &str = "quorate.dev/ingress";
 /// The annotation that requests a certificate: `acme` or `cluster-ca`.
 pub const TLS_ISSUER: &str = "quorate.dev/tls";
+/// The annotation with which an Ingress prefers the site's own ACME server to the cluster's CA.
+pub const PREFERS_OWN_ACME: &str = "quorate.dev/tls-prefers-own-acme";
 /// The start of the paths of HTTP-01 challenges.
 pub const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";
 
@@ -119,6 +122,13 @@ impl Issuer {
     #[must_use]
     pub fn of(ingress: &Object) -> Option<Self> {
         Self::parse(ingress.annotation(TLS_ISSUER)?.trim()).ok()
+    }
+
+    /// Like [`Self::of`], and returns the issuer that serves the request in a cluster with these settings.
+    #[must_use]
+    pub fn serving(ingress: &Object, settings: &NetworkSettings) -> Option<Self> {
+        let prefers_acme = ingress.annotation(PREFERS_OWN_ACME) == Some("true") && settings.has_own_acme();
+        Self::of(ingress).map(|issuer| if prefers_acme { Self::Acme } else { issuer })
     }
 
     fn parse(value: &str) -> Result<Self, SettingError> {

@@ -142,6 +142,12 @@ impl Default for NetworkSettings {
 }
 
 impl NetworkSettings {
+    /// Returns whether the site has chosen its ACME server, which may then also certify private names.
+    #[must_use]
+    pub fn has_own_acme(&self) -> bool {
+        self.acme_directory != DEFAULT_ACME_DIRECTORY
+    }
+
     /// Reads the cluster's settings.
     #[must_use]
     pub fn read(snapshot: &Snapshot) -> Arc<Self> {
@@ -322,6 +328,20 @@ mod tests {
         let object = Object::from_value(object).unwrap();
         let (settings, mut errors) = NetworkSettings::parse(&object);
         errors.pop().map_or(Ok(settings), |(_, error)| Err(error))
+    }
+
+    #[test]
+    fn private_name_gets_its_certificate_from_the_sites_own_acme_server() {
+        use crate::ingress::{Issuer, PREFERS_OWN_ACME, TLS_ISSUER};
+        let own = NetworkSettings { acme_directory: "https://ca.corp".to_owned(), ..NetworkSettings::default() };
+        let issuer = |prefers: &str, settings: &NetworkSettings| {
+            let annotations = serde_json::json!({TLS_ISSUER: "cluster-ca", PREFERS_OWN_ACME: prefers});
+            let metadata = serde_json::json!({"name": "wiki", "annotations": annotations});
+            let ingress = serde_json::json!({"apiVersion": "v1", "kind": "Ingress", "metadata": metadata});
+            Issuer::serving(&Object::from_value(ingress).unwrap(), settings).unwrap()
+        };
+        let found = [issuer("true", &own), issuer("true", &NetworkSettings::default()), issuer("false", &own)];
+        assert_eq!(found, [Issuer::Acme, Issuer::ClusterCa, Issuer::ClusterCa]);
     }
 
     #[test]

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{kinds::INGRESSES, snapshot::Snapshot};
 use quorate_proto::kv::key::Key;
-use quorate_routing::ingress::{Issuer, builtin_ingresses, tls_entries};
+use quorate_routing::{
+    ingress::{Issuer, builtin_ingresses, tls_entries},
+    network_settings::NetworkSettings,
+};
 
 use crate::{acme::DnsSettings, hosts::HostOwners};
 
@@ -31,10 +34,11 @@ pub fn requests(snapshot: &Snapshot, issuer: Issuer) -> (Vec<CertificateRequest>
     let ingresses = builtin_ingresses(snapshot);
     let owners = HostOwners::new(snapshot);
     let dns = DnsSettings::read(snapshot);
+    let settings = NetworkSettings::read(snapshot);
     let mut by_secret = BTreeMap::new();
     let mut refused = BTreeMap::new();
     for ingress in ingresses {
-        let Some(wanted) = Issuer::of(ingress) else { continue };
+        let Some(wanted) = Issuer::serving(ingress, &settings) else { continue };
         let (Some(namespace), Ok(key)) = (ingress.namespace(), INGRESSES.key(ingress.namespace(), ingress.name()))
         else {
             continue;

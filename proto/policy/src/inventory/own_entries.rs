@@ -319,6 +319,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Requests certificates from ACME or from the cluster's Ingress CA.",
     },
     Entry {
+        key: "quorate.dev/tls-prefers-own-acme",
+        kinds: &[&INGRESSES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Requests the certificates from ACME instead, in a cluster that sets `acme-directory`.",
+    },
+    Entry {
         key: "quorate.dev/auth-server-name",
         kinds: &[&INGRESSES],
         location: Location::Annotation,

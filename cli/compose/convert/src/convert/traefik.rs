@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, net::IpAddr, num::NonZeroU16};
 
 use data_encoding::BASE64;
 use quorate_objects::compose::name_hash;
+use quorate_routing::ingress::{PREFERS_OWN_ACME, TLS_ISSUER};
 use serde_json::{Value, json};
 
 use self::{
@@ -63,11 +64,19 @@ pub(super) struct Route {
     matches: Vec<Match>,
     /// The port of the service.
     pub(super) port: u16,
-    /// The value of `quorate.dev/tls`.
-    issuer: Option<&'static str>,
+    issuer: Option<Issuer>,
     settings: Settings,
     /// The name in `x-quorate.domain` that it stands for.
     pub(super) domain: Option<String>,
+}
+
+/// The source of a route's certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Issuer {
+    Acme,
+    ClusterCa,
+    /// The site's own ACME server if it has one, which only the cluster knows, and otherwise the cluster's CA.
+    OwnAcme,
 }
 
 impl Route {
@@ -79,7 +88,7 @@ impl Route {
             location: location.clone(),
             matches: vec![Match { host: Some(host.clone()), ..Match::default() }],
             port,
-            issuer: Some(if is_public(&host) { "acme" } else { "cluster-ca" }),
+            issuer: Some(if is_public(&host) { Issuer::Acme } else { Issuer::ClusterCa }),
             settings: Settings::default(),
             domain: Some(host),
         }
@@ -302,7 +311,7 @@ fn provider_name(name: &str) -> Option<&str> {
     }
 }
 
-fn issuer(router: &Labels<'_>, matches: &[Match]) -> Result<Option<&'static str>> {
+fn issuer(router: &Labels<'_>, matches: &[Match]) -> Result<Option<Issuer>> {
     let entry_points = list(router.get("entrypoints"))?;
     let is_secure = |name: &String| HTTPS_ENTRY_POINTS.contains(&name.to_ascii_lowercase().as_str());
     let has_resolver =
@@ -312,7 +321,11 @@ fn issuer(router: &Labels<'_>, matches: &[Match]) -> Result<Option<&'static str>
         None => router.keys().any(|key| key.starts_with("tls.")) || entry_points.iter().any(is_secure),
     };
     let are_public = matches.iter().all(|it| it.host.as_deref().is_some_and(is_public));
-    Ok(uses_tls.then_some(if has_resolver && are_public { "acme" } else { "cluster-ca" }))
+    Ok(uses_tls.then_some(match (has_resolver, are_public) {
+        (true, true) => Issuer::Acme,
+        (true, false) => Issuer::OwnAcme,
+        (false, _) => Issuer::ClusterCa,
+    }))
 }
 
 fn is_public(host: &str) -> bool {
@@ -464,7 +477,11 @@ pub(super) fn ingresses(context: &mut Context<'_>, group: &Group<'_>, routes: &[
             if let Some(host) = host {
                 rule["host"] = json!(host);
                 if let Some(issuer) = issuer {
-                    ingress["metadata"]["annotations"]["quorate.dev/tls"] = json!(issuer);
+                    let annotations = &mut ingress["metadata"]["annotations"];
+                    annotations[TLS_ISSUER] = json!(if *issuer == Issuer::Acme { "acme" } else { "cluster-ca" });
+                    if *issuer == Issuer::OwnAcme {
+                        annotations[PREFERS_OWN_ACME] = json!("true");
+                    }
                     // Routers of one host share its certificate.
                     let secret = dns_label(&format!("{}-tls", host.replace('*', "wildcard")));
                     push(&mut ingress["spec"]["tls"], json!({"hosts": [host], "secretName": secret}));

@@ -37,7 +37,7 @@ fn rules_and_middlewares_become_ingresses() {
             &[HOST, "services.s.loadBalancer.server.port=9", "services.s.loadbalancer.server.scheme=https"],
             "a.test/:9 backend-protocol=HTTPS",
         ),
-        (&[HOST, "routers.r.tls.certresolver=le"], "a.test/:81 tls=cluster-ca"),
+        (&[HOST, "routers.r.tls.certresolver=le"], "a.test/:81 tls=cluster-ca tls-prefers-own-acme=true"),
         (&["routers.r.rule=Host(`a.org`)", "routers.r.tls.certResolver=le"], "a.org/:81 tls=acme"),
         (
             &[

@@ -21,6 +21,7 @@ use quorate_proto::{
 use quorate_routing::{
     ingress::Issuer,
     issuance_failure::{self, IssuanceFailure},
+    network_settings::NetworkSettings,
 };
 
 use super::issuance::{issuer_id, settings_id};
@@ -146,8 +147,9 @@ fn renewal_time(certificate: &WebCertificateInfo, advice: Advice) -> Option<Time
 }
 
 fn cleanups(snapshot: &Snapshot, issuer: Issuer, unresolved: &BTreeSet<(Key, String)>) -> Vec<Txn> {
+    let settings = NetworkSettings::read(snapshot);
     // One of the loops must also clean up after an Ingress that has stopped requesting certificates.
-    let is_responsible = |ingress: &Object| Issuer::of(ingress).unwrap_or(Issuer::ClusterCa) == issuer;
+    let is_responsible = |ingress: &Object| Issuer::serving(ingress, &settings).unwrap_or(Issuer::ClusterCa) == issuer;
     let mut cleanups = Vec::new();
     for stored in snapshot.list(&INGRESSES) {
         if stored.object.annotation(issuance_failure::ANNOTATION).is_none() || !is_responsible(&stored.object) {

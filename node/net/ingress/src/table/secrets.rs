@@ -39,7 +39,7 @@ impl Builder<'_> {
     }
 
     pub(super) fn add_certificates(&mut self, source: &Source<'_>) {
-        let issuer = Issuer::of(source.object);
+        let issuer = Issuer::serving(source.object, &self.table.settings);
         for entry in tls_entries(source.object, issuer) {
             let certificate = entry.secret.and_then(|name| match self.certificate(source.namespace(), &name) {
                 Ok(certificate) => Some(certificate),
