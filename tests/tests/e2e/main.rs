@@ -25,6 +25,7 @@ mod compose_releases;
 mod compose_storage;
 mod compose_takeover;
 mod compose_tasks;
+mod compose_way_back;
 mod container_options;
 mod containers;
 mod csi;

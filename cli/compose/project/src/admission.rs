@@ -11,9 +11,9 @@ use quorate_commands::{
     compose_state::inventory::service_of,
     resource::compose,
 };
-use quorate_compose::{Resource, Service};
+use quorate_compose::{Resource, Service, dns_label};
 use quorate_objects::{
-    kinds::{LIMITRANGES, PODS, RESOURCEQUOTAS, Registry},
+    kinds::{DEPLOYMENTS, LIMITRANGES, PODS, REPLICASETS, RESOURCEQUOTAS, Registry},
     object::Object,
     snapshot::Snapshot,
 };
@@ -26,6 +26,10 @@ use serde_json::{Value, json};
 
 /// The words with which a quota refuses an object. Clients of Kubernetes rely on them too.
 const EXCEEDED_QUOTA: &str = "exceeded quota";
+
+/// Stand-ins for what the controller has yet to create.
+const TRIAL_OWNER_UID: &str = "00000000-0000-0000-0000-000000000000";
+const TRIAL_HASH: &str = "0000000000";
 
 /// Fails if the pods of one of the services would be refused. One that starts first stops first instead, if its quota
 /// has no room for both pods.
@@ -98,10 +102,27 @@ async fn fits_quota_alone(session: &Session<'_>, service: &Service, template: &V
     Ok(!has_pods || Admission::for_namespace(session.namespace(), &others).admit_create(&PODS, &mut pod).is_ok())
 }
 
+/// Returns a pod as the service's controller would request it, because admission policies may look at its owner.
 fn trial_pod(service: &Service, template: &Value) -> Resource {
     let mut object =
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": template["metadata"], "spec": template["spec"]});
-    object["metadata"]["name"] = json!(service.name);
+    let workload = &service.workload.object;
+    let mut owner = json!({
+        "apiVersion": workload["apiVersion"],
+        "kind": workload["kind"],
+        "name": service.name,
+        "uid": TRIAL_OWNER_UID,
+        "controller": true,
+    });
+    if workload["kind"] == *DEPLOYMENTS.kind {
+        owner["kind"] = json!(REPLICASETS.kind);
+        owner["name"] = json!(format!("{}-{TRIAL_HASH}", service.name));
+        object["metadata"]["labels"]["pod-template-hash"] = json!(TRIAL_HASH);
+    }
+    let prefix = format!("{}-", owner["name"].as_str().unwrap_or_default());
+    object["metadata"]["name"] = json!(dns_label(&format!("{prefix}trial")));
+    object["metadata"]["generateName"] = json!(prefix);
+    object["metadata"]["ownerReferences"] = json!([owner]);
     Resource { object, location: service.workload.location.clone() }
 }
 
