@@ -3,7 +3,7 @@
 //! All manifests are read and validated before the first is sent. If one is rejected, the rest are
 //! still sent, and the exit code reports the failure.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use futures_util::future::LocalBoxFuture;
 use quorate_args::Apply;
@@ -81,11 +81,7 @@ pub async fn write_all(
         }
         match write(session, kinds, mode, &manifest, dry_run).await {
             Ok(WriteResult { change, object, warnings }) => {
-                // Field warnings were already printed with their line numbers.
-                let known = |warning: &String| manifest.warnings.iter().any(|known| known.message == *warning);
-                for warning in warnings.iter().filter(|warning| !known(warning)) {
-                    writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
-                }
+                print_server_warnings(session, &manifest, &warnings)?;
                 let note = if dry_run { " (dry run)" } else { "" };
                 let done = match change {
                     ChangeKind::Configured if mode == WriteMode::Replace => "replaced",
@@ -98,6 +94,19 @@ pub async fn write_all(
         }
     }
     CliError::if_any(errors).map(|()| written)
+}
+
+/// Prints the server's warnings about a manifest, except those about its fields, which have been printed with their lines.
+pub fn print_server_warnings(
+    session: &mut Session<'_>,
+    manifest: &ManifestObject,
+    warnings: &[String],
+) -> io::Result<()> {
+    let is_known = |warning: &String| manifest.warnings.iter().any(|known| known.message == *warning);
+    for warning in warnings.iter().filter(|warning| !is_known(warning)) {
+        writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
+    }
+    Ok(())
 }
 
 /// Returns the word that `kubectl` prints for a change.

@@ -47,9 +47,9 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
     let kinds = custom_kinds::for_manifests(session, &manifests).await?;
     for manifest in manifests {
         match difference(session, kinds, WriteMode::Apply, &manifest).await {
-            Ok(difference) => {
-                differs |= !difference.is_empty();
-                session.console.out.write_all(difference.as_bytes())?;
+            Ok(Outcome { text, .. }) => {
+                differs |= !text.is_empty();
+                session.console.out.write_all(text.as_bytes())?;
             }
             Err(error) => errors.push(error),
         }
@@ -58,15 +58,23 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
     if differs { Err(CliError::Exit(1)) } else { Ok(()) }
 }
 
-/// Returns the unified diff for writing a manifest, or an empty string if nothing would change.
+/// What a write does or would do, in words.
+pub struct Outcome {
+    /// The change.
+    pub text: String,
+    /// The server's warnings.
+    pub warnings: Vec<String>,
+}
+
+/// Returns the unified diff for writing a manifest, which is empty if nothing would change.
 pub fn difference<'a>(
     session: &'a Session<'_>,
     kinds: &'a Registry,
     mode: WriteMode,
     manifest: &'a ManifestObject,
-) -> LocalBoxFuture<'a, Result<String, ApiError>> {
+) -> LocalBoxFuture<'a, Result<Outcome, ApiError>> {
     Box::pin(async move {
-        let WriteResult { change, object: after, .. } = write(session, kinds, mode, manifest, true).await?;
+        let WriteResult { change, object: after, warnings } = write(session, kinds, mode, manifest, true).await?;
         let before = match change {
             ChangeKind::Created => None,
             _ => {
@@ -77,7 +85,7 @@ pub fn difference<'a>(
                 Some(session.get_by_reference(object, Freshness::Linearizable).await?)
             }
         };
-        unified(before.as_ref(), &after)
+        Ok(Outcome { text: unified(before.as_ref(), &after)?, warnings })
     })
 }
 

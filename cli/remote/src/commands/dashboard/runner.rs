@@ -203,15 +203,21 @@ async fn write_manifests(session: &mut Session<'_>, given: &Manifests, only_diff
         }
         let printed = if only_diff && creates_namespace && manifest.object.namespace().is_some() {
             // A dry run would fail, because it does not create the namespace.
-            diff::unified(None, &manifest.object)
+            diff::unified(None, &manifest.object).map(|text| diff::Outcome { text, warnings: Vec::new() })
         } else if only_diff {
             diff::difference(session, &kinds, mode, manifest).await
         } else {
             let written = apply::write(session, &kinds, mode, manifest, false).await;
-            written.map(|written| format!("{} {}\n", object_name(&written.object), apply::change_label(written.change)))
+            written.map(|written| diff::Outcome {
+                text: format!("{} {}\n", object_name(&written.object), apply::change_label(written.change)),
+                warnings: written.warnings,
+            })
         };
         match printed {
-            Ok(text) => session.console.out.write_all(text.as_bytes())?,
+            Ok(diff::Outcome { text, warnings }) => {
+                apply::print_server_warnings(session, manifest, &warnings)?;
+                session.console.out.write_all(text.as_bytes())?;
+            }
             Err(error) => errors.push(error),
         }
     }
