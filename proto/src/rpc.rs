@@ -274,6 +274,11 @@ pub enum Request {
     SelfTest,
     /// Lets a source of `quorate follow` act with the caller's rights. Response: `Done`.
     Delegate(Delegation),
+    /// Like [`Self::Usage`], for a user who may see only the containers of one namespace.
+    UsageIn {
+        /// The namespace.
+        namespace: String,
+    },
 }
 
 /// A source, with the exact settings that a user vouches for.
@@ -345,6 +350,7 @@ impl Request {
             | Self::Backup { .. }
             | Self::Connect(_)
             | Self::Usage { .. }
+            | Self::UsageIn { .. }
             | Self::Reasons { .. }
             | Self::Problems { .. }
             | Self::NodeLoss { .. }

@@ -176,16 +176,18 @@ async fn measure(
     kind: &Kind,
     filter: &Filter,
 ) -> Result<(Measurement, Vec<Object>), CliError> {
+    let namespace = (kind.namespaced && !filter.all_namespaces).then(|| session.namespace().to_owned());
+    let namespace = namespace.as_deref();
     let both =
-        session.query_for_display(async |session| tokio::join!(usage(session), session.list(kind, filter))).await?;
-    let (measurement, objects) = both;
+        session.query_for_display(async |session| tokio::join!(usage(session, namespace), session.list(kind, filter)));
+    let (measurement, objects) = both.await?;
     Ok((measurement?, objects?))
 }
 
-async fn usage(session: &Session<'_>) -> Result<Measurement, ApiError> {
-    let before = fetch_readings(session).await?;
+async fn usage(session: &Session<'_>, namespace: Option<&str>) -> Result<Measurement, ApiError> {
+    let before = fetch_readings(session, namespace).await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
-    let readings = fetch_readings(session).await?;
+    let readings = fetch_readings(session, namespace).await?;
     let unavailable =
         readings.iter().filter_map(|reading| Some((reading.node.clone(), reading.problem.clone()?))).collect();
     let nodes = node_usage(&before, &readings);
@@ -194,10 +196,15 @@ async fn usage(session: &Session<'_>) -> Result<Measurement, ApiError> {
     Ok(Measurement { used: meter.record(readings), nodes, unavailable })
 }
 
-/// Returns the present counters of all nodes.
-pub async fn fetch_readings(session: &Session<'_>) -> Result<Vec<MetricsSample>, ApiError> {
+/// Returns the present counters of all nodes. A user who may not see those gets the ones of `namespace`, if they suffice.
+pub async fn fetch_readings(session: &Session<'_>, namespace: Option<&str>) -> Result<Vec<MetricsSample>, ApiError> {
     let request = Request::Usage { forwarded: false };
-    let responses = session.client.request_all(request.clone()).await?;
+    let responses = match (session.client.request_all(request.clone()).await, namespace) {
+        (Err(error), Some(namespace)) if error.reason == Reason::Forbidden => {
+            session.client.request_all(Request::UsageIn { namespace: namespace.to_owned() }).await?
+        }
+        (responses, _) => responses?,
+    };
     let readings = responses.into_iter().map(|response| match response {
         Response::Usage(document) => output::decode_json(&document),
         response => Err(unexpected(&request, &response)),

@@ -67,6 +67,7 @@ pub(crate) fn authorize(
         | Request::Problems { .. }
         | Request::NodeLoss { .. }
         | Request::SelfTest
+        | Request::UsageIn { .. }
         | Request::Volume(_)
         | Request::Delegate(_)
         | Request::Certify { .. } => only_users(caller),

@@ -24,6 +24,7 @@ mod selection;
 mod shared_revision;
 mod status_report;
 mod upstream;
+mod usage;
 mod users;
 mod volumes;
 mod watch;
@@ -346,6 +347,11 @@ impl Shared {
                 }
                 Request::Usage { forwarded } => {
                     let readings = self.cluster.usage(forwarded && from_node).await?;
+                    Ok(stream::iter(readings.into_iter().map(Response::Usage)).boxed())
+                }
+                Request::UsageIn { namespace } => {
+                    let snapshot = self.objects.snapshot(ReadConsistency::Stale).await?;
+                    let readings = usage::of_namespace(&self.cluster.usage(false).await?, &snapshot, &namespace)?;
                     Ok(stream::iter(readings.into_iter().map(Response::Usage)).boxed())
                 }
                 Request::Reasons { object, forwarded } => {

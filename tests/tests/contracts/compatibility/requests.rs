@@ -71,6 +71,7 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
             }),
         ),
         ("usage", Request::Usage { forwarded: true }),
+        ("usage-in", Request::UsageIn { namespace: "shop".to_owned() }),
         ("reasons", Request::Reasons { object: key("web"), forwarded: true }),
         ("problems", Request::Problems { namespace: Some("shop".into()) }),
         ("volume", Request::Volume(quorate_proto::rpc::volume::VolumeRequest::Target)),

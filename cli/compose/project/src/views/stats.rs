@@ -46,13 +46,15 @@ pub(crate) async fn run(
     let format = if template::is_default(&arguments.format) { TABLE } else { arguments.format.as_str() };
     let template = Template::parse(format, FIELDS)?;
     let mut meter = Meter::default();
-    meter.record(session.query_for_display(async |session| fetch_readings(session).await).await??);
+    meter.record(
+        session.query_for_display(async |session| fetch_readings(session, Some(session.namespace())).await).await??,
+    );
     let mut silent_nodes = BTreeSet::new();
     loop {
         let mut entries = ps::list(session, options, project, &arguments.services).await?;
         entries.retain(|entry| arguments.all || entry.status().is_some_and(|it| it.state().running().is_some()));
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let readings = fetch_readings(session).await?;
+        let readings = fetch_readings(session, Some(session.namespace())).await?;
         for reading in readings.iter().filter(|reading| entries.iter().any(|entry| entry.node == reading.node)) {
             if let Some(problem) = &reading.problem
                 && silent_nodes.insert(reading.node.clone())

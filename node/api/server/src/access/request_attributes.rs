@@ -106,6 +106,7 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
         Request::Reasons { object, .. } => Attributes::new("get", object.group(), object.resource())
             .on(object.namespace().unwrap_or_default(), object.name()),
         Request::Usage { .. } => Attributes::new("list", "metrics.k8s.io", "pods"),
+        Request::UsageIn { namespace } => Attributes::new("list", "metrics.k8s.io", "pods").on(namespace, ""),
         Request::Overview { .. } | Request::NodeLoss { .. } | Request::SelfTest => own("get", "clusters/status"),
         Request::CreateToken { .. } => own("create", "jointokens"),
         Request::Cluster(request) => match request {

@@ -56,6 +56,7 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::Store(_)
         | Request::Connect(_)
         | Request::Usage { .. }
+        | Request::UsageIn { .. }
         | Request::Reasons { .. }
         | Request::Problems { .. }
         | Request::NodeLoss { .. }
@@ -122,6 +123,7 @@ pub(crate) fn requests() -> Vec<Request> {
         Request::Store(KvRequest::Watch(WatchSpec::new(user_key_range(), WatchFrom::Now))),
         connect(None),
         Request::Usage { forwarded: false },
+        Request::UsageIn { namespace: "default".to_owned() },
         Request::Reasons { object: Key::new("", "pods", Some("default"), "p").unwrap(), forwarded: false },
         Request::Image(ImageRequest::List),
         Request::Certify { signing_request: Bytes::new() },
@@ -168,8 +170,8 @@ fn every_request_is_authorized_for_users_and_nodes() {
     assert_eq!(
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints NodeSummary SelfTest Apply Create Replace Patch Delete Evict Scale Logs \
-         LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage Reasons Image \
-         Certify Write User Cluster Problems Volume NodeLoss Delegate"
+         LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage UsageIn Reasons \
+         Image Certify Write User Cluster Problems Volume NodeLoss Delegate"
     );
     assert_eq!(
         allowed(&caller(1)),

@@ -138,6 +138,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Backup { .. }
         | Request::Connect(_)
         | Request::Usage { .. }
+        | Request::UsageIn { .. }
         | Request::Reasons { .. }
         | Request::Problems { .. }
         | Request::NodeLoss { .. }
