@@ -364,6 +364,9 @@ pub struct VolumeSummary {
     pub volume: Option<String>,
     /// The node that has the data, or that is to serve a replicated volume.
     pub node: Option<String>,
+    /// Whether that node is not Ready.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_node_unready: bool,
     /// The directory of a volume in place on that node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_path: Option<String>,

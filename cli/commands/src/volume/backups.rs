@@ -18,7 +18,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{BackedUpVolume, BackupSnapshot, VolumeRequest},
 };
-use quorate_storage::volume_backup::selection::SelectError;
+use quorate_storage::volume_backup::selection::{self, SelectError};
 
 use super::{claims, format};
 
@@ -181,4 +181,13 @@ pub fn confirm(session: &mut Session<'_>, question: &str, what: &str, stdin: &mu
     }
     let error = ApiError::new(Reason::BadRequest, what, "it was not confirmed; nothing was changed");
     Err(error.hint("answer y, or use --yes").into())
+}
+
+/// Names the automatic copies that a restore has passed over, if there are any.
+pub(super) fn newer_copies_note(listed: &[BackupSnapshot], chosen: &BackupSnapshot, now: Timestamp) -> Option<String> {
+    let describe =
+        |copy: &&BackupSnapshot| format!("{} ({})", short_backup_id(&copy.id), format::ago(Some(copy.time), now));
+    let copies: Vec<String> = selection::newer_copies(listed, chosen).iter().map(describe).collect();
+    let choice = "`--snapshot ID` restores one of those";
+    (!copies.is_empty()).then(|| format!("note: releases have made newer copies: {}; {choice}", copies.join(", ")))
 }

@@ -70,13 +70,22 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
     let origins = Origins::new(&stored, sources);
     let wanted: Vec<_> = sources.iter().map(|name| WantedClaim { name, volume: origins.volume(name) }).collect();
     let now = session.clock.wall();
-    let backup = match selection::select(&listed, &wanted, snapshot.as_deref(), now.as_second()) {
+    let has_own_data = |name: &String| stored.iter().any(|claim| claim.name() == name && has_data(claim));
+    let is_over_data = snapshot.is_none() && from.is_none() && names.iter().all(has_own_data);
+    let selected = match is_over_data {
+        true => selection::select_over_data(&listed, &wanted, now.as_second()),
+        false => selection::select(&listed, &wanted, snapshot.as_deref(), now.as_second()),
+    };
+    let backup = match selected {
         Ok(backup) => backup,
         Err(error) => return Err(refusal(session, &what, &error, &listed, &origins, sources).await?.into()),
     };
 
     let warning = backups::earlier_namespace_warning(backup, session.namespace());
     session.warn(warning.as_slice())?;
+    if let Some(note) = backups::newer_copies_note(&listed, backup, now).filter(|_| is_over_data) {
+        writeln!(session.console.err, "{note}")?;
+    }
     let mut source = origins.describe(backup, now);
     if let Some(from) = from {
         source = format!("{source} of pvc/{from}");

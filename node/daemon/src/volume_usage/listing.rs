@@ -115,6 +115,7 @@ fn summarize(snapshot: &Snapshot, claim: &Object, target: Option<&BackupTarget>)
         class: claim.as_storage().class_name().unwrap_or_default().to_owned(),
         volume: volume.map(|volume| volume.name().to_owned()),
         node: node.map(|node| node.name().to_owned()),
+        is_node_unready: node.is_some_and(|node| !node.as_node().is_ready()),
         host_path: claim.annotation(HOST_PATH).map(str::to_owned),
         requested_bytes: volume_space::requested_bytes(claim),
         used_bytes: None,

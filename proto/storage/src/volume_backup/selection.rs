@@ -133,6 +133,32 @@ pub fn select<'a>(
     }
 }
 
+/// Like [`select`] without an ID, for a restore over data that still exists. The user then wants an earlier state, and the
+/// automatic copy before a release may already have the damage, so such a copy counts only if there is no other backup.
+///
+/// # Errors
+/// Fails unless exactly one backup can be meant.
+pub fn select_over_data<'a>(
+    backups: &'a [BackupSnapshot],
+    claims: &[WantedClaim<'_>],
+    now: i64,
+) -> Result<&'a BackupSnapshot, SelectError> {
+    let deliberate: Vec<BackupSnapshot> = backups.iter().filter(|backup| !backup.is_before_release).cloned().collect();
+    match select(&deliberate, claims, None, now) {
+        Ok(backup) => find(backups, &backup.id),
+        // The copies may settle which volumes are meant.
+        Err(_) => select(backups, claims, None, now),
+    }
+}
+
+/// Returns the copies before releases that follow `backup` and have one of its claims, newest first.
+#[must_use]
+pub fn newer_copies<'a>(backups: &'a [BackupSnapshot], backup: &BackupSnapshot) -> Vec<&'a BackupSnapshot> {
+    let later = backups.iter().rev().take_while(|other| other.id != backup.id);
+    let shares_claim = |other: &BackupSnapshot| backup.volumes.iter().any(|it| volume_of(other, &it.claim).is_some());
+    later.filter(|other| other.is_before_release && shares_claim(other)).collect()
+}
+
 /// A backup of the site, from which a claim is restored together with its objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SiteMoment<'a> {
@@ -303,6 +329,17 @@ mod tests {
             Err(SelectError::MustChoose { doubt, candidates }) if candidates.len() == lines.len() => doubt,
             other => panic!("{lines:?}: {other:?}"),
         }
+    }
+
+    #[test]
+    fn copy_before_a_release_replaces_existing_data_only_if_there_is_no_other_backup() {
+        let mut listed = backups(&["aa own pvc-1 1 30", "bb own pvc-1 2 20", "cc own pvc-1 3 10"]);
+        listed[1..].iter_mut().for_each(|backup| backup.is_before_release = true);
+        let wanted = [WantedClaim { name: "data", volume: Some("pvc-1") }];
+        let chosen = select_over_data(&listed, &wanted, NOW).unwrap();
+        assert_eq!(chosen.id, "aa");
+        assert_eq!(Vec::from_iter(newer_copies(&listed, chosen).iter().map(|it| it.id.as_str())), ["cc", "bb"]);
+        assert_eq!(select_over_data(&listed[1..], &wanted, NOW).unwrap().id, "cc");
     }
 
     #[test]

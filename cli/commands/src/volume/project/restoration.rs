@@ -235,6 +235,11 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
         for place in project.places(claims) {
             writeln!(session.console.out, "  {place}")?;
         }
+        if let Some(note) =
+            backups::newer_copies_note(&sources.volumes, backup, now).filter(|_| sources.named.is_none())
+        {
+            writeln!(session.console.err, "{note}")?;
+        }
         let warning = backups::earlier_namespace_warning(backup, session.namespace());
         session.warn(warning.as_slice())?;
     }

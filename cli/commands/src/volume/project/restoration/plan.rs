@@ -140,9 +140,18 @@ impl Plan {
 }
 
 impl Situation<'_> {
-    /// For a user who may not list nodes, the cluster decides.
+    /// A user who may not list nodes knows only those of the volumes. The cluster decides about the others.
     fn is_ready(&self, name: &str) -> bool {
-        self.nodes.is_empty() || self.nodes.iter().any(|node| node.name() == name && node.as_node().is_ready())
+        if self.nodes.is_empty() {
+            return !self.project.volumes.iter().any(|it| it.node.as_deref() == Some(name) && it.is_node_unready);
+        }
+        self.nodes.iter().any(|node| node.name() == name && node.as_node().is_ready())
+    }
+
+    /// Returns whether the project has volumes, and has lost none of them.
+    fn has_all_data(&self) -> bool {
+        let mut bound = self.project.volumes.iter().filter(|volume| volume.volume.is_some()).peekable();
+        bound.peek().is_some() && bound.all(|volume| volume.copies > 0 && self.is_on_ready_node(volume))
     }
 
     fn is_on_ready_node(&self, volume: &VolumeSummary) -> bool {
@@ -208,8 +217,11 @@ impl Situation<'_> {
             return selection::select_for_site(backups, wanted, moment, self.now).map(|backup| backup.id);
         }
         let wanted = [WantedClaim { name: claim, volume: current }];
-        let id = named.map(|backup| backup.id.as_str());
-        selection::select(backups, &wanted, id, self.now).map(|backup| backup.id.clone())
+        let selected = match named {
+            None if self.has_all_data() => selection::select_over_data(backups, &wanted, self.now),
+            _ => selection::select(backups, &wanted, named.map(|backup| backup.id.as_str()), self.now),
+        };
+        selected.map(|backup| backup.id.clone())
     }
 }
 
@@ -222,11 +234,16 @@ mod tests {
 
     /// Plans the restore of claims that are on these nodes. Of `n1`, `n2` and `n3`, only `n1` is not Ready.
     fn plan(placed: &[(&str, &str)], node: Option<&str>) -> Result<Plan, ApiError> {
+        plan_as(true, placed, node)
+    }
+
+    fn plan_as(lists_nodes: bool, placed: &[(&str, &str)], node: Option<&str>) -> Result<Plan, ApiError> {
         let summary = |(claim, node): &(&str, &str)| VolumeSummary {
             claim: (*claim).to_owned(),
             volume: Some((*claim).to_owned()),
             node: Some((*node).to_owned()),
             copies: 1,
+            is_node_unready: *node == "n1",
             ..VolumeSummary::default()
         };
         let project = Project { volumes: placed.iter().map(summary).collect(), ..Project::default() };
@@ -242,8 +259,9 @@ mod tests {
                 ..BackupSnapshot::default()
             }
         };
-        let volumes =
+        let mut volumes =
             vec![backup("a", &[PROJECT_CLAIM, "db", "removed"]), backup("b", &[PROJECT_CLAIM, PIN_CLAIM, "db"])];
+        volumes[1].is_before_release = true;
         let sources = Sources { volumes, named: None, objects: None, is_tenant: false };
         let nodes = [("n1", "Unknown"), ("n2", "True"), ("n3", "True")].map(|(name, ready)| {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
@@ -256,7 +274,7 @@ mod tests {
             name: "shop",
             project: &project,
             sources: &sources,
-            nodes: &nodes,
+            nodes: if lists_nodes { &nodes } else { &[] },
             node,
             is_point_in_time: false,
             namespace: "shop",
@@ -268,6 +286,18 @@ mod tests {
     #[test]
     fn deleted_project_gets_the_claims_of_its_latest_backup() {
         assert_eq!(json!(plan(&[], None).unwrap().restores), json!({"b": [PROJECT_CLAIM, "db"]}));
+    }
+
+    #[test]
+    fn copy_before_a_release_is_chosen_only_if_data_is_lost() {
+        let chosen = |on: &str, node| Vec::from_iter(plan(&[("db", on)], node).unwrap().restores.into_keys());
+        assert_eq!([chosen("n2", None), chosen("n1", Some("n2"))], [["a"], ["b"]]);
+    }
+
+    #[test]
+    fn user_of_one_namespace_is_refused_too_while_the_node_is_off() {
+        assert!(plan_as(false, &[("db", "n1")], None).unwrap_err().because.contains("is not Ready"));
+        assert!(plan_as(false, &[("db", "n2")], None).is_ok());
     }
 
     #[test]
