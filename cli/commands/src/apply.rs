@@ -20,7 +20,7 @@ use quorate_proto::{
 };
 
 use crate::{
-    compose_state::apply_guard,
+    compose_state::{apply_guard, secret_versions},
     resource::{custom_kinds, manifests},
 };
 
@@ -51,11 +51,19 @@ pub(crate) async fn run(
     arguments: Apply,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
-    let input = manifests::collect_with_compose(&arguments.files, stdin, mode.verb(), session.console.err)?;
+    let mut input = manifests::collect_with_compose(&arguments.files, stdin, mode.verb(), session.console.err)?;
+    let (dry_run, mut superseded) = (arguments.trial.dry_run, Vec::new());
     if let Some(project) = &input.project {
-        Box::pin(apply_guard::check(session, project, arguments.trial.dry_run)).await?;
+        Box::pin(apply_guard::check(session, project, dry_run)).await?;
+        if mode == WriteMode::Apply {
+            superseded = Box::pin(secret_versions::name_in_manifests(session, project, &mut input.objects)).await?;
+        }
     }
-    write_all(session, mode, input.objects, arguments.trial.dry_run).await.map(drop)
+    write_all(session, mode, input.objects, dry_run).await?;
+    if !dry_run {
+        Box::pin(secret_versions::delete(session, &superseded)).await?;
+    }
+    Ok(())
 }
 
 /// Writes manifests in order and prints each change. Returns the stored objects if all were accepted.

@@ -8,3 +8,4 @@ pub mod inventory;
 pub mod namesakes;
 pub mod observed_storage;
 pub mod record;
+pub mod secret_versions;

@@ -27,6 +27,7 @@ use similar::TextDiff;
 
 use crate::{
     apply::{WriteMode, write},
+    compose_state::secret_versions,
     resource::{custom_kinds, manifests},
 };
 
@@ -43,7 +44,11 @@ const IGNORED_FIELDS: [&[&str]; 7] = [
 
 pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn Read) -> Result<(), CliError> {
     let (mut errors, mut differs) = (Vec::new(), false);
-    let manifests = manifests::collect_with_compose(&files, stdin, "compare", session.console.err)?.objects;
+    let input = manifests::collect_with_compose(&files, stdin, "compare", session.console.err)?;
+    let mut manifests = input.objects;
+    if let Some(project) = &input.project {
+        Box::pin(secret_versions::name_in_manifests(session, project, &mut manifests)).await?;
+    }
     let kinds = custom_kinds::for_manifests(session, &manifests).await?;
     for manifest in manifests {
         match difference(session, kinds, WriteMode::Apply, &manifest).await {
@@ -58,7 +63,7 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
     if differs { Err(CliError::Exit(1)) } else { Ok(()) }
 }
 
-/// What a write does or would do, in words.
+/// The description of a write or of its dry run.
 pub struct Outcome {
     /// The change.
     pub text: String,

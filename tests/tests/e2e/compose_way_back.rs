@@ -1,6 +1,12 @@
 //! The checks before a Compose release, and the ways back from it.
 
-use quorate_tests::e2e::{cluster::DevCluster, compose::ProjectDirectory};
+use std::thread;
+
+use quorate_tests::e2e::{
+    cluster::{DevCluster, WAIT_TIMEOUT},
+    compose::ProjectDirectory,
+    wait::{ensure, wait_for},
+};
 
 use crate::compose_recovery::mount_own_srv;
 
@@ -28,4 +34,46 @@ fn trial_pod_has_a_controller_like_the_real_ones() {
     let _ = cluster.run_with_stdin("apply -f -", policy).expect_success();
     shop.write("compose.yaml", &format!("services: {{web: {{{SERVER}, command: sleep 3600, mem_limit: 64m}}}}"));
     let _ = shop.compose_ok("up");
+}
+
+/// Writes a service whose variable and env file both say `value`.
+fn write_settings(shop: &ProjectDirectory<'_>, value: &str) {
+    let web = format!("{SERVER}, command: sleep 3600, environment: [MODE], env_file: app.env");
+    shop.write("compose.yaml", &format!("services: {{web: {{{web}}}}}"));
+    shop.write(".env", &format!("MODE={value}"));
+    shop.write("app.env", &format!("LEVEL={value}"));
+}
+
+fn wait_for_settings(shop: &ProjectDirectory<'_>, value: &str) {
+    wait_for(&format!("the settings `{value}`"), WAIT_TIMEOUT, || {
+        let output = shop.exec("web", "echo $MODE $LEVEL");
+        ensure(output.stdout == format!("{value} {value}\n"), output.to_string())
+    });
+}
+
+#[test]
+fn earlier_revision_and_each_run_keep_their_own_variables() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let program = cluster.command("").get_program().to_str().unwrap().to_owned();
+    for command in ["compose up", "apply -f compose.yaml"] {
+        for value in ["good", "bad"] {
+            write_settings(&shop, value);
+            let _ = shop.shell(&format!("{program} {command}"));
+            wait_for_settings(&shop, value);
+        }
+        let _ = cluster.run_ok("rollout undo deploy/web -n shop");
+        wait_for_settings(&shop, "good");
+    }
+
+    let secrets = || cluster.run_ok("get secrets -n shop -o name");
+    let before = secrets();
+    thread::scope(|scope| {
+        for name in ["ann", "bob", "cy"] {
+            let script = format!("MODE={name} {program} compose run -T --rm -e OWN={name} web sh -c 'echo $MODE $OWN'");
+            let shop = &shop;
+            scope.spawn(move || assert_eq!(shop.shell(&script), format!("{name} {name}\n")));
+        }
+    });
+    wait_for("the Secrets of the runs to go", WAIT_TIMEOUT, || ensure(secrets() == before, secrets()));
 }

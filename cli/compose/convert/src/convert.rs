@@ -13,7 +13,7 @@ mod device_rules;
 mod directories;
 mod discovery;
 mod domain;
-pub(crate) mod environment;
+mod environment;
 mod external;
 mod file_mount;
 mod graph;

@@ -35,7 +35,6 @@ pub use cluster::{
 pub use convert::{
     anonymous::image_volume_paths,
     convert,
-    environment::VARIABLES_SUFFIX,
     network::{INTERNAL_NETWORKS, opened_service},
     outline::{Declarations, Outline, ServiceOutline, declarations, outline},
     render::{EnvFiles, Rendered, render},

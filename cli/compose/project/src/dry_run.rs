@@ -95,8 +95,7 @@ pub(crate) async fn deploy(
     let mut project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
     Box::pin(up::check_data(session, &project, &options, settings)).await?;
     let definitions = Definitions::read(session, &draft.id.name).await?;
-    // A Secret's name depends on the current release.
-    Box::pin(up::Before::read(session, &mut project, &options, &definitions)).await?;
+    prepare::name_secrets(session, &mut project, None).await?;
     let orphans = Box::pin(up::orphans(session, &options, &project, &definitions, settings)).await?;
 
     let selected = prepare::selected(&project);

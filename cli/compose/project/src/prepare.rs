@@ -3,7 +3,10 @@
 use std::io;
 
 use quorate_client::session::Session;
-use quorate_commands::resource::compose::{self, LocalFiles};
+use quorate_commands::{
+    compose_state::secret_versions::SecretVersions,
+    resource::compose::{self, LocalFiles},
+};
 use quorate_compose::{ClaimRole, Options, Project, Service, dns_label};
 use quorate_proto::error::ApiError;
 
@@ -36,6 +39,20 @@ pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
         }
     }
     convert_silently(&options)
+}
+
+/// Names the Secrets of all services after their stored versions. `one_off` is the service that gets a single pod.
+pub(crate) async fn name_secrets(
+    session: &Session<'_>,
+    project: &mut Project,
+    one_off: Option<&String>,
+) -> Result<(), ApiError> {
+    let versions = Box::pin(SecretVersions::read(session, &project.id.name)).await?;
+    for service in &mut project.services {
+        let is_one_off = one_off == Some(&service.name);
+        versions.name(service, is_one_off);
+    }
+    Ok(())
 }
 
 /// Returns whether one of Docker Compose's boolean variables is true.

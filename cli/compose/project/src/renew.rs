@@ -50,23 +50,25 @@ pub(crate) async fn copies(
     };
     for service in converted.services.iter().filter(|service| selection.contains(&service.name)) {
         let workload = compose::to_manifest(&service.workload, "apply")?.object;
-        let deployed = inventory::find(session, &workload).await?;
+        let Some(deployed) = inventory::find(session, &workload).await? else { continue };
         for resource in &service.resources {
             let mut manifest = compose::to_manifest(resource, "apply")?;
-            let desired = &manifest.object;
-            if !write::holds_data(desired) || !service.storage.copies.contains(desired.name()) {
+            let name = manifest.object.name().to_owned();
+            if !write::holds_data(&manifest.object) || !service.storage.copies.contains(&name) {
                 continue;
             }
+            let Some(wanted) = Mount::find(&workload, |it| it.copy == name) else { continue };
+            // The deployed version of the copy may have another name.
+            let Some(mounted) = Mount::find(&deployed, |it| it.volume == wanted.volume) else { continue };
+            manifest.object.set(&["metadata", "name"], mounted.copy);
+            let desired = &manifest.object;
             let stored = inventory::find(session, desired).await?;
             let Some(stored) = stored.filter(|stored| stored.label(PROJECT_LABEL) == Some(project)) else {
                 // An earlier release has deployed the copy as a ConfigMap.
-                if deployed.as_ref().is_some_and(|it| access_to(it, desired.name()).is_some()) {
-                    session.warn(&[format!("{}: {ONLY_UP}", resource.location)])?;
-                }
+                session.warn(&[format!("{}: {ONLY_UP}", resource.location)])?;
                 continue;
             };
-            if deployed.as_ref().is_some_and(|it| access_to(it, desired.name()) != access_to(&workload, desired.name()))
-            {
+            if mounted.access != wanted.access {
                 let location = &resource.location;
                 session.warn(&[format!("{location}: only `quorate compose up` applies the new owner or mode")])?;
             }
@@ -92,14 +94,31 @@ struct Access {
     modes: Vec<Value>,
 }
 
-fn access_to(workload: &Object, copy: &str) -> Option<Access> {
-    let pod = PodDefinition::find(workload)?;
-    let source_of = |volume: &'_ Value| if volume["secret"].is_object() { "secret" } else { "configMap" };
-    let mut volumes = items(&pod.spec["volumes"]).iter();
-    let volume = volumes.find(|it| it["configMap"]["name"] == copy || it["secret"]["secretName"] == copy)?;
-    let modes = items(&volume[source_of(volume)]["items"]).iter().map(|item| item["mode"].clone()).collect();
-    let owner = PodOptions::parse(pod.annotation).ok()?.file_owners.remove(volume["name"].as_str()?);
-    Some(Access { owner, modes })
+/// A pod's volume with a copy.
+struct Mount<'a> {
+    volume: &'a str,
+    /// The name of the Secret or the ConfigMap.
+    copy: &'a str,
+    access: Access,
+}
+
+impl<'a> Mount<'a> {
+    fn find(workload: &'a Object, is_wanted: impl Fn(&Self) -> bool) -> Option<Self> {
+        let pod = PodDefinition::find(workload)?;
+        let mut owners = PodOptions::parse(pod.annotation).ok()?.file_owners;
+        let read = |volume: &'a Value| {
+            let (source, key) =
+                if volume["secret"].is_object() { ("secret", "secretName") } else { ("configMap", "name") };
+            let (name, source) = (volume["name"].as_str()?, &volume[source]);
+            let modes = items(&source["items"]).iter().map(|item| item["mode"].clone()).collect();
+            Some(Self {
+                volume: name,
+                copy: source[key].as_str()?,
+                access: Access { owner: owners.remove(name), modes },
+            })
+        };
+        items(&pod.spec["volumes"]).iter().filter_map(read).find(is_wanted)
+    }
 }
 
 fn file_names(copy: &Object) -> BTreeSet<&str> {

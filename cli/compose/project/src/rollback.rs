@@ -271,6 +271,7 @@ impl EarlierRelease {
         let name = history.project.clone();
         let id = ProjectId { engine_name: name.clone(), name, namespace: session.namespace().to_owned() };
         let mut project = contents.to_project(id, release.number);
+        prepare::name_secrets(session, &mut project, None).await?;
         Box::pin(name_exact_images(session, &mut project, &contents)).await?;
         Box::pin(admission::check(session, project.services.iter_mut().collect())).await?;
         write::preflight(session, &project, &prepare::selected(&project)).await?;

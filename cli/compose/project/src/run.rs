@@ -32,7 +32,7 @@ use quorate_commands::{
 use quorate_compose::{FileVariables, ONE_OFF_LABEL, Options, Resource, Service, dns_label};
 use quorate_objects::{
     accessors::ContainerStatus,
-    kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS, PODS, Registry},
+    kinds::{DAEMONSETS, Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SECRETS},
     object::Object,
 };
 use quorate_proto::{
@@ -91,11 +91,13 @@ pub(crate) async fn run(
     let keyboard = InputSource::stdin()?;
     let container = dns_label(name);
     let random = session.client.request_id().to_string();
+    let secret = format!("{container}-run-{}", &random[..8]);
     let settings = PodSettings {
         name: objects::pod_name(arguments.name.as_deref(), &container, &random[..8]),
         container,
         streams: Streams::new(&arguments.process, &keyboard),
         variables: variables(session, options, arguments)?,
+        secret,
         arguments,
     };
     if arguments.remove_orphans {
@@ -107,21 +109,28 @@ pub(crate) async fn run(
         ..options.clone()
     };
     let Prepared { service, own_claims } = Box::pin(prepare(session, &options, project, name, arguments)).await?;
-    check_conflicts(session, project, &service, &settings).await?;
-    if let Some(policy) = objects::policy(&service, &settings.container) {
-        write(session, WriteMode::Apply, &policy).await?;
-    }
+    let flags = objects::secret(&service, &settings);
+    let own_secrets = names_of_one_off(service.resources.iter().chain(&flags));
 
     // The first poll installs the handlers, so that no signal can leave the new pod behind.
     let mut signal = Box::pin(terminal::wait_for_termination_signal());
-    if let Some(code) = signal.as_mut().now_or_never() {
-        return Err(CliError::Exit(code?));
-    }
-    let pod = write(session, WriteMode::Create, &objects::pod(&service, &settings)).await?;
+    let created = match signal.as_mut().now_or_never() {
+        Some(code) => Err(CliError::Exit(code?)),
+        None => Box::pin(create_pod(session, project, &service, &settings, flags.as_ref())).await,
+    };
+    let pod = match created {
+        Ok(pod) => pod,
+        Err(error) => {
+            for name in &own_secrets {
+                session.delete_if_exists(&SECRETS, name, None, Propagation::Background).await?;
+            }
+            return Err(error);
+        }
+    };
     let one_off = OneOff { pod, container: settings.container, streams: settings.streams };
-    if arguments.rm
-        && let Err(error) = tie_claims_to_pod(session, &own_claims, &one_off.pod).await
-    {
+    let own_claims = own_claims.iter().filter(|_| arguments.rm).map(|name| (&PERSISTENTVOLUMECLAIMS, name));
+    let owned: Vec<(&Kind, &String)> = own_claims.chain(own_secrets.iter().map(|name| (&SECRETS, name))).collect();
+    if let Err(error) = tie_to_pod(session, &owned, &one_off.pod).await {
         return abandon(session, &one_off, error.into()).await;
     }
     let started = until_signal(&mut signal, Box::pin(wait_for_start(session, &one_off, arguments))).await;
@@ -195,19 +204,42 @@ async fn prepare(
         ..UpSettings::default()
     };
     let converted = Box::pin(up::bring_up(session, options, &settings)).await?;
-    let metadata = converted.volumes.iter().map(|volume| &volume.object["metadata"]);
-    let own = metadata.filter(|metadata| metadata["labels"][ONE_OFF_LABEL].is_string());
-    let own_claims = own.filter_map(|metadata| metadata["name"].as_str()).map(str::to_owned).collect();
+    let own_claims = names_of_one_off(converted.volumes.iter());
     let service = converted.services.into_iter().find(|service| service.name == *workload).ok_or_else(missing)?;
     Ok(Prepared { service, own_claims })
 }
 
-/// Makes the cluster delete claims with the pod, whichever command deletes that.
-async fn tie_claims_to_pod(session: &Session<'_>, claims: &[String], pod: &Object) -> Result<(), ApiError> {
+/// Returns the names of the objects that exist only for this command.
+fn names_of_one_off<'a>(resources: impl Iterator<Item = &'a Resource>) -> Vec<String> {
+    let metadata = resources.map(|resource| &resource.object["metadata"]);
+    let own = metadata.filter(|metadata| metadata["labels"][ONE_OFF_LABEL].is_string());
+    own.filter_map(|metadata| metadata["name"].as_str()).map(str::to_owned).collect()
+}
+
+/// Creates the pod with its policy, and with the Secret of its `flags`.
+async fn create_pod(
+    session: &mut Session<'_>,
+    project: &str,
+    service: &Service,
+    settings: &PodSettings<'_>,
+    flags: Option<&Resource>,
+) -> Result<Object, CliError> {
+    check_conflicts(session, project, service, settings).await?;
+    if let Some(policy) = objects::policy(service, &settings.container) {
+        write(session, WriteMode::Apply, &policy).await?;
+    }
+    if let Some(secret) = flags {
+        write(session, WriteMode::Create, secret).await?;
+    }
+    write(session, WriteMode::Create, &objects::pod(service, settings)).await
+}
+
+/// Makes the cluster delete objects with the pod, whichever command deletes that.
+async fn tie_to_pod(session: &Session<'_>, objects: &[(&Kind, &String)], pod: &Object) -> Result<(), ApiError> {
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
-    for claim in claims {
-        session.patch(&PERSISTENTVOLUMECLAIMS, claim, &patch, false).await?;
+    for (kind, name) in objects {
+        session.patch(kind, name, &patch, false).await?;
     }
     Ok(())
 }

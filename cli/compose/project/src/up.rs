@@ -38,9 +38,8 @@ use quorate_proto::error::ApiError;
 use serde_json::json;
 use tokio::time::Instant;
 
-use self::workload::Update;
+use self::{record::Before, workload::Update};
 pub(crate) use self::{
-    record::Before,
     rollout::{Rollout, conclude},
     workload::remove_additions,
 };
@@ -246,7 +245,8 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         compose::warn(&warnings, session.console.err)?;
     }
     let mut project = adjust(project, &options, settings)?;
-    let mut before = Box::pin(Before::read(session, &mut project, &options, &definitions)).await?;
+    prepare::name_secrets(session, &mut project, settings.one_off.as_ref()).await?;
+    let mut before = Box::pin(Before::read(session, &project, &options, &definitions)).await?;
 
     let mut kept = BTreeMap::new();
     if settings.one_off.is_some() || settings.keeps_running {

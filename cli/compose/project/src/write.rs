@@ -7,7 +7,10 @@ use quorate_client::{
 };
 use quorate_commands::{
     apply::{self, WriteMode},
-    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
+    compose_state::{
+        inventory::{self, WORKLOAD_KINDS, service_of},
+        secret_versions::SecretVersions,
+    },
     resource::compose,
 };
 use quorate_compose::{ONE_OFF_LABEL, PROJECT_LABEL, Project, Resource, Service};
@@ -120,6 +123,14 @@ pub(crate) async fn obsolete(
         let is_one_off = stored.label(ONE_OFF_LABEL).is_some();
         service_of(stored).is_some_and(is_updated) && !is_one_off && !project.resources().any(is_same)
     });
+    // The earlier pods of a service that stays, and a return to them, need their Secrets.
+    let is_version = |stored: &Object| {
+        stored.kind() == SECRETS.kind && project.services.iter().any(|it| service_of(stored) == Some(&it.name))
+    };
+    if objects.iter().any(is_version) {
+        let needed = Box::pin(SecretVersions::read(session, &project.id.name)).await?.needed();
+        objects.retain(|stored| !is_version(stored) || !needed.contains(stored.name()));
+    }
     Ok(objects)
 }
 

@@ -24,9 +24,6 @@ use crate::{
     node::{self, Node},
 };
 
-/// The end of the name of the Secret with a container's interpolated values.
-pub const VARIABLES_SUFFIX: &str = "-variables";
-
 /// The characters that do not survive the splitting of a command into words.
 const WORD_SYNTAX: [char; 7] = [' ', '\t', '\n', '\r', '\'', '"', '\\'];
 
@@ -79,7 +76,7 @@ impl<'a> Environment<'a> {
         let service = self.member.node;
         pod.container_options(&self.member.label).secrets_in_commands = self.has_secrets_in_commands;
         let mut from_files = read_env_files(context, service)?;
-        let secret = dns_label(&format!("{}{VARIABLES_SUFFIX}", self.member.label));
+        let secret = dns_label(&format!("{}-variables", self.member.label));
         let reference =
             |name: &str| json!({"name": name, "valueFrom": {"secretKeyRef": {"name": secret, "key": key_of(name)}}});
         let mut variables: Vec<Value> = self.concealed.keys().map(|name| reference(name)).collect();

@@ -6,7 +6,7 @@ use data_encoding::HEXLOWER;
 use quorate_commands::compose_state::inventory::{ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
 use quorate_compose::{
     Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service, ServiceStorage,
-    Sources, UpdateOrder, VARIABLES_SUFFIX, dns_label, written_claims,
+    Sources, UpdateOrder, written_claims,
 };
 use quorate_objects::{
     accessors::PodSpec,
@@ -168,30 +168,6 @@ impl Contents {
         Vec::from_iter(loaded.filter_map(|image| image.retained_as.clone()).collect::<BTreeSet<_>>())
     }
 
-    /// Gives each Secret with interpolated values of `project` a new name if they differ from this release's. The pods
-    /// that are replaced, and a rollback by the cluster, then keep the earlier values.
-    pub(crate) fn name_variables(&self, project: &mut Project, number: u32) {
-        for Service { name, resources, workload, .. } in &mut project.services {
-            let Some(earlier) = self.service(name) else { continue };
-            let containers = workload.object["spec"]["template"]["spec"]["containers"].as_array_mut();
-            for container in containers.into_iter().flatten() {
-                let base = dns_label(&format!("{}{VARIABLES_SUFFIX}", container["name"].as_str().unwrap_or_default()));
-                let is_named =
-                    |object: &Value, name: &str| object["kind"] == "Secret" && object["metadata"]["name"] == name;
-                let Some(secret) = resources.iter_mut().find(|it| is_named(&it.object, &base)) else { continue };
-                let Some(used) = earlier.variables_of(&container["name"]) else { continue };
-                let is_same =
-                    earlier.resources.iter().any(|it| is_named(it, used) && it["data"] == secret.object["data"]);
-                let new_name = if is_same { used.to_owned() } else { dns_label(&format!("{base}-{number}")) };
-                secret.object["metadata"]["name"] = json!(new_name);
-                let variables = container["env"].as_array_mut().into_iter().flatten();
-                for name in variables.filter_map(|variable| variable.pointer_mut(SECRET_NAME)) {
-                    *name = json!(new_name);
-                }
-            }
-        }
-    }
-
     /// Returns the project that has these services, and no volumes to create.
     pub(crate) fn to_project(&self, id: ProjectId, number: u32) -> Project {
         let location = Location { file: format!("release {number}").into(), line: 1 };
@@ -227,9 +203,6 @@ impl Contents {
     }
 }
 
-/// The place of a Secret's name in a container's variable.
-const SECRET_NAME: &str = "/valueFrom/secretKeyRef/name";
-
 impl ReleasedService {
     pub(crate) fn new(service: &Service, loaded: Vec<LoadedName>) -> Self {
         Self {
@@ -258,19 +231,15 @@ impl ReleasedService {
         self.workload == other.workload && self.resources == other.resources && self.loaded_ids() == other.loaded_ids()
     }
 
-    /// Returns whether both run the same commands in the same images.
-    pub(crate) fn runs_same_programs(&self, other: &Self) -> bool {
-        let programs = |service: &Self| -> Vec<[Value; 3]> {
-            let containers = service.pod_spec().containers().as_json().iter();
-            containers.map(|container| ["image", "command", "args"].map(|key| container[key].clone())).collect()
-        };
-        programs(self) == programs(other) && self.loaded_ids() == other.loaded_ids()
+    pub(crate) fn has_same_images(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|it| it.pod_spec().containers().map(|container| container.image()));
+        own.eq(theirs) && self.loaded_ids() == other.loaded_ids()
     }
 
-    /// Returns the name of the Secret with a container's interpolated values.
-    fn variables_of(&self, container: &Value) -> Option<&str> {
-        let container = self.pod_spec().containers().as_json().iter().find(|it| it["name"] == *container)?;
-        container["env"].as_array()?.iter().find_map(|variable| variable.pointer(SECRET_NAME)?.as_str())
+    /// Returns whether the pods of one stay when the other is deployed.
+    pub(crate) fn has_same_pods(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|it| (&it.workload["kind"], &it.workload["spec"]["template"]));
+        own == theirs && self.loaded_ids() == other.loaded_ids()
     }
 }
 

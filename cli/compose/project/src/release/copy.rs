@@ -90,8 +90,8 @@ fn changes_programs(current: Option<&Contents>, next: &Contents) -> bool {
     next.services.iter().any(|service| match current {
         None => true,
         Some(current) => match current.service(&service.name) {
-            Some(deployed) => !deployed.runs_same_programs(service),
-            None => !current.services.iter().any(|other| other.runs_same_programs(service)),
+            Some(deployed) => !deployed.has_same_pods(service),
+            None => !current.services.iter().any(|other| other.has_same_pods(service)),
         },
     })
 }

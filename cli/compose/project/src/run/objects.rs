@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::BASE64;
 use quorate_args::compose::ComposeRun;
 use quorate_compose::{ClaimOrigin, ONE_OFF_LABEL, PROJECT_LABEL, Resource, SERVICE_LABEL, Service, dns_label};
 use quorate_objects::{
@@ -24,7 +25,9 @@ pub(super) struct PodSettings<'a> {
     /// The container that runs the command.
     pub(super) container: String,
     pub(super) streams: Streams,
+    /// The variables of the command line, and the name of their Secret.
     pub(super) variables: BTreeMap<String, String>,
+    pub(super) secret: String,
     pub(super) arguments: &'a ComposeRun,
 }
 
@@ -108,6 +111,17 @@ pub(super) fn policy(service: &Service, container: &str) -> Option<Resource> {
     let project = metadata["labels"][PROJECT_LABEL].clone();
     policy.object["spec"]["podSelector"] = json!({"matchLabels": {PROJECT_LABEL: project, ONE_OFF_LABEL: container}});
     Some(policy)
+}
+
+/// Returns the Secret with the variables of the command line, which a viewer could read in the pod.
+pub(super) fn secret(service: &Service, settings: &PodSettings<'_>) -> Option<Resource> {
+    let entry = |(index, value): (usize, &String)| (index.to_string(), BASE64.encode(value.as_bytes()));
+    let data: BTreeMap<String, String> = settings.variables.values().enumerate().map(entry).collect();
+    let workload = &service.workload.object["metadata"];
+    let labels = json!({PROJECT_LABEL: workload["labels"][PROJECT_LABEL], ONE_OFF_LABEL: settings.container});
+    let metadata = json!({"name": settings.secret, "namespace": workload["namespace"], "labels": labels});
+    let object = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
+    (!data.is_empty()).then(|| Resource { object, location: service.workload.location.clone() })
 }
 
 pub(super) fn pod(service: &Service, settings: &PodSettings<'_>) -> Resource {
@@ -201,9 +215,10 @@ fn configure(container: &mut Value, settings: &PodSettings<'_>) {
         container["tty"] = json!(settings.streams.tty);
     }
     let mut variables = items(&container["env"]).to_vec();
-    for (name, value) in &settings.variables {
+    for (index, name) in settings.variables.keys().enumerate() {
         variables.retain(|variable| variable["name"] != *name);
-        variables.push(json!({"name": name, "value": escape(value)}));
+        let reference = json!({"name": settings.secret, "key": index.to_string()});
+        variables.push(json!({"name": name, "valueFrom": {"secretKeyRef": reference}}));
     }
     container["env"] = Value::Array(variables);
     let mut ports = items(&container["ports"]).to_vec();
@@ -278,15 +293,17 @@ volumes: {data: }
             overlay: Some(overlay(name, command, &arguments).to_string()),
             ..Options::default()
         };
-        let service = quorate_compose::convert(&options, &LocalFiles).unwrap().services.remove(0);
+        let mut service = quorate_compose::convert(&options, &LocalFiles).unwrap().services.remove(0);
         let settings = PodSettings {
             name: pod_name(arguments.name.as_deref(), name, "1a"),
             container: name.to_owned(),
             streams: Streams { stdin: true, tty: false },
             variables: exec::variables(&arguments.process.env, &options.environment).unwrap(),
+            secret: "flags".to_owned(),
             arguments: &arguments,
         };
         let pod = pod(&service, &settings);
+        service.resources.extend(secret(&service, &settings));
         assert_eq!(to_manifest(&pod, "create").unwrap().object.kind(), "Pod");
         (service, pod.object)
     }
@@ -301,7 +318,9 @@ volumes: {data: }
         assert_eq!(pod["metadata"]["annotations"][container_options::ANNOTATION], Value::Null);
         let [container] = items(&pod["spec"]["containers"]) else { panic!("{pod}") };
         assert_eq!(container["args"], json!(["echo", "$HOME", "$$(date)"]));
-        assert_eq!(container["env"], json!([{"name": "A", "value": "file"}, {"name": "B", "value": "$$1"}]));
+        let concealed = json!({"name": "B", "valueFrom": {"secretKeyRef": {"name": "flags", "key": "0"}}});
+        assert_eq!(container["env"], json!([{"name": "A", "value": "file"}, concealed]));
+        assert_eq!(service.resources.last().unwrap().object["data"], json!({"0": BASE64.encode(b"$1")}));
         assert_eq!(
             (&container["workingDir"], &container["securityContext"]["runAsUser"]),
             (&json!("/srv"), &json!(33))

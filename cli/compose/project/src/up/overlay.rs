@@ -6,7 +6,7 @@ use quorate_compose::{
     ClaimOrigin, ClaimRole, Diagnostic, ExistingClaim, ONE_OFF_LABEL, Options, Project, ROLE_ANNOTATION, Resource,
     Service, dns_label,
 };
-use quorate_objects::kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS};
+use quorate_objects::kinds::{PERSISTENTVOLUMECLAIMS, SECRETS};
 use quorate_proto::error::ApiError;
 use quorate_storage::{
     in_place::{HOST_FILES, HOST_PATH, InPlace, SEPARATE},
@@ -68,7 +68,7 @@ pub(super) fn apply(
             });
         }
     }
-    separate_copies(&mut overlaid, original);
+    keep_shared_objects(&mut overlaid, original);
     separate_anonymous_volumes(&mut overlaid, original, &mut volumes, random);
     *original = overlaid;
     for volume in volumes {
@@ -111,28 +111,12 @@ fn separate_anonymous_volumes(overlaid: &mut Service, original: &Service, volume
     }
 }
 
-/// Renames the copies of files that only `overlaid` has, because their names may be those of the service's own.
-fn separate_copies(overlaid: &mut Service, original: &Service) {
-    let mut resources = original.resources.clone();
-    for mut resource in std::mem::take(&mut overlaid.resources) {
-        let (source, key) = match resource.object["kind"].as_str() {
-            Some(kind) if kind == CONFIGMAPS.kind => ("configMap", "name"),
-            Some(kind) if kind == SECRETS.kind => ("secret", "secretName"),
-            _ => continue,
-        };
-        if original.resources.iter().any(|it| it.object == resource.object) {
-            continue;
-        }
-        let old_name = name_of(&resource).to_owned();
-        let new_name = dns_label(&format!("{old_name}-one-off"));
-        let volumes = overlaid.workload.object["spec"]["template"]["spec"]["volumes"].as_array_mut();
-        for volume in volumes.into_iter().flatten().filter(|volume| volume[source][key] == old_name.as_str()) {
-            volume[source][key] = json!(new_name);
-        }
-        resource.object["metadata"]["name"] = json!(new_name);
-        resources.push(resource);
-    }
-    overlaid.resources = resources;
+/// Keeps only the Secrets of `overlaid`, which get names of their own if they are new. The service's pods use its other
+/// objects too.
+fn keep_shared_objects(overlaid: &mut Service, original: &Service) {
+    let is_secret = |resource: &Resource| resource.object["kind"] == *SECRETS.kind;
+    overlaid.resources.retain(is_secret);
+    overlaid.resources.extend(original.resources.iter().filter(|resource| !is_secret(resource)).cloned());
 }
 
 #[cfg(test)]
@@ -167,9 +151,12 @@ mod tests {
         let service = &project.services[0];
         assert!(service.claims.iter().any(|mount| mount.path == "/db" && mount.claim == "bind-data-db"));
 
-        let (copy, shared) = service.resources.split_last().unwrap();
-        assert!(shared.iter().map(|it| &it.object).eq(plain.services[0].resources.iter().map(|it| &it.object)));
-        assert!(name_of(copy).ends_with("-one-off") && service.workload.object.to_string().contains(name_of(copy)));
+        let objects = |service: &Service, are_secrets: bool| -> Vec<_> {
+            let objects = service.resources.iter().map(|it| it.object.clone());
+            objects.filter(|object| (object["kind"] == "Secret") == are_secrets).collect()
+        };
+        assert_eq!(objects(service, false), objects(&plain.services[0], false));
+        assert_eq!(objects(service, true)[0]["data"]["app.conf"], data_encoding::BASE64.encode(b"test"));
     }
 
     #[test]

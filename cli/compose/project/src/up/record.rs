@@ -26,10 +26,10 @@ pub(crate) struct Before {
 }
 
 impl Before {
-    /// Reads the current release, and names the Secrets of `project` after its.
+    /// Reads the current release.
     pub(crate) async fn read(
         session: &mut Session<'_>,
-        project: &mut Project,
+        project: &Project,
         options: &Options,
         definitions: &Definitions,
     ) -> Result<Self, CliError> {
@@ -46,10 +46,6 @@ impl Before {
             let known: Vec<String> = deployed.iter().map(|service| service.name.clone()).collect();
             deployed.extend(found.services.iter().filter(|service| !known.contains(&service.name)).cloned());
             current = current.or(Some(found));
-        }
-        if let Some(current) = &current {
-            let is_unrecorded = history.current().is_none();
-            current.name_variables(project, history.next_number() + u32::from(is_unrecorded));
         }
         Ok(Self { history, current, deployed })
     }
@@ -129,11 +125,13 @@ impl Before {
         service: &str,
     ) -> io::Result<()> {
         let (Some(current), Some(next)) = (&self.current, next.service(service)) else { return Ok(()) };
-        let is_new = current.service(service).is_some_and(|deployed| !deployed.runs_same_programs(next));
+        let is_new = current.service(service).is_some_and(|deployed| !deployed.has_same_images(next));
         if !is_new || !current.writes_data() {
             return Ok(());
         }
-        let warning = format!("service {service} has changed since the last release, and `run` does not copy the data");
+        let warning = format!(
+            "the image of service {service} has changed since the last release, and `run` does not copy the data"
+        );
         session.warn(&[format!("{warning}; run `quorate compose backup` before a migration")])
     }
 }

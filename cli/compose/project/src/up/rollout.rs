@@ -51,8 +51,7 @@ impl Rollout<'_> {
         let pods = inventory::list(session, &self.project.id.name, &[&PODS]).await?;
         for service in self.updated().into_iter().filter(|service| service.update_order.stops_first_because.is_some()) {
             let Some(next) = self.contents.service(&service.name) else { continue };
-            if current.and_then(|current| current.service(&service.name)).is_some_and(|it| it.runs_same_programs(next))
-            {
+            if current.and_then(|current| current.service(&service.name)).is_some_and(|it| it.has_same_images(next)) {
                 continue;
             }
             let running = readiness::pods(&pods, Some(&service.name)).map(Object::as_pod).filter(|pod| !pod.is_lost());

@@ -14,6 +14,7 @@ use quorate_commands::{
     compose_state::{
         apply_guard,
         inventory::{self, WORKLOAD_KINDS},
+        secret_versions,
     },
     resource::compose,
 };
@@ -71,6 +72,10 @@ pub(super) async fn read(
     CliError::if_any(errors)?;
     // The workloads show neither the node of a path, nor anything after `down`.
     Box::pin(apply_guard::check(session, &project, is_review)).await?;
+    let superseded = Box::pin(secret_versions::name_in_manifests(session, &project, &mut objects)).await?;
+    if !is_review {
+        Box::pin(secret_versions::delete(session, &superseded)).await?;
+    }
     if creates_namespace {
         objects.insert(0, namespace);
     }

@@ -1,0 +1,251 @@
+//! The versions of the Secrets that a service's pods use: its variables, env files and copied files.
+//!
+//! Invariant: new contents get a new name. The pods that still serve, `rollout undo` and the automatic rollback
+//! therefore find the Secrets as they were. The name has a random suffix, because a digest would let a viewer guess
+//! a password.
+
+use std::collections::BTreeSet;
+
+use quorate_client::{error::CliError, session::Session};
+use quorate_compose::{ONE_OFF_LABEL, Project, ProjectId, Service};
+use quorate_manifest::manifest::ManifestObject;
+use quorate_objects::{
+    kinds::{CONTROLLERREVISIONS, Kind, PODS, REPLICASETS, SECRETS},
+    object::Object,
+};
+use quorate_policy::workload::rollout;
+use quorate_proto::error::{ApiError, Reason};
+use serde_json::{Value, json};
+
+use super::inventory::{self, WORKLOAD_KINDS, service_of};
+use crate::resource::compose;
+
+/// The kinds besides workloads that can need a Secret.
+const USER_KINDS: &[&Kind] = &[&PODS, &REPLICASETS, &CONTROLLERREVISIONS];
+
+/// The Secrets of a project, and the objects that refer to them.
+#[derive(Debug, Default)]
+pub struct SecretVersions {
+    secrets: Vec<Object>,
+    workloads: Vec<Object>,
+    /// Pods, and the revisions of workloads.
+    users: Vec<Object>,
+    /// The end of new names.
+    suffix: String,
+}
+
+impl SecretVersions {
+    /// Reads those of a project in the session's namespace. The kinds that the user may not list count as absent.
+    pub async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
+        let list = async |kinds: &[&Kind]| {
+            let mut objects = Vec::new();
+            for kind in kinds {
+                match inventory::list(session, project, &[kind]).await {
+                    Err(error) if error.reason == Reason::Forbidden => {}
+                    listed => objects.extend(listed?),
+                }
+            }
+            Ok::<Vec<Object>, ApiError>(objects)
+        };
+        let suffix = session.client.request_id().to_string()[..8].to_owned();
+        let secrets = list(&[&SECRETS]).await?;
+        if secrets.is_empty() {
+            return Ok(Self { suffix, ..Self::default() });
+        }
+        Ok(Self { secrets, workloads: list(WORKLOAD_KINDS).await?, users: list(USER_KINDS).await?, suffix })
+    }
+
+    /// Gives each Secret of a service's pods the name of the version with its contents, or else a name that is free.
+    /// With `is_one_off`, a new one belongs to a single pod, and has [`ONE_OFF_LABEL`].
+    pub fn name(&self, service: &mut Service, is_one_off: bool) {
+        let referenced = references(&service.workload.object["spec"]["template"]);
+        let deployed = self.workloads.iter().find(|workload| service_of(workload) == Some(&service.name));
+        let in_use = deployed.map(|workload| references(rollout::template(workload))).unwrap_or_default();
+        // One version must not stand for two Secrets.
+        let mut taken = referenced.clone();
+        for secret in service.resources.iter_mut().map(|resource| &mut resource.object) {
+            let given = secret["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+            if secret["kind"] != *SECRETS.kind || !referenced.contains(&given) {
+                continue;
+            }
+            let equal = self.versions(&service.name, &given).filter(|stored| has_contents(stored, secret));
+            let available = equal.map(Object::name).filter(|name| *name == given || !taken.contains(*name));
+            let is_free = self.secrets.iter().all(|stored| stored.name() != given);
+            let name = match available.max_by_key(|name| (in_use.contains(*name), *name == given)) {
+                Some(name) => name.to_owned(),
+                None if is_free && !is_one_off => continue,
+                None => {
+                    if is_one_off {
+                        secret["metadata"]["labels"][ONE_OFF_LABEL] = json!(service.name);
+                    }
+                    format!("{given}-{}", self.suffix)
+                }
+            };
+            visit_references(&mut service.workload.object["spec"]["template"], &mut |reference| {
+                if *reference == given {
+                    *reference = json!(name);
+                }
+            });
+            secret["metadata"]["name"] = json!(name);
+            taken.insert(name);
+        }
+    }
+
+    /// Iterates over the stored versions of a service's Secret.
+    fn versions<'a>(&'a self, service: &'a str, name: &'a str) -> impl Iterator<Item = &'a Object> {
+        self.secrets.iter().filter(move |stored| {
+            let is_version = stored.name().strip_prefix(name).is_some_and(|end| end.is_empty() || end.starts_with('-'));
+            is_version && service_of(stored) == Some(service) && stored.label(ONE_OFF_LABEL).is_none()
+        })
+    }
+
+    /// Returns the names of the Secrets that a pod or a kept revision needs, but no workload.
+    #[must_use]
+    pub fn earlier(&self) -> BTreeSet<String> {
+        &referenced_by(&self.users) - &referenced_by(&self.workloads)
+    }
+
+    /// Returns the names of all Secrets that are needed.
+    #[must_use]
+    pub fn needed(&self) -> BTreeSet<String> {
+        &referenced_by(&self.users) | &referenced_by(&self.workloads)
+    }
+}
+
+/// Names the Secrets of a project that is written without `up`, and updates its objects among `manifests`. Returns the
+/// stored versions that nothing needs any longer.
+pub async fn name_in_manifests(
+    session: &mut Session<'_>,
+    project: &Project,
+    manifests: &mut [ManifestObject],
+) -> Result<Vec<Object>, CliError> {
+    let ProjectId { name, namespace, .. } = &project.id;
+    let given_namespace = session.named_namespace.replace(namespace.clone());
+    let versions = Box::pin(SecretVersions::read(session, name)).await;
+    session.named_namespace = given_namespace;
+    let versions = versions?;
+    let (mut needed, mut superseded) = (versions.needed(), Vec::new());
+    for service in &project.services {
+        let mut named = service.clone();
+        versions.name(&mut named, false);
+        needed
+            .extend(named.resources.iter().filter_map(|it| it.object["metadata"]["name"].as_str()).map(str::to_owned));
+        for secret in references(&service.workload.object["spec"]["template"]) {
+            superseded.extend(versions.versions(&service.name, &secret).cloned());
+        }
+        let pairs = service.resources.iter().zip(&named.resources).chain([(&service.workload, &named.workload)]);
+        for (before, after) in pairs.filter(|(before, after)| before.object != after.object) {
+            let before = compose::to_manifest(before, "apply")?.object;
+            for manifest in manifests.iter_mut().filter(|manifest| manifest.object == before) {
+                *manifest = compose::to_manifest(after, "apply")?;
+            }
+        }
+    }
+    superseded.retain(|secret| !needed.contains(secret.name()));
+    Ok(superseded)
+}
+
+/// Deletes the versions that [`name_in_manifests`] has returned.
+pub async fn delete(session: &mut Session<'_>, superseded: &[Object]) -> Result<(), CliError> {
+    let Some(first) = superseded.first() else { return Ok(()) };
+    let given_namespace = std::mem::replace(&mut session.named_namespace, first.namespace().map(str::to_owned));
+    let deleted = inventory::delete_all(session, superseded).await;
+    session.named_namespace = given_namespace;
+    deleted
+}
+
+/// Returns the names of the Secrets that pods, workloads or their revisions refer to.
+pub fn referenced_by(objects: &[Object]) -> BTreeSet<String> {
+    let spec = |object| match Object::kind(object) == PODS.kind {
+        true => object.at(&["spec"]).unwrap_or(&Value::Null),
+        false => rollout::template(object),
+    };
+    objects.iter().map(spec).flat_map(references).collect()
+}
+
+fn has_contents(stored: &Object, desired: &Value) -> bool {
+    !stored.is_terminating() && stored.at(&["data"]) == desired.get("data")
+}
+
+fn references(pod: &Value) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    visit_references(&mut pod.clone(), &mut |name| names.extend(name.as_str().map(str::to_owned)));
+    names
+}
+
+/// Calls `visit` with each name of a Secret in the variables and the volumes of a pod.
+fn visit_references(value: &mut Value, visit: &mut dyn FnMut(&mut Value)) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(|item| visit_references(item, visit)),
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                let name = match key.as_str() {
+                    "secretKeyRef" | "secretRef" => "name",
+                    "secret" => "secretName",
+                    _ => {
+                        visit_references(field, visit);
+                        continue;
+                    }
+                };
+                field.get_mut(name).into_iter().for_each(&mut *visit);
+            }
+        }
+        _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use quorate_compose::Options;
+
+    use super::*;
+
+    /// Converts a service whose variable, env file and mounted file all say `value`.
+    fn service(value: &str) -> Service {
+        let directory = tempfile::tempdir().unwrap();
+        let web = "{image: web, environment: [MODE], env_file: app.env, volumes: ['./app.conf:/app.conf:ro']}";
+        let text = format!("{{name: shop, services: {{web: {web}}}}}");
+        fs::write(directory.path().join("compose.yaml"), text).unwrap();
+        for file in [".env", "app.conf"] {
+            fs::write(directory.path().join(file), format!("MODE={value}")).unwrap();
+        }
+        fs::write(directory.path().join("app.env"), format!("LEVEL={value}")).unwrap();
+        let options = Options { working_directory: directory.path().to_owned(), ..Options::default() };
+        quorate_compose::convert(&options, &compose::LocalFiles).unwrap().services.remove(0)
+    }
+
+    /// Names a service's Secrets and stores them, and returns their names.
+    fn deploy(versions: &mut SecretVersions, value: &str, suffix: &str, is_one_off: bool) -> Vec<String> {
+        let mut service = service(value);
+        versions.suffix = suffix.to_owned();
+        versions.name(&mut service, is_one_off);
+        let objects = service.resources.iter().map(|resource| Object::from_value(resource.object.clone()).unwrap());
+        let secrets: Vec<Object> = objects.filter(|object| object.kind() == SECRETS.kind).collect();
+        let names = references(&service.workload.object["spec"]["template"]);
+        assert_eq!(names, secrets.iter().map(|secret| secret.name().to_owned()).collect());
+        versions.secrets.extend(secrets);
+        Vec::from_iter(names)
+    }
+
+    #[test]
+    fn new_contents_get_a_new_name_and_earlier_ones_their_old() {
+        let mut versions = SecretVersions::default();
+        let first = deploy(&mut versions, "good", "1", false);
+        assert_eq!(first, ["web-app-conf", "web-env", "web-variables"]);
+        let second = deploy(&mut versions, "bad", "2", false);
+        assert_eq!(second, ["web-app-conf-2", "web-env-2", "web-variables-2"]);
+        assert_eq!(deploy(&mut versions, "bad", "3", false), second);
+        assert_eq!(deploy(&mut versions, "good", "4", false), first);
+    }
+
+    #[test]
+    fn runs_share_no_new_version() {
+        let mut versions = SecretVersions::default();
+        assert_eq!(deploy(&mut versions, "ann", "1", true)[2], "web-variables-1");
+        assert_eq!(deploy(&mut versions, "ann", "2", true)[2], "web-variables-2");
+        assert_eq!(deploy(&mut versions, "ann", "3", false)[2], "web-variables");
+        assert_eq!(deploy(&mut versions, "ann", "4", true)[2], "web-variables");
+    }
+}
