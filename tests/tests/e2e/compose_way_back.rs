@@ -77,3 +77,19 @@ fn earlier_revision_and_each_run_keep_their_own_variables() {
     });
     wait_for("the Secrets of the runs to go", WAIT_TIMEOUT, || ensure(secrets() == before, secrets()));
 }
+
+#[test]
+fn history_leaves_room_in_a_quota() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let _ = cluster.run_ok("create namespace shop");
+    let quota = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: team}, spec: {hard: {secrets: '10'}}}";
+    let _ = cluster.run_with_stdin("apply -n shop -f -", quota).expect_success();
+    for build in 1..=5 {
+        write_settings(&shop, &build.to_string());
+        let _ = shop.compose_ok("up -d");
+    }
+    let _ = cluster.run_ok("create secret generic own -n shop --from-literal a=b");
+    let _ = shop.compose_ok("rollback");
+    wait_for_settings(&shop, "4");
+}

@@ -70,10 +70,9 @@ impl SecretVersions {
             }
             let equal = self.versions(&service.name, &given).filter(|stored| has_contents(stored, secret));
             let available = equal.map(Object::name).filter(|name| *name == given || !taken.contains(*name));
-            let is_free = self.secrets.iter().all(|stored| stored.name() != given);
             let name = match available.max_by_key(|name| (in_use.contains(*name), *name == given)) {
                 Some(name) => name.to_owned(),
-                None if is_free && !is_one_off => continue,
+                None if !is_one_off && !self.contains(&given) => continue,
                 None => {
                     if is_one_off {
                         secret["metadata"]["labels"][ONE_OFF_LABEL] = json!(service.name);
@@ -97,6 +96,12 @@ impl SecretVersions {
             let is_version = stored.name().strip_prefix(name).is_some_and(|end| end.is_empty() || end.starts_with('-'));
             is_version && service_of(stored) == Some(service) && stored.label(ONE_OFF_LABEL).is_none()
         })
+    }
+
+    /// Returns whether a Secret is the project's.
+    #[must_use]
+    pub fn contains(&self, name: &str) -> bool {
+        self.secrets.iter().any(|stored| stored.name() == name)
     }
 
     /// Returns the names of the Secrets that a pod or a kept revision needs, but no workload.

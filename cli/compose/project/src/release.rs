@@ -4,6 +4,7 @@
 
 mod contents;
 pub(crate) mod copy;
+mod quota;
 mod store;
 
 use std::{collections::BTreeSet, ops::Range};
@@ -209,7 +210,7 @@ impl History {
             false => BTreeSet::new(),
             // That takes seconds on a slow link.
             true if self.next_number().is_multiple_of(ARCHIVE_CHECK_INTERVAL) => {
-                release_copy::backed_up_releases(session).await?
+                release_copy::backed_up_releases(session, |_| true).await?
             }
             true => return Ok(()),
         };

@@ -8,7 +8,7 @@ use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest, VolumeSummary},
+    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest, VolumeSummary},
 };
 use tokio::time::Instant;
 
@@ -155,12 +155,15 @@ pub async fn start_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Ve
     Ok(operations)
 }
 
-/// Returns the IDs of the releases that the backups of the session's namespace name.
+/// Returns the IDs of the releases that the wanted backups of the session's namespace name.
 ///
 /// # Errors
 /// Fails if the target cannot be read.
-pub async fn backed_up_releases(session: &Session<'_>) -> Result<BTreeSet<String>, ApiError> {
+pub async fn backed_up_releases(
+    session: &Session<'_>,
+    is_wanted: fn(&BackupSnapshot) -> bool,
+) -> Result<BTreeSet<String>, ApiError> {
     let listed = backups::list(session, None).await?;
-    let volumes = listed.into_iter().flat_map(|backup| backup.volumes);
+    let volumes = listed.into_iter().filter(is_wanted).flat_map(|backup| backup.volumes);
     Ok(volumes.filter_map(|volume| Some(volume.release?.id)).collect())
 }

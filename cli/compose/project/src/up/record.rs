@@ -111,6 +111,10 @@ impl Before {
             None => settings.data_copy,
         };
         let data_before = Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, flag)).await?;
+        // An earlier release of Quorate, or the namespace's users, may have filled the quota.
+        if let Err(error) = Box::pin(self.history.leave_room(session)).await {
+            session.warn(&[format!("failed to shorten the project's history: {}", error.because)])?;
+        }
         retain_images(session, &mut next).await?;
         let draft = Release { data_before, commit: settings.commit.clone(), ..Release::default() };
         let added = self.history.add(session, &next, draft).await;
