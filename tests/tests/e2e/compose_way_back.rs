@@ -93,3 +93,41 @@ fn history_leaves_room_in_a_quota() {
     let _ = shop.compose_ok("rollback");
     wait_for_settings(&shop, "4");
 }
+
+#[test]
+fn task_runs_only_after_a_whole_copy() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let _ = shop.shell("install -d -m 777 data; mkdir steps; echo 'echo orders >/data/table' >steps/run");
+    let file = |volumes: &str| {
+        let mounts = format!("volumes: ['./data:/data', './steps:/steps:ro'{volumes}]");
+        let task = format!("image: guestbook/nginx:1, restart: 'no', command: sh /steps/run, {mounts}");
+        format!("services: {{migrate: {{{task}}}}}\nvolumes: {{media: {{external: true}}}}\n")
+    };
+    shop.write("compose.yaml", &file(""));
+    let _ = shop.compose_ok("up");
+    shop.write("steps/run", "echo dropped >/data/table");
+    let _ = shop.compose_ok("up");
+    assert_eq!(shop.shell("cat data/table"), "dropped\n");
+    let _ = shop.compose_ok("rollback --data --yes");
+    assert_eq!(shop.shell("cat data/table"), "orders\n");
+
+    let _ = shop.compose_ok("down");
+    let _ = shop.shell("rm -r data");
+    shop.write("steps/run", "exit 0");
+    let _ = shop.compose_ok("up");
+    shop.write("data/table", "orders\n");
+
+    let spec = "accessModes: [ReadWriteOnce], storageClassName: ''";
+    let media = format!(
+        "{{apiVersion: v1, kind: PersistentVolume, metadata: {{name: media}}, \
+           spec: {{{spec}, capacity: {{storage: 1Gi}}, hostPath: {{path: /run/media}}}}}}\n---\n\
+         {{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: media, namespace: shop}}, \
+           spec: {{{spec}, resources: {{requests: {{storage: 1Gi}}}}}}}}"
+    );
+    let _ = cluster.run_with_stdin("apply -f -", &media).expect_success();
+    let _ = cluster.run_ok("wait pvc/media -n shop --for=jsonpath={.status.phase}=Bound");
+    shop.write("compose.yaml", &file(", 'media:/media'"));
+    shop.compose("up").assert_error(1, &["failed to copy pvc/media", "--data-copy never", "no-data-copy"]);
+    assert_eq!(shop.shell("cat data/table"), "orders\n");
+}

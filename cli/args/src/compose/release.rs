@@ -10,10 +10,10 @@ use crate::values::seconds_or_duration;
 /// When a release copies the project's data first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum DataCopyFlag {
-    /// Before an image or a command changes, for at most a minute
+    /// Before a pod is replaced or a task runs; on the node if the backup target is slow
     #[default]
     Auto,
-    /// Before any change, however long it takes
+    /// Even if nothing changes, and however long the backup target takes
     Always,
     /// Make no copy
     Never,

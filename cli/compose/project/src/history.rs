@@ -51,6 +51,7 @@ fn describe_change(release: &Release, previous: Option<&Release>) -> String {
     match release.source {
         Source::Rollback { to } => return format!("rollback to {to}"),
         Source::Restore { to } => return format!("restore of {to}"),
+        Source::Up if release.is_repetition => return "none, but run again".to_owned(),
         Source::Up | Source::Found | Source::ImageUpdate => {}
     }
     let mut changed = release.images.clone();

@@ -39,7 +39,10 @@ use serde_json::{Value, json};
 
 use crate::{
     admission, build, lifecycle, prepare,
-    release::{Contents, History, ReleasedService, copy},
+    release::{
+        Contents, History, ReleasedService,
+        copy::{self, Occasion},
+    },
     up::{self, Rollout, Tasks, UpSettings},
     write,
 };
@@ -54,7 +57,7 @@ pub(crate) async fn run(
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     let mut history = History::read(session, project).await?;
-    let target = choose(&history.releases, arguments.release)?.clone();
+    let target = choose(&history.releases, arguments.release, arguments.data)?.clone();
     let data = arguments.data.then(|| data_of(&history.releases, &target)).transpose()?;
     let earlier = Box::pin(EarlierRelease::prepare(session, &history, &target, arguments.wait_timeout)).await?;
     Box::pin(earlier.check_claims(session)).await?;
@@ -66,7 +69,8 @@ pub(crate) async fn run(
 
     let Some((time, data)) = data else {
         if !earlier.is_current || !history.current().is_some_and(Release::is_good) {
-            let data_before = Box::pin(earlier.copy_data(session, &history, arguments.data_copy)).await?;
+            let data_before =
+                Box::pin(earlier.copy_data(session, &history, arguments.data_copy, Occasion::WayBack)).await?;
             history.add(session, &earlier.contents, Release { source, data_before, ..Release::default() }).await?;
         }
         writeln!(session.console.out, "Returning to release {}, with the data as it is now", target.number)?;
@@ -100,9 +104,12 @@ pub(crate) async fn run(
 }
 
 /// Returns the release with this number, or else the last good one before the current one.
-fn choose(releases: &[Release], number: Option<u32>) -> Result<&Release, ApiError> {
+fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<&Release, ApiError> {
     let missing = |because: String| ApiError::new(Reason::NotFound, FAILED, because).hint(HISTORY_HINT);
     let (current, earlier) = releases.split_last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
+    // Without its data, a release that a good one merely repeats is no way back.
+    let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
+    let earlier = &earlier[..earlier.len().saturating_sub(repetitions)];
     // Repeating the command must not return to the release that it has just left.
     let repeated = match current.source {
         Source::Rollback { to } | Source::Restore { to } => Some(to),
@@ -120,7 +127,7 @@ fn choose(releases: &[Release], number: Option<u32>) -> Result<&Release, ApiErro
     }
 }
 
-/// Returns the data that a release had last, with its Unix time: the copy from before the next change of a program.
+/// Returns the data that a release had last, with its Unix time: the copy from before the next pod or task started.
 fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), ApiError> {
     let later: Vec<&Release> = releases.iter().filter(|release| release.number > target.number).collect();
     let is_recorded = |number: &u32| later.iter().any(|release| release.number == *number);
@@ -133,7 +140,7 @@ fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), Ap
         (None, Some((release, copy))) if !copy.parts.is_empty() => return Ok((release.time, copy.clone())),
         (None, Some((release, _))) => format!("release {} was deployed without a copy of the data", release.number),
         (None, None) => format!(
-            "no release after {} has copied the data, because none has changed an image or a command",
+            "no release after {} has copied the data, because none has replaced a pod or run a task",
             target.number
         ),
     };
@@ -304,8 +311,9 @@ impl EarlierRelease {
         session: &mut Session<'_>,
         history: &History,
         flag: DataCopyFlag,
+        occasion: Occasion,
     ) -> Result<Option<DataCopy>, CliError> {
-        copy::before(session, history, self.current.as_ref(), &self.contents, flag).await
+        copy::before(session, history, self.current.as_ref(), &self.contents, flag, occasion).await
     }
 
     fn rollout(&self) -> Rollout<'_> {
@@ -395,11 +403,18 @@ mod tests {
     #[test]
     fn default_target_is_the_last_good_release_also_when_the_command_is_repeated() {
         let mut releases = vec![release(1, Ready, None), release(2, Failed, None), release(3, Ready, None)];
-        assert_eq!(choose(&releases, None).unwrap().number, 1);
+        assert_eq!(choose(&releases, None, false).unwrap().number, 1);
         releases.push(Release { source: Source::Rollback { to: 1 }, ..release(4, Ready, None) });
-        assert_eq!(choose(&releases, None).unwrap().number, 1);
-        assert_eq!(choose(&releases, Some(3)).unwrap().number, 3);
-        assert!(choose(&releases, Some(9)).is_err() && choose(&releases[..1], None).is_err());
+        assert_eq!(choose(&releases, None, false).unwrap().number, 1);
+        assert_eq!(choose(&releases, Some(3), false).unwrap().number, 3);
+        assert!(choose(&releases, Some(9), false).is_err() && choose(&releases[..1], None, false).is_err());
+    }
+
+    #[test]
+    fn only_a_rollback_with_data_returns_to_a_release_that_was_repeated() {
+        let repetition = Release { is_repetition: true, ..release(3, Ready, Some("a")) };
+        let releases = [release(1, Ready, None), release(2, Ready, None), repetition];
+        assert_eq!([false, true].map(|with_data| choose(&releases, None, with_data).unwrap().number), [1, 2]);
     }
 
     #[test]
@@ -426,6 +441,6 @@ mod tests {
         assert_eq!(data(&[release(2, Ready, None), release(3, Ready, Some("a")), release(4, Ready, Some("b"))]), "a");
         assert!(data(&[release(2, Ready, Some("")), release(3, Ready, Some("b"))]).contains("without a copy"));
         assert!(data(&[release(3, Ready, Some("b"))]).contains("has left the history"));
-        assert!(data(&[release(2, Ready, None)]).contains("none has changed an image"));
+        assert!(data(&[release(2, Ready, None)]).contains("none has replaced a pod"));
     }
 }

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::compose::ComposeRollback;
+use quorate_args::compose::{ComposeRollback, DataCopyFlag};
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
@@ -24,7 +24,7 @@ use crate::{
     definitions::{self, Definitions},
     images::updates,
     lifecycle, prepare,
-    release::{Contents, History, copy},
+    release::{Contents, History, copy::Occasion},
     rollback::{self, EarlierRelease},
     up::{self, UpSettings},
 };
@@ -169,11 +169,11 @@ impl WatchedRelease {
             let Self { mut history, release, contents } = self;
             let mut next = contents.clone();
             next.set_images(images);
-            let flag = copy::unattended_flag(Some(&contents), &next);
             let update =
                 Box::pin(EarlierRelease::with_contents(session, &history, &release, next, up::DEFAULT_TIMEOUT)).await?;
             if !update.is_current {
-                let data_before = Box::pin(update.copy_data(session, &history, flag)).await?;
+                let data_before =
+                    Box::pin(update.copy_data(session, &history, DataCopyFlag::Auto, Occasion::Update)).await?;
                 let draft = Release { source: Source::ImageUpdate, data_before, ..Release::default() };
                 history.add(session, &update.contents, draft).await?;
             }

@@ -277,14 +277,15 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
     if let Some(service) = &settings.one_off {
         before.warn_of_new_image(session, &contents, service)?;
     }
+    // The copy of the data needs them too, after a user has deleted one to start afresh.
+    if is_local {
+        storage::create_directories(&project)?;
+    }
     if is_deployment {
         Box::pin(rollout.fetch_images(session, before.current.as_ref())).await?;
-        is_release = Box::pin(before.record(session, contents.clone(), settings)).await?;
+        is_release = Box::pin(before.record(session, contents.clone(), &updated, settings)).await?;
     }
     let result = Box::pin(async {
-        if is_local {
-            storage::create_directories(&project)?;
-        }
         Box::pin(storage::commit(session, &project, &orphans)).await?;
         Box::pin(definitions.commit(session, &options, &project, &updated)).await?;
         if is_deployment {

@@ -40,8 +40,10 @@ pub struct Release {
     pub outcome: Outcome,
     /// Why it has failed.
     pub cause: Option<String>,
-    /// The project's data from just before it. `None` if it has changed no image and no command.
+    /// The project's data from just before it. `None` if it has started no new pod and no task.
     pub data_before: Option<DataCopy>,
+    /// Whether it has the services and files of the release before it, and exists only for its copy of the data.
+    pub is_repetition: bool,
     /// The services that had finished as tasks when it last ran. `None` if release 0.5 has recorded it.
     pub finished_tasks: Option<BTreeSet<String>>,
     /// Whether it has left the history, and remains only for the backups that name it.

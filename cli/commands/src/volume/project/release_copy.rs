@@ -1,6 +1,6 @@
 //! The copy of a project's data before a release, and the return to it.
 //!
-//! Invariant: without a wish to wait, the copy ends within a minute. What it then lacks is named.
+//! Invariant: a copy of the claims on one node has all of them, or none.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest, VolumeSummary},
+    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest},
 };
 use tokio::time::Instant;
 
@@ -20,112 +20,133 @@ use crate::volume::{
     start::{self, ClaimGroup},
 };
 
-/// The time for all attempts.
-const TIME_LIMIT: Duration = Duration::from_secs(55);
-
-/// The time for one attempt, which leaves some for another with less data.
+/// The time for an attempt that has an alternative.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(30);
 
-/// A volume up to this size is tried again after an attempt that ran out of time.
-const SMALL_VOLUME: u64 = 1 << 30;
+/// The kind of copy that a release needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// It waits for the backup target, and fails without a copy.
+    Backup,
+    /// It takes a local copy if the target is slow, and fails without one.
+    AnyCopy,
+    /// It is a way back, which goes on without a copy.
+    Optional,
+}
+
+impl Need {
+    /// Returns the time that an attempt may take, if that is limited.
+    fn limit(self, is_local: bool) -> Option<Duration> {
+        (self == Self::Optional || self == Self::AnyCopy && !is_local).then_some(ATTEMPT_LIMIT)
+    }
+}
 
 /// An attempt that has made no copy.
 struct Failure {
     because: String,
     was_local: bool,
-    /// The bytes that it had copied when its time ended, if that was the cause.
-    late_at: Option<u64>,
 }
 
-/// Copies the named claims of the session's namespace that have data. With `may_wait`, there is no time limit, and a
-/// failure is an error. Otherwise it is a warning.
+/// Copies the named claims of the session's namespace. Only an [optional](Need::Optional) copy can lack some.
 ///
 /// # Errors
-/// Fails if the cluster is unavailable.
-pub async fn take(session: &mut Session<'_>, names: &BTreeSet<String>, may_wait: bool) -> Result<DataCopy, CliError> {
-    let end = (!may_wait).then(|| Instant::now() + TIME_LIMIT);
+/// Fails if the cluster is unavailable, or a copy that is needed cannot be made.
+pub async fn take(session: &mut Session<'_>, names: &BTreeSet<String>, need: Need) -> Result<Vec<CopyPart>, CliError> {
     let mut volumes = claims::summaries(session, false).await?;
     volumes.retain(|volume| names.contains(&volume.claim));
-    let mut copy = DataCopy::default();
+    let is_builtin = |name: &&String| volumes.iter().any(|volume| volume.claim == **name);
+    let foreign: Vec<String> = names.iter().filter(|name| !is_builtin(name)).cloned().collect();
+    if !foreign.is_empty() {
+        give_up(session, &foreign, "only volumes of the built-in classes can be copied", need)?;
+    }
+    let mut parts = Vec::new();
     for claims in by_node(&volumes).values().flat_map(|claims| claims.chunks(MAX_VOLUMES)) {
-        let group = volumes.iter().filter(|volume| claims.contains(&volume.claim));
-        let part = Box::pin(copy_group(session, group.collect(), end)).await?;
-        let is_left_out = |claim: &&String| part.as_ref().is_none_or(|part| !part.claims.contains(claim));
-        copy.left_out.extend(claims.iter().filter(is_left_out).cloned());
-        copy.parts.extend(part);
-    }
-    Ok(copy)
-}
-
-/// Copies as many volumes of one node as there is time and room for.
-async fn copy_group(
-    session: &mut Session<'_>,
-    mut volumes: Vec<&VolumeSummary>,
-    end: Option<Instant>,
-) -> Result<Option<CopyPart>, CliError> {
-    volumes.sort_by_key(|volume| volume.used_bytes);
-    let mut is_local = false;
-    while !volumes.is_empty() && end.is_none_or(|end| Instant::now() < end) {
-        let mut claims: Vec<String> = volumes.iter().map(|volume| volume.claim.clone()).collect();
+        let mut claims = claims.to_vec();
         claims.sort();
-        let subject = name_claims(&claims);
-        let deadline = end.map(|end| end.min(Instant::now() + ATTEMPT_LIMIT));
-        let failure = match Box::pin(attempt(session, claims, is_local, deadline)).await? {
-            Ok(part) => return Ok(Some(part)),
-            Err(failure) => failure,
-        };
-        if end.is_none() && failure.was_local {
-            let error = ApiError::new(Reason::Conflict, format!("failed to copy {subject}"), failure.because);
-            return Err(error.hint("no service was changed; `--data-copy never` deploys without a copy").into());
+        Box::pin(await_earlier_copies(session, &claims, need)).await?;
+        let mut outcome = Box::pin(attempt(session, claims.clone(), false, need)).await?;
+        if let Err(Failure { because, was_local: false }) = &outcome {
+            session.warn(&[format!("failed to back up {}: {because}", name_claims(&claims))])?;
+            outcome = Box::pin(attempt(session, claims.clone(), true, need)).await?;
         }
-        let verb = if failure.was_local { "copy" } else { "back up" };
-        session.warn(&[format!("failed to {verb} {subject}: {}", failure.because)])?;
-        reduce(&mut volumes, &failure);
-        is_local = true;
+        match outcome {
+            Ok(part) => parts.push(part),
+            Err(failure) => give_up(session, &claims, &failure.because, need)?,
+        }
     }
-    Ok(None)
+    Ok(parts)
 }
 
-/// Leaves out the volumes that the next attempt, which is local, would fail on too. They are sorted by size.
-fn reduce(volumes: &mut Vec<&VolumeSummary>, failure: &Failure) {
-    if failure.was_local {
-        volumes.pop();
+/// Waits for the local copies of these claims that other commands have begun. The cluster refuses a second one meanwhile,
+/// and theirs may lack the latest writes.
+async fn await_earlier_copies(session: &mut Session<'_>, claims: &[String], need: Need) -> Result<(), CliError> {
+    let mut earlier = operations(session).await?;
+    earlier
+        .retain(|it| is_local_copy(it) && !it.phase.is_final() && it.claims.iter().any(|name| claims.contains(name)));
+    if earlier.is_empty() {
+        return Ok(());
     }
-    if let Some(copied) = failure.late_at {
-        // Most of a volume may be unchanged since the last copy, and a disk is faster than a target.
-        let attainable = copied.saturating_mul(4).max(SMALL_VOLUME);
-        volumes.retain(|volume| volume.used_bytes.is_none_or(|used| used <= attainable));
+    await_end(session, earlier, need.limit(true)).await
+}
+
+/// Waits until operations have succeeded or failed, or until the limit.
+async fn await_end(
+    session: &mut Session<'_>,
+    operations: Vec<OperationStatus>,
+    limit: Option<Duration>,
+) -> Result<(), CliError> {
+    let mut follower = OperationFollower::new(Goal::Success, Wait::Until(limit.map(|limit| Instant::now() + limit)));
+    for operation in operations {
+        follower.add(operation);
     }
+    match follower.finish(session).await {
+        Err(CliError::Api(_)) => Ok(()),
+        followed => followed,
+    }
+}
+
+fn is_local_copy(operation: &OperationStatus) -> bool {
+    operation.action == "Checkpoint"
+}
+
+async fn operations(session: &Session<'_>) -> Result<Vec<OperationStatus>, ApiError> {
+    let request = VolumeRequest::Operations { namespace: Some(session.namespace().to_owned()), id: None };
+    volumes::request(&session.client, request, "failed to list the operations").await
+}
+
+/// Fails for claims that have no copy, unless the release can do without.
+fn give_up(session: &mut Session<'_>, claims: &[String], because: &str, need: Need) -> Result<(), CliError> {
+    let what = format!("failed to copy {}", name_claims(claims));
+    if need == Need::Optional {
+        return Ok(session.warn(&[format!("{what}, and going on without that copy: {because}")])?);
+    }
+    let hint = "no service was changed; `--data-copy never` deploys without a copy, and `x-quorate.no-data-copy` leaves \
+                a volume out of it";
+    Err(ApiError::new(Reason::Conflict, what, because).hint(hint).into())
 }
 
 async fn attempt(
     session: &mut Session<'_>,
     claims: Vec<String>,
     is_local: bool,
-    deadline: Option<Instant>,
+    need: Need,
 ) -> Result<Result<CopyPart, Failure>, CliError> {
     let group = ClaimGroup { namespace: session.namespace().to_owned(), claims };
     let started = match start::start(session, &group, &Intent::Checkpoint { is_local }).await {
         Ok(started) => started,
-        Err(error) => return Ok(Err(Failure { because: error.because, was_local: is_local, late_at: None })),
+        Err(error) => return Ok(Err(Failure { because: error.because, was_local: is_local })),
     };
-    let mut follower = OperationFollower::new(Goal::Success, Wait::Until(deadline));
-    follower.add(started.clone());
+    // Without a target, the first attempt is local too.
+    let was_local = is_local_copy(&started);
+    await_end(session, vec![started.clone()], need.limit(was_local)).await?;
     // The record tells the outcome, also of an operation that has ended since the timeout.
-    if let Err(error) = follower.finish(session).await
-        && !matches!(error, CliError::Api(_))
-    {
-        return Err(error);
-    }
-    let OperationStatus { id, action, phase, snapshot, progress, waiting, error, .. } =
-        follow::reread(&session.client, &started).await?;
-    let was_local = action == "Checkpoint";
+    let OperationStatus { id, phase, snapshot, waiting, error, .. } = follow::reread(&session.client, &started).await?;
     if phase == Phase::Succeeded {
         let kind = if was_local { CopyKind::Checkpoint } else { CopyKind::Backup };
         return Ok(Ok(CopyPart { kind, id: snapshot.unwrap_or(id), claims: group.claims }));
     }
     if let Some(because) = error {
-        return Ok(Err(Failure { because, was_local, late_at: None }));
+        return Ok(Err(Failure { because, was_local }));
     }
     let cancel = VolumeRequest::Cancel { request: session.client.request_id(), namespace: Some(group.namespace), id };
     match volumes::request::<OperationStatus>(&session.client, cancel, "failed to cancel the copy").await {
@@ -134,7 +155,7 @@ async fn attempt(
         cancelled => drop(cancelled?),
     }
     let because = waiting.unwrap_or_else(|| "it would delay the release".to_owned());
-    Ok(Err(Failure { because, was_local, late_at: Some(progress.unwrap_or_default().done_bytes) }))
+    Ok(Err(Failure { because, was_local }))
 }
 
 /// Starts the restore of each part of a copy.

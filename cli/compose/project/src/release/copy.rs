@@ -9,7 +9,7 @@ use quorate_client::{
     error::CliError,
     session::{Filter, Session},
 };
-use quorate_commands::volume::project::release_copy;
+use quorate_commands::volume::project::release_copy::{self, Need};
 use quorate_compose::written_claims;
 use quorate_objects::{
     compose::{
@@ -27,9 +27,15 @@ use quorate_storage::{
 
 use super::{Contents, History};
 
-/// Returns the flag for a release that no user attends. One that may return to its copy needs all of the data.
-pub(crate) fn unattended_flag(current: Option<&Contents>, next: &Contents) -> DataCopyFlag {
-    if next.returns_on_failure && changes_programs(current, next) { DataCopyFlag::Always } else { DataCopyFlag::Auto }
+/// The reason for a release, which decides about its copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Occasion {
+    /// New definitions. The data is at risk if they replace a pod.
+    Update,
+    /// A task runs again, or pods are replaced on request. Files that they mount may have changed.
+    Rerun,
+    /// A return to an earlier release, which no copy may block.
+    WayBack,
 }
 
 /// Copies the project's data if the change from the current release to `next` calls for it.
@@ -39,8 +45,9 @@ pub(crate) async fn before(
     current: Option<&Contents>,
     next: &Contents,
     flag: DataCopyFlag,
+    occasion: Occasion,
 ) -> Result<Option<DataCopy>, CliError> {
-    if flag != DataCopyFlag::Always && !changes_programs(current, next) {
+    if flag != DataCopyFlag::Always && occasion != Occasion::Rerun && !starts_new_pods(current, next) {
         return Ok(None);
     }
     let mut claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
@@ -65,17 +72,16 @@ pub(crate) async fn before(
     }
     let mut copy = DataCopy::default();
     if flag != DataCopyFlag::Never && !wanted.is_empty() {
-        copy = Box::pin(release_copy::take(session, &wanted, flag == DataCopyFlag::Always)).await?;
+        let need = match (flag, occasion) {
+            (DataCopyFlag::Always, _) => Need::Backup,
+            (_, Occasion::WayBack) => Need::Optional,
+            (_, Occasion::Update | Occasion::Rerun) => Need::AnyCopy,
+        };
+        copy.parts = Box::pin(release_copy::take(session, &wanted, need)).await?;
     }
     let is_copied = |claim: &&String| copy.parts.iter().any(|part| part.claims.contains(claim));
-    let missed: Vec<&str> = wanted.iter().filter(|claim| !is_copied(claim)).map(String::as_str).collect();
     let left_out = written.iter().filter(|claim| !is_copied(claim));
-    let left_out = left_out.map(|claim| separate.get(claim.as_str()).unwrap_or(claim).clone()).collect();
-    if !missed.is_empty() && flag != DataCopyFlag::Never {
-        let remedy = "`--data-copy always` waits for it, and `x-quorate.no-data-copy` leaves a volume out";
-        session.warn(&[format!("this release has no copy of {} ({remedy})", missed.join(", "))])?;
-    }
-    copy.left_out = left_out;
+    copy.left_out = left_out.map(|claim| separate.get(claim.as_str()).unwrap_or(claim).clone()).collect();
     let keeping = if copy.parts.iter().any(|part| part.kind != CopyKind::Backup) {
         format!(", kept for {UNDO_DAYS} days while there is room")
     } else {
@@ -85,15 +91,10 @@ pub(crate) async fn before(
     Ok(Some(copy))
 }
 
-/// Returns whether a service gets another image or command. One that is only renamed keeps its programs.
-fn changes_programs(current: Option<&Contents>, next: &Contents) -> bool {
-    next.services.iter().any(|service| match current {
-        None => true,
-        Some(current) => match current.service(&service.name) {
-            Some(deployed) => !deployed.has_same_pods(service),
-            None => !current.services.iter().any(|other| other.has_same_pods(service)),
-        },
-    })
+/// Returns whether a service is new, or its pods are replaced.
+fn starts_new_pods(current: Option<&Contents>, next: &Contents) -> bool {
+    let deployed = |name: &str| current.and_then(|current| current.service(name));
+    next.services.iter().any(|service| deployed(&service.name).is_none_or(|it| !it.has_same_pods(service)))
 }
 
 /// Returns the claims with a volume that a service of these releases can write to.

@@ -6,14 +6,26 @@ use quorate_args::compose::DataCopyFlag;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS};
 use quorate_compose::{Options, Project, Service};
-use quorate_objects::compose::release::{Outcome, Release, Source};
+use quorate_objects::{
+    compose::release::{Outcome, Release, Source},
+    kinds::{JOBS, PODS},
+    object::Object,
+    pod::{
+        run_state,
+        task::{self, MAX_RESTARTS},
+    },
+};
 use quorate_proto::error::{ApiError, Reason};
 
-use super::UpSettings;
+use super::{Tasks, UpSettings};
 use crate::{
     definitions::Definitions,
     images::{self, Resolver},
-    release::{Contents, History, ReleasedService, copy},
+    readiness,
+    release::{
+        Contents, History, ReleasedService,
+        copy::{self, Occasion},
+    },
 };
 
 /// A project's releases before an `up`.
@@ -87,13 +99,17 @@ impl Before {
         &mut self,
         session: &mut Session<'_>,
         mut next: Contents,
+        updated: &[&Service],
         settings: &UpSettings,
     ) -> Result<bool, CliError> {
         let is_same = |current: &Contents| {
             let mut sources = current.sources.iter().zip(&next.sources);
             current.has_same_services(&next) && sources.any(|(current, next)| current.has_same_contents(next))
         };
-        if settings.data_copy != DataCopyFlag::Always && self.current.as_ref().is_some_and(is_same) {
+        let is_same = self.current.as_ref().is_some_and(is_same);
+        let is_rerun = next.writes_data() && Box::pin(self.reruns(session, updated, settings)).await?;
+        let copies_again = is_rerun && settings.data_copy == DataCopyFlag::Auto;
+        if is_same && settings.data_copy != DataCopyFlag::Always && !copies_again {
             return Ok(true);
         }
         // The copy is the data of what runs now, so that must be a release first.
@@ -106,19 +122,43 @@ impl Before {
             }
             self.history.mark_claims(session).await?;
         }
-        let flag = match settings.commit {
-            Some(_) => copy::unattended_flag(self.current.as_ref(), &next),
-            None => settings.data_copy,
-        };
-        let data_before = Box::pin(copy::before(session, &self.history, self.current.as_ref(), &next, flag)).await?;
+        let occasion = if is_rerun { Occasion::Rerun } else { Occasion::Update };
+        let copied = copy::before(session, &self.history, self.current.as_ref(), &next, settings.data_copy, occasion);
+        let data_before = Box::pin(copied).await?;
         // An earlier release of Quorate, or the namespace's users, may have filled the quota.
         if let Err(error) = Box::pin(self.history.leave_room(session)).await {
             session.warn(&[format!("failed to shorten the project's history: {}", error.because)])?;
         }
         retain_images(session, &mut next).await?;
-        let draft = Release { data_before, commit: settings.commit.clone(), ..Release::default() };
+        let draft =
+            Release { data_before, is_repetition: is_same, commit: settings.commit.clone(), ..Release::default() };
         let added = self.history.add(session, &next, draft).await;
         is_recorded(session, &self.history, added).await
+    }
+
+    /// Returns whether a deployment starts new containers even if no definition changes.
+    async fn reruns(
+        &self,
+        session: &Session<'_>,
+        updated: &[&Service],
+        settings: &UpSettings,
+    ) -> Result<bool, ApiError> {
+        if settings.force_recreate || settings.recreates_dependencies {
+            return Ok(true);
+        }
+        let is_task = |service: &&&Service| {
+            let workload = &service.workload.object;
+            workload["kind"] == *JOBS.kind
+                || workload["spec"]["template"]["metadata"]["annotations"][MAX_RESTARTS].is_string()
+        };
+        let tasks: Vec<&&Service> = updated.iter().filter(is_task).collect();
+        if tasks.is_empty() || !matches!(settings.tasks, Tasks::RunAll) {
+            return Ok(false);
+        }
+        // A worker looks like a task too, but keeps running.
+        let pods = inventory::list(session, &self.history.project, &[&PODS]).await?;
+        let runs = |pod: &Object| pod.as_pod().is_active() && !task::has_finished(pod) && !run_state::is_stopped(pod);
+        Ok(tasks.iter().any(|service| !readiness::pods(&pods, Some(&service.name)).any(runs)))
     }
 
     /// Warns if `run` starts an image that may migrate the data, because only a release copies the data first.
