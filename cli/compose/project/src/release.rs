@@ -20,7 +20,7 @@ use quorate_commands::{
 };
 use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
-    compose::release::{CopyKind, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
+    compose::release::{CopyKind, CopyPart, KEPT_COPY, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
     kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS},
     pod::task,
 };
@@ -147,15 +147,20 @@ impl History {
         update(session, &self.project, current).await
     }
 
-    /// Makes the project's claims name the current release, which their next backups then record.
+    /// Makes the project's claims name the current release, which their next backups then record, and the copy that a
+    /// rollback from it needs.
     pub(crate) async fn mark_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
         self.mark_claims_with(session, self.current().map(|current| current.id.as_str())).await
     }
 
     pub(crate) async fn mark_claims_with(&self, session: &Session<'_>, id: Option<&str>) -> Result<(), ApiError> {
+        let holder = needed_for_rollback(&self.releases).skip(1).last().and_then(|index| self.releases.get(index));
+        let parts: Vec<&CopyPart> = holder.iter().flat_map(|it| &it.data_before).flat_map(|copy| &copy.parts).collect();
         for claim in inventory::list(session, &self.project, &[&PERSISTENTVOLUMECLAIMS]).await? {
-            if claim.annotation(RELEASE) != id && !claim.is_terminating() {
-                let patch = json!({"metadata": {"annotations": {RELEASE: id}}});
+            let part = parts.iter().find(|part| part.claims.iter().any(|name| name == claim.name()));
+            let kept = part.map(|part| part.id.as_str());
+            if (claim.annotation(RELEASE), claim.annotation(KEPT_COPY)) != (id, kept) && !claim.is_terminating() {
+                let patch = json!({"metadata": {"annotations": {RELEASE: id, KEPT_COPY: kept}}});
                 session.patch(&PERSISTENTVOLUMECLAIMS, claim.name(), &patch, false).await?;
             }
         }

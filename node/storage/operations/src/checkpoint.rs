@@ -1,5 +1,6 @@
 //! The steps in which a node writes a checkpoint of its volumes, and stages one for a restore.
 
+use quorate_objects::{compose::release::KEPT_COPY, kinds::PERSISTENTVOLUMECLAIMS};
 use quorate_storage::{volume_backup::restores::UNDO_DAYS, volume_operation::StepResult};
 use quorate_volume::{capture::Original, space};
 
@@ -21,8 +22,17 @@ pub(crate) async fn write(step: &Step) -> Result<StepResult, StepError> {
     let frozen = step.capture(&step.work, &originals, &step.claims()).await?;
     // With less room, the janitor would delete it at once.
     space::check(&step.work, DISK_MARGIN).await?;
-    step.layout.keep_checkpoint(&step.work, &step.volumes()?).await?;
+    step.layout.keep_checkpoint(&step.work, &step.volumes()?, &kept_copies(step)).await?;
     Ok(StepResult { frozen_millis: u64::try_from(frozen.as_millis()).ok(), ..StepResult::default() })
+}
+
+/// Returns the IDs of the copies that the claims need for a return to their last good release.
+fn kept_copies(step: &Step) -> Vec<String> {
+    let snapshot = step.host.snapshot();
+    let kept = |name: &String| {
+        snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), name)?.object.annotation(KEPT_COPY)
+    };
+    step.claims().iter().filter_map(kept).map(str::to_owned).collect()
 }
 
 /// Stages the checkpoint of the operation `id`.

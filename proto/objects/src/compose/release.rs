@@ -13,6 +13,9 @@ use crate::object::Object;
 /// value is the release's ID.
 pub const RELEASE: &str = "quorate.dev/compose-release";
 
+/// The annotation of a claim with the ID of its copy from the last good release, which newer copies do not displace.
+pub const KEPT_COPY: &str = "quorate.dev/compose-kept-copy";
+
 /// The key of the ConfigMap with the [`Release`] in JSON.
 pub const SUMMARY_KEY: &str = "release";
 

@@ -425,6 +425,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The release that runs on the volume. Backups record it, and `quorate compose restore` returns to it.",
     },
     Entry {
+        key: "quorate.dev/compose-kept-copy",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The copy with the data of the last good release, which the copies of later releases do not displace.",
+    },
+    Entry {
         key: "quorate.dev/compose-volume",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

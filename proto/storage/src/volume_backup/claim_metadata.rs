@@ -1,7 +1,7 @@
 //! The labels, annotations and class of a claim that its backups record.
 
 use quorate_objects::{
-    compose::{POPULATION_SOURCE, RESTORED_FROM},
+    compose::{POPULATION_SOURCE, RESTORED_FROM, release::KEPT_COPY},
     object::Object,
 };
 use quorate_proto::rpc::volume::ClaimMetadata;
@@ -22,8 +22,9 @@ use crate::{
 const MAX_BYTES: usize = 8 << 10;
 
 /// The annotations that describe one claim's volume or history, and would be false on another claim.
-const STATE: [&str; 9] = [
+const STATE: [&str; 10] = [
     FAILURE,
+    KEPT_COPY,
     POPULATION_SOURCE,
     HOLD,
     LAST_BACKUP,

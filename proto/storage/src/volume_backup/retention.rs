@@ -14,7 +14,7 @@ use std::{
 };
 
 use jiff::{Timestamp, tz::TimeZone};
-use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot};
+use quorate_objects::{compose::release::KEPT_COPY, kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot};
 use quorate_proto::{
     clock::MAX_CLOCK_SKEW,
     rpc::volume::{BackedUpVolume, BackupSnapshot, Schedule},
@@ -185,6 +185,7 @@ pub fn surplus(
         kept.extend(series.iter().map(|backup| backup.id).filter(|id| !released.contains(id)));
     }
     expired.extend(beyond_release_copies(backups));
+    kept.extend(snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace).filter_map(|it| it.object.annotation(KEPT_COPY)));
     expired.difference(&kept).map(|id| (*id).to_owned()).collect()
 }
 

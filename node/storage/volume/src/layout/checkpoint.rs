@@ -69,11 +69,12 @@ impl Layout {
         Ok(None)
     }
 
-    /// Makes the staged copies of `names` a checkpoint, and deletes those that are no longer among the newest.
+    /// Makes the staged copies of `names` a checkpoint, and deletes those that are no longer among the newest, except
+    /// for those whose IDs are `kept`.
     ///
     /// # Errors
     /// Fails if a file cannot be written or removed.
-    pub async fn keep_checkpoint(&self, work: &WorkDir, names: &[String]) -> Result<(), VolumeError> {
+    pub async fn keep_checkpoint(&self, work: &WorkDir, names: &[String], kept: &[String]) -> Result<(), VolumeError> {
         let staging = work.staging();
         for name in names {
             // A copy with reflinks has none.
@@ -94,7 +95,7 @@ impl Layout {
             // One with a further volume may be the last copy of that, and is left to expire.
             if volumes.iter().all(|volume| names.contains(volume)) {
                 count += 1;
-                if count > RELEASE_COPIES {
+                if count > RELEASE_COPIES && !kept.contains(&checkpoint.id) {
                     self.delete_replaced(&checkpoint.id).await?;
                 }
             }

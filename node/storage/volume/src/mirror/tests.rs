@@ -236,12 +236,13 @@ async fn checkpoints_share_unchanged_files_and_keep_their_own_contents() {
             mirror.pass(activity, &|_| {}).await.unwrap();
         }
         inodes.push(fs::metadata(work.staged("a").unwrap().join("media")).unwrap().ino());
-        layout.keep_checkpoint(&work, &names).await.unwrap();
+        layout.keep_checkpoint(&work, &names, &["op0".to_owned()]).await.unwrap();
     }
     assert_eq!(inodes[10], inodes[11]);
 
     let work = layout.open_work("restore").await.unwrap();
     assert!(!layout.stage_checkpoint(&work, "op1", "a").await.unwrap(), "ten are kept");
+    assert!(layout.stage_checkpoint(&work, "op0", "a").await.unwrap(), "and that of the last good release");
     for release in [2, 11, 2] {
         assert!(layout.stage_checkpoint(&work, &format!("op{release}"), "a").await.unwrap());
         let table = work.staged("a").unwrap().join("table");
