@@ -4,6 +4,7 @@
 
 mod contents;
 pub(crate) mod copy;
+mod observation;
 mod quota;
 mod store;
 
@@ -14,15 +15,14 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_commands::{
-    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
+    compose_state::inventory::{self, WORKLOAD_KINDS},
     image,
     volume::project::release_copy,
 };
 use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, KEPT_COPY, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
-    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS},
-    pod::task,
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -32,7 +32,7 @@ use quorate_storage::volume_backup;
 use serde_json::json;
 
 pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
-use crate::{readiness, site};
+use crate::site;
 
 /// The number of releases in the history.
 const HISTORY_LENGTH: usize = 10;
@@ -86,7 +86,7 @@ impl History {
         contents: &Contents,
         draft: Release,
     ) -> Result<(), ApiError> {
-        self.note_finished_tasks(session).await?;
+        Box::pin(self.observe_current(session)).await?;
         let number = self.next_number();
         let random = session.client.request_id().to_string();
         let repeated = match draft.source {
@@ -126,24 +126,31 @@ impl History {
         Ok(())
     }
 
-    /// Records which tasks of the current release have finished, so that a return to it does not repeat them. A service
-    /// that has been deleted since keeps its entry.
-    async fn note_finished_tasks(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+    /// Records what the cluster shows of the current release before it is replaced: which of its tasks have finished, and
+    /// whether it has served.
+    async fn observe_current(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
         let Some(current) = self.releases.last_mut() else { return Ok(()) };
-        let objects = inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
-        let mut finished = current.finished_tasks.clone().unwrap_or_default();
-        for workload in objects.iter().filter(|object| object.kind() != PODS.kind) {
-            let Some(service) = service_of(workload) else { continue };
-            if task::is_finished_workload(workload, readiness::pods(&objects, Some(service))) {
-                finished.insert(service.to_owned());
-            } else {
-                finished.remove(service);
+        let objects =
+            inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&REPLICASETS, &PODS]].concat()).await?;
+        let mut observed = current.clone();
+        observed.finished_tasks = Some(observation::finished_tasks(current.finished_tasks.as_ref(), &objects));
+        if current.outcome != Outcome::Ready {
+            match store::read(session, &self.project, current).await {
+                // A release that cannot be read must not block the next one.
+                Err(error) if matches!(error.reason, Reason::NotFound | Reason::Invalid) => {}
+                read => {
+                    let now = session.clock.wall().as_second();
+                    observed.outcome = observation::outcome(current, &read?, &objects, now);
+                }
             }
+            observed.cause.take_if(|_| observed.outcome == Outcome::Ready);
         }
-        if current.finished_tasks.as_ref() == Some(&finished) {
-            return Ok(());
-        }
-        current.finished_tasks = Some(finished);
+        self.replace_current(session, observed).await
+    }
+
+    async fn replace_current(&mut self, session: &Session<'_>, release: Release) -> Result<(), ApiError> {
+        let Some(current) = self.releases.last_mut().filter(|current| **current != release) else { return Ok(()) };
+        *current = release;
         update(session, &self.project, current).await
     }
 
@@ -174,15 +181,15 @@ impl History {
         outcome: Outcome,
         cause: Option<String>,
     ) -> Result<(), ApiError> {
-        self.note_finished_tasks(session).await?;
-        let Some(current) = self.releases.last_mut() else { return Ok(()) };
+        let Some(mut ended) = self.current().cloned() else { return Ok(()) };
+        let objects = inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
+        ended.finished_tasks = Some(observation::finished_tasks(ended.finished_tasks.as_ref(), &objects));
         // A repeated `up` has not waited, or has met a later fault, which is not the release's.
-        if current.outcome == Outcome::Ready || (current.outcome, &current.cause) == (outcome, &cause) {
-            return Ok(());
+        if ended.outcome != Outcome::Ready {
+            ended.outcome = outcome;
+            ended.cause = cause;
         }
-        current.outcome = outcome;
-        current.cause = cause;
-        update(session, &self.project, current).await
+        self.replace_current(session, ended).await
     }
 
     /// Removes the current release, none of whose objects was written.
