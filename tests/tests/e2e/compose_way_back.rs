@@ -131,3 +131,27 @@ fn task_runs_only_after_a_whole_copy() {
     shop.compose("up").assert_error(1, &["failed to copy pvc/media", "--data-copy never", "no-data-copy"]);
     assert_eq!(shop.shell("cat data/table"), "orders\n");
 }
+
+#[test]
+fn rollback_with_data_never_starts_the_version_that_crashed() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let _ = shop.shell("install -d -m 777 data; echo old >state; chmod 666 state");
+    let write = |script: &str| {
+        let keys = "volumes: ['./data:/data', './state:/state'], deploy: {update_config: {order: start-first}}";
+        shop.write("compose.yaml", &format!("services: {{web: {{{SERVER}, {keys}, command: [sh, -c, '{script}']}}}}"));
+    };
+    write("exec sleep 3600");
+    let _ = shop.compose_ok("up");
+    shop.write("data/table", "orders\n");
+    write("echo dropped >/data/table; echo dropped >/state; exit 3");
+    assert_eq!(shop.compose("up").code, Some(1));
+    assert_eq!(shop.shell("cat data/table state"), "dropped\ndropped\n");
+
+    write("echo corrected");
+    for expected in ["orders\n", "orders\nlater\n"] {
+        let output = shop.compose("rollback --data --yes");
+        assert!(output.code == Some(0) && output.stderr.contains("rollback 2 --data` undoes this"), "{output}");
+        assert_eq!(shop.exec_ok("web", "cat /data/table; echo later >>/data/table"), expected);
+    }
+}

@@ -21,13 +21,14 @@ use quorate_client::{
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
 use quorate_compose::{Condition, Options, PROJECT_LABEL};
 use quorate_objects::{
-    kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, SERVICES},
+    kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, REPLICASETS, SERVICES},
     object::Object,
     pod::{
         run_state,
         task::{self, has_finished},
     },
 };
+use quorate_policy::workload::rollout::{is_same_template, template};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -147,26 +148,39 @@ pub(crate) async fn restart(
 }
 
 /// Stops all services of a project until they are written or started again, also the pods that replace theirs.
-/// Returns those that were running.
-pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result<Selection, CliError> {
-    let options = Options { ignores_files: true, ..Options::default() };
-    let deployed = DeployedProject::load(session, &options, project).await?;
+pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
     // A user who may not keep new pods stopped must not get as far as replacing their data.
-    for DeployedService { workload, .. } in &deployed.services {
-        session.patch(kind_of(workload), workload.name(), &json!({}), true).await?;
-    }
-    let pods = inventory::list(session, project, &[&PODS]).await?;
-    // A stop would prepare another run of a finished task.
-    let is_finished_task = |service: &DeployedService| {
-        task::is_finished_workload(&service.workload, readiness::pods(&pods, Some(&service.name)))
-    };
-    let services: Vec<&DeployedService> = deployed.services.iter().filter(|it| !is_finished_task(it)).collect();
-    let active = with_active_pods(&services).iter().map(|service| service.name.clone()).collect();
-    stop_until_started(session, project, services, None).await?;
-    Ok(active)
+    stop_new_pods(session, project).await?;
+    let services = unfinished_services(session, project).await?;
+    stop_until_started(session, project, services.iter().collect(), None).await
 }
 
-/// Starts the services that [`stop_all`] has returned.
+/// Lets the pods of a project keep running, but no pod that replaces one of them. Returns the services that were running.
+pub(crate) async fn stop_new_pods(session: &mut Session<'_>, project: &str) -> Result<Selection, CliError> {
+    let mut running = Selection::new();
+    for DeployedService { name, workload, .. } in unfinished_services(session, project).await? {
+        if let Some(patch) = stop_in_place_patch(&workload) {
+            session.patch(kind_of(&workload), workload.name(), &patch, false).await?;
+            running.insert(name);
+        }
+    }
+    Ok(running)
+}
+
+/// Returns the services of a project besides the finished tasks, for which a stop would prepare another run.
+async fn unfinished_services(session: &mut Session<'_>, project: &str) -> Result<Vec<DeployedService>, CliError> {
+    let options = Options { ignores_files: true, ..Options::default() };
+    let mut services = DeployedProject::load(session, &options, project).await?.services;
+    let pods = inventory::list(session, project, &[&PODS]).await?;
+    services.retain(|DeployedService { name, workload, .. }| {
+        // A worker that has exited since `stop_new_pods` has lost its database to the restore, and must run again.
+        let was_running = run_state::is_stopped(workload) && !task::has_finished_earlier(workload);
+        was_running || !task::is_finished_workload(workload, readiness::pods(&pods, Some(name)))
+    });
+    Ok(services)
+}
+
+/// Starts the services that [`stop_new_pods`] has returned.
 pub(crate) async fn start_again(
     session: &mut Session<'_>,
     project: &str,
@@ -207,6 +221,34 @@ pub(crate) async fn start_pods(session: &Session<'_>, workload: &Object) -> Resu
     }
     pods.retain(run_state::is_stopped);
     Box::pin(in_place::start(session, &pods)).await
+}
+
+/// Like [`start_pods`], for a workload that has just been written. The stopped pods of its other definitions must not open
+/// the data again, so those of a Deployment are removed. `is_unchanged` means that the write has kept the template.
+pub(crate) async fn start_written_pods(
+    session: &Session<'_>,
+    workload: &Object,
+    pods: &[&Object],
+    is_unchanged: bool,
+) -> Result<(), ApiError> {
+    let has_stopped_pods = pods.iter().any(|pod| run_state::is_stopped(pod));
+    let Some(project) =
+        workload.label(PROJECT_LABEL).filter(|_| has_stopped_pods && workload.kind() == DEPLOYMENTS.kind)
+    else {
+        return if is_unchanged { start_pods(session, workload).await } else { Ok(()) };
+    };
+    let mut own = Vec::new();
+    for set in inventory::list(session, project, &[&REPLICASETS]).await?.iter().filter(|set| set.is_owned_by(workload))
+    {
+        let of_set = pods.iter().filter(|pod| pod.is_owned_by(set) && run_state::is_stopped(pod));
+        if is_same_template(template(set), template(workload)) {
+            own.extend(of_set.map(|pod| (*pod).clone()));
+        } else if of_set.count() > 0 {
+            // While the set has replicas, it would replace a lost pod with one that runs.
+            session.patch(&REPLICASETS, set.name(), &json!({"spec": {"replicas": 0}}), false).await?;
+        }
+    }
+    Box::pin(in_place::start(session, &own)).await
 }
 
 fn kind_of(workload: &Object) -> &'static Kind {

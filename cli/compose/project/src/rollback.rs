@@ -1,10 +1,11 @@
 //! `quorate compose rollback`: deploy an earlier release again, with or without its data.
 //!
-//! Invariant: while data is replaced, every service is stopped, and only the release of that data starts afterwards.
+//! Invariant: the services run until the data has been fetched. From its replacement on, only the release of that data
+//! opens it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::Read,
+    io::{self, Read},
     time::Duration,
 };
 
@@ -49,6 +50,7 @@ use crate::{
 
 const FAILED: &str = "failed to roll back";
 const HISTORY_HINT: &str = "`quorate compose history` lists the releases";
+const UNTIL_THE_END: OperationWaitArgs = OperationWaitArgs { no_wait: false, timeout: Duration::ZERO };
 
 pub(crate) async fn run(
     session: &mut Session<'_>,
@@ -58,7 +60,16 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let mut history = History::read(session, project).await?;
     let target = choose(&history.releases, arguments.release, arguments.data)?.clone();
-    let data = arguments.data.then(|| data_of(&history.releases, &target)).transpose()?;
+    let mut begun = None;
+    if let Some((current, replaced)) = restored_release(&history.releases, target.number).filter(|_| arguments.data) {
+        if current.is_good() {
+            writeln!(session.console.out, "Release {} is already back, with its data", target.number)?;
+            return Ok(print_undo(session, &history)?);
+        }
+        begun = release_copy::find_restores(session, replaced).await?;
+    }
+    let needs_data = arguments.data && begun.is_none();
+    let data = needs_data.then(|| data_of(&history.releases, &target)).transpose()?;
     let earlier = Box::pin(EarlierRelease::prepare(session, &history, &target, arguments.wait_timeout)).await?;
     Box::pin(earlier.check_claims(session)).await?;
     if let Some(node) = earlier.contents.sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
@@ -67,6 +78,11 @@ pub(crate) async fn run(
     }
     let source = Source::Rollback { to: target.number };
 
+    if let Some(operations) = begun {
+        writeln!(session.console.out, "Continuing the return to release {} and its data", target.number)?;
+        follow::follow(session, operations, UNTIL_THE_END).await.map_err(stays_stopped)?;
+        return Box::pin(finish(session, &mut history, earlier)).await;
+    }
     let Some((time, data)) = data else {
         if !earlier.is_current || !history.current().is_some_and(Release::is_good) {
             let data_before =
@@ -85,11 +101,12 @@ pub(crate) async fn run(
         confirm(session, &question, FAILED, stdin)?;
     }
     let replaced = history.current().map_or(0, |current| current.number);
-    let stopped = Box::pin(lifecycle::stop_all(session, project)).await?;
+    // The restore deletes the pods that use the data once it has fetched that. Their replacements wait.
+    let stopped = Box::pin(lifecycle::stop_new_pods(session, project)).await?;
     match Box::pin(replace_data(session, &mut history, &earlier.contents, source, &data)).await {
         Ok(()) => {}
         Err(Failure::Unchanged(error)) => {
-            writeln!(session.console.err, "No data was replaced, so release {replaced} starts again")?;
+            writeln!(session.console.err, "No data was replaced, so release {replaced} stays")?;
             if let Err(not_started) =
                 Box::pin(lifecycle::start_again(session, project, &stopped, arguments.wait_timeout)).await
             {
@@ -99,8 +116,27 @@ pub(crate) async fn run(
         }
         Err(Failure::Uncertain(error)) => return Err(stays_stopped(error)),
     }
-    writeln!(session.console.err, "note: `quorate compose rollback {replaced} --data` undoes this")?;
-    Box::pin(earlier.deploy_on_restored_data(session, &mut history)).await
+    Box::pin(finish(session, &mut history, earlier)).await
+}
+
+/// Runs an earlier release on its data, which has been restored.
+async fn finish(session: &mut Session<'_>, history: &mut History, earlier: EarlierRelease) -> Result<(), CliError> {
+    Box::pin(lifecycle::stop_all(session, &history.project)).await?;
+    print_undo(session, history)?;
+    Box::pin(earlier.deploy_on_restored_data(session, history)).await
+}
+
+/// Names the command that undoes the rollback with which the history ends.
+fn print_undo(session: &mut Session<'_>, history: &History) -> io::Result<()> {
+    let Some(replaced) = history.releases.iter().rev().nth(1) else { return Ok(()) };
+    writeln!(session.console.err, "note: `quorate compose rollback {} --data` undoes this", replaced.number)
+}
+
+/// Returns the current release with the data that it has replaced, if it is a return to the data of release `target`.
+fn restored_release(releases: &[Release], target: u32) -> Option<(&Release, &DataCopy)> {
+    let current = releases.last().filter(|current| current.source == Source::Rollback { to: target })?;
+    let is_replaced = |copy: &&DataCopy| copy.parts.iter().any(|part| part.kind == CopyKind::Replaced);
+    Some((current, current.data_before.as_ref().filter(is_replaced)?))
 }
 
 /// Returns the release with this number, or else the last good one before the current one.
@@ -196,9 +232,7 @@ async fn replace_data(
     history.add(session, contents, Release { source, data_before, ..Release::default() }).await?;
     history.mark_claims(session).await?;
 
-    let restored =
-        follow::follow(session, operations, OperationWaitArgs { no_wait: false, timeout: Duration::ZERO }).await;
-    match restored {
+    match follow::follow(session, operations, UNTIL_THE_END).await {
         // A restore that has failed has replaced nothing, but one on another node may have.
         Err(CliError::Api(errors)) if is_single && errors.iter().all(|error| error.reason == Reason::Conflict) => {
             history.discard_current(session).await?;
@@ -218,7 +252,7 @@ pub(crate) fn stays_stopped(mut error: CliError) -> CliError {
     if let CliError::Api(errors) = &mut error
         && let Some(last) = errors.last_mut()
     {
-        let state = "the services stay stopped, because they could damage restored data; repeat the command";
+        let state = "no stopped service starts, because it could damage restored data; repeat the command";
         last.hint = Some(last.hint.as_ref().map_or_else(|| state.to_owned(), |hint| format!("{hint}; {state}")));
     }
     error

@@ -176,6 +176,16 @@ pub async fn start_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Ve
     Ok(operations)
 }
 
+/// Returns the restores whose replaced data is this copy, unless one of them has failed or is no longer recorded.
+///
+/// # Errors
+/// Fails if the cluster is unavailable.
+pub async fn find_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Option<Vec<OperationStatus>>, ApiError> {
+    let listed = operations(session).await?;
+    let find = |part: &CopyPart| listed.iter().find(|it| it.id == part.id && it.error.is_none()).cloned();
+    Ok(copy.parts.iter().map(find).collect())
+}
+
 /// Returns the IDs of the releases that the wanted backups of the session's namespace name.
 ///
 /// # Errors

@@ -128,10 +128,8 @@ pub(super) async fn apply(
     if let Some(reason) = service.update_order.stops_first_because.as_ref().filter(|_| is_serving) {
         writeln!(session.console.err, "{}: stops before its new version starts, because {reason}", service.name)?;
     }
-    // Only now, because the pods of an earlier definition must not open the data again.
-    if is_unchanged {
-        lifecycle::start_pods(session, &workload).await?;
-    }
+    let present: Vec<&Object> = pods.clone().collect();
+    Box::pin(lifecycle::start_written_pods(session, &workload, &present, is_unchanged)).await?;
     // A Job would count a deleted pod as a failure.
     if !is_unchanged || workload.kind() == JOBS.kind {
         let earlier_pods = pods.map(|pod| pod.uid().to_owned()).collect();
