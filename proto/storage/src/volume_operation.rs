@@ -130,7 +130,8 @@ pub enum Origin {
     Evacuation,
     /// The restore of a site. It gives way to data that a machine still has.
     SiteRestore,
-    /// A Compose release. It has chosen the claims, and its backup is no substitute for a scheduled one.
+    /// A Compose release. It has chosen the claims, and its backup is no substitute for a scheduled one. The restore of
+    /// its copy spares the project's files that no container writes to.
     Release,
 }
 

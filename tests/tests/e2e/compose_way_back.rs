@@ -154,4 +154,5 @@ fn rollback_with_data_never_starts_the_version_that_crashed() {
         assert!(output.code == Some(0) && output.stderr.contains("rollback 2 --data` undoes this"), "{output}");
         assert_eq!(shop.exec_ok("web", "cat /data/table; echo later >>/data/table"), expected);
     }
+    assert_eq!(shop.shell("cat state; grep -c corrected compose.yaml"), "old\n1\n");
 }

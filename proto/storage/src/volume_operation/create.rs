@@ -189,7 +189,7 @@ impl NewOperation {
         check_replaceable_pods(snapshot, &claims, force)?;
         let volumes = claims.into_iter().map(operation_volume).collect();
         let operation = self.finish(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
-        Ok(Operation { checkpoint: Some(checkpoint.to_owned()), ..operation })
+        Ok(Operation { checkpoint: Some(checkpoint.to_owned()), origin: Origin::Release, ..operation })
     }
 
     /// Constructs the restore of claims, which may be new, unbound or lost. `backup` is the full ID of the

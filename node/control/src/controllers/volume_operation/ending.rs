@@ -28,7 +28,7 @@ pub(super) fn fail(change: &mut Change<'_>, mut error: String) {
     locks::release(change);
     match change.operation.action {
         // The release reports it, and tries a checkpoint instead.
-        _ if change.operation.origin == Origin::Release => {}
+        Action::Backup { .. } | Action::Checkpoint if change.operation.origin == Origin::Release => {}
         // Without a recorded failure, a schedule would repeat a cancelled backup at once.
         Action::Backup { is_scheduled } if is_scheduled || !is_cancelled => {
             for claim in change.claims() {

@@ -2,12 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_objects::{compose, kinds::PERSISTENTVOLUMECLAIMS, object::Object};
+use quorate_objects::{
+    compose,
+    host_paths::{WrittenPath, written_paths},
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
+    object::Object,
+};
 use quorate_policy::{admission::PlaceError, security_settings};
 use quorate_storage::{
     in_place::InPlace,
     persistent_volume,
-    volume_operation::{Action, Origin},
+    volume_operation::{Action, Origin, create::Hold},
     writers,
 };
 
@@ -19,13 +24,17 @@ use super::change::{Change, Obstacle};
 /// releases let any editor store the annotation.
 pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Result<Option<InPlace>, Obstacle> {
     let place = InPlace::of(claim).map_err(|error| Obstacle::Fail(format!("claim {}: {error}", claim.name())))?;
-    let Some(place) = place else { return Ok(None) };
+    let Some(mut place) = place else { return Ok(None) };
     if !security_settings::allows_place(change.objects, claim, false) {
         // It holds no data, so the project's volumes go on without its files, as if `up` had run on another machine.
         if compose::is_project_claim(claim) {
             return Ok(None);
         }
         return Err(Obstacle::Fail(PlaceError::Forbidden(claim.name().to_owned()).to_string()));
+    }
+    let restores_copy = is_requested_restore(change) && change.operation.origin == Origin::Release;
+    if restores_copy && compose::is_project_claim(claim) && is_on(change, claim, node) && !Hold::awaits_data(claim) {
+        keep_written_files(change, claim, &mut place);
     }
     let mut own = change.operation.volumes.iter().filter(|volume| volume.claim_uid == claim.uid());
     if own.any(|volume| change.operation.spares_files_of(volume)) {
@@ -40,6 +49,18 @@ pub(super) fn place_of(change: &Change<'_>, claim: &Object, node: &Object) -> Re
     }
     check_writers(change, &place, node)?;
     Ok(Some(place))
+}
+
+/// Narrows a project's files to those that are its containers' data. The owner may have corrected the others since.
+fn keep_written_files(change: &Change<'_>, claim: &Object, place: &mut InPlace) {
+    let pods = change.objects.list_in(&PODS, claim.namespace().unwrap_or_default()).map(|pod| pod.object.as_pod());
+    let pods: Vec<_> = pods.filter(|pod| pod.named_claims().any(|name| name == claim.name())).collect();
+    let written: Vec<WrittenPath> = pods.iter().flat_map(|pod| written_paths(pod.spec())).collect();
+    let directory = Path::new(&place.directory);
+    // Without a pod, any of the files may be data.
+    if let Some(files) = place.files.as_mut().filter(|_| !pods.is_empty()) {
+        files.retain(|file| written.iter().any(|it| it.path.starts_with(directory.join(file))));
+    }
 }
 
 /// Checks again that the operation stops all writers, since one may have started during the copy.

@@ -32,7 +32,10 @@ use quorate_storage::{
         claim_metadata,
         selection::{self, SelectError, WantedClaim},
     },
-    volume_operation::create::{CreateError, Hold, RestoredClaim},
+    volume_operation::{
+        Operation, Origin,
+        create::{CreateError, Hold, RestoredClaim},
+    },
 };
 use serde_json::json;
 
@@ -181,6 +184,8 @@ impl Shared {
         let restored: Vec<_> = claims.iter().map(|claim| RestoredClaim { claim, from }).collect();
         let operation =
             self.new_operation(request).restore(&snapshot, namespace, &restored, backup.id.clone(), node, force);
+        let origin = if backup.is_before_release { Origin::Release } else { Origin::Request };
+        let operation = operation.map(|operation| Operation { origin, ..operation });
         let (txn, status) = plan_operation(NOT_RESTORED, &snapshot, operation)?;
         batch.push(txn).map_err(|error| internal(NOT_RESTORED, &error))?;
         Ok((batch.txn, status))
