@@ -12,7 +12,8 @@ pub use self::{
     architecture_pin::{PinSlot, Pins, has_replaced_pin, node_architecture, pinned_architectures, pins_for_pod},
     loaded::{ANY_ARCHITECTURE, IMAGE_SOURCES, Variants, can_run, find_record, is_loaded, namespace_of, new_record},
     pin::{
-        all_pinned, annotated_pin, holds_pins, is_pin_annotation, is_pin_record, pin_annotation, pin_record_key, pinned,
+        all_pinned, annotated_pin, holds_pins, inherit_pins, is_pin_annotation, is_pin_record, pin_annotation,
+        pin_record_key, pinned,
     },
     pod_images::{PodImage, pod_images, volume_images, volume_pin_name},
 };

@@ -12,6 +12,7 @@
 use std::borrow::Cow;
 
 use quorate_objects::{
+    image::inherit_pins,
     kinds::REPLICASETS,
     object::Object,
     snapshot::{Snapshot, Stored},
@@ -266,6 +267,7 @@ fn resize(
         return None;
     }
     next.filter(|_| !spec.recreate || old_alive == 0).map(|mut set| {
+        old.iter().for_each(|earlier| inherit_pins(&mut set, &earlier.before.object));
         set.set_replicas(replicas);
         Cow::Owned(set)
     })

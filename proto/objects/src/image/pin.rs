@@ -6,14 +6,14 @@
 //! read.
 //!
 //! Invariant: only a member's status report sets a pin. The API server discards those of clients, and
-//! no controller copies one.
+//! a controller copies one only where a digest rules out that the name means another image.
 
 use quorate_proto::{
     kv::key::Key,
     rpc::image::{ImageName, TemplateImage},
 };
 
-use super::architecture_pin::listed_pins;
+use super::{architecture_pin::listed_pins, pod_images::pod_images};
 use crate::{
     kinds::{CONTROLLERREVISIONS, JOBS, REPLICASETS},
     object::Object,
@@ -90,6 +90,20 @@ pub fn all_pinned(template: &Object, snapshot: &Snapshot) -> Vec<TemplateImage> 
         pins.extend(listed_pins(holder).into_iter().map(|pin| pin.image));
     }
     pins
+}
+
+/// Gives a new ReplicaSet the pins of an earlier one that has the same images, if all are named by digest. A registry may
+/// have deleted those digests, while the nodes still have the images under their IDs.
+pub fn inherit_pins(set: &mut Object, earlier: &Object) {
+    let (own, theirs) = (set.as_workload().pod_spec(), earlier.as_workload().pod_spec());
+    if !pod_images(own).eq(pod_images(theirs)) || !pod_images(own).all(|image| image.reference.contains('@')) {
+        return;
+    }
+    for (key, pin) in
+        earlier.strings(&["metadata", "annotations"]).into_iter().filter(|(key, _)| is_pin_annotation(key))
+    {
+        set.set(&["metadata", "annotations", key], pin);
+    }
 }
 
 pub(super) fn pin_record<'a>(template: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {

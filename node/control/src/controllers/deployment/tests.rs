@@ -59,6 +59,22 @@ fn runs_replicas_and_reports_status() {
 }
 
 #[test]
+fn new_revision_keeps_the_pin_of_a_digest_but_not_that_of_a_tag() {
+    const PIN: &str = "images.quorate.dev/web";
+    for (image, expected) in [("web:1@sha256:0a", 2), ("web:1", 1)] {
+        let mut cluster = Cluster::with_nodes(1);
+        let key = cluster.apply(deployment("web", 1, image));
+        cluster.run();
+        let first = cluster.objects.list(&REPLICASETS).next().unwrap().key.clone();
+        cluster.patch(&first, &json!({"metadata": {"annotations": {PIN: format!("{image} sha256:1b")}}}));
+        cluster.patch(&key, &json!({"spec": {"template": {"metadata": {"annotations": {"changed": "true"}}}}}));
+        cluster.run();
+        let pinned = cluster.objects.list(&REPLICASETS).filter(|set| set.object.annotation(PIN).is_some());
+        assert_eq!((sets(&cluster).len(), pinned.count()), (2, expected), "{image}");
+    }
+}
+
+#[test]
 fn pod_that_stays_completed_completes_the_rollout() {
     let mut cluster = Cluster::with_nodes(1);
     let mut setup = deployment("web", 1, "web:1");
