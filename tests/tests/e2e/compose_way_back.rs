@@ -156,3 +156,25 @@ fn rollback_with_data_never_starts_the_version_that_crashed() {
     }
     assert_eq!(shop.shell("cat state; grep -c corrected compose.yaml"), "old\n1\n");
 }
+
+#[test]
+fn overtaken_release_writes_no_further_service() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let file = |version: &str, check: &str| {
+        let health = format!("healthcheck: {{test: [CMD, sh, -c, '{check}'], interval: 1s, start_period: 10m}}");
+        let wait = "depends_on: {db: {condition: service_healthy}}";
+        let db = format!("db: {{{SERVER}, command: sleep 3600, {health}}}");
+        format!("services: {{{db}, web: {{{SERVER}, command: sleep 3600, environment: [NAME={version}], {wait}}}}}")
+    };
+    shop.write("slow.yaml", &file("slow", "exit 1"));
+    shop.write("compose.yaml", &file("quick", "exit 0"));
+    thread::scope(|scope| {
+        let slow = scope.spawn(|| shop.compose("-f slow.yaml up"));
+        wait_for("the first release to wait", WAIT_TIMEOUT, || cluster.json("get deployment db -n shop"));
+        let _ = shop.compose_ok("up");
+        let slow = slow.join().unwrap();
+        assert!(slow.code == Some(1) && slow.stderr.contains("has begun release 2 meanwhile"), "{slow}");
+    });
+    assert_eq!(shop.exec_ok("web", "echo $NAME"), "quick\n");
+}

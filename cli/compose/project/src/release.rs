@@ -22,7 +22,7 @@ use quorate_commands::{
 use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, KEPT_COPY, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
-    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, SECRETS},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -51,12 +51,16 @@ pub(crate) struct History {
 impl History {
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
         let summary = site::node_summary(session).await?;
-        let releases = list(session, &format!("{RECORD_LABEL}={project},{RELEASE}")).await?;
-        Ok(Self { project: project.to_owned(), releases, user: summary.user })
+        let empty = Self { project: project.to_owned(), releases: Vec::new(), user: summary.user };
+        Ok(Self { releases: empty.stored(session).await?, ..empty })
     }
 
     pub(crate) fn current(&self) -> Option<&Release> {
         self.releases.last()
+    }
+
+    fn current_id(&self) -> Option<&String> {
+        self.current().map(|current| &current.id)
     }
 
     pub(crate) fn next_number(&self) -> u32 {
@@ -86,6 +90,7 @@ impl History {
         contents: &Contents,
         draft: Release,
     ) -> Result<(), ApiError> {
+        self.ensure_latest(session).await?;
         Box::pin(self.observe_current(session)).await?;
         let number = self.next_number();
         let random = session.client.request_id().to_string();
@@ -123,7 +128,29 @@ impl History {
             return Err(error);
         }
         self.releases.push(release);
+        // Two commands may have passed the first check together. Whichever sees the other's number gives way.
+        let stored = self.stored(session).await?;
+        if let Some(rival) = stored.iter().find(|it| it.number == number && Some(&it.id) != self.current_id()) {
+            if let Some(withdrawn) = self.releases.pop() {
+                let name = store::name(&self.project, &withdrawn);
+                for kind in [&CONFIGMAPS, &SECRETS] {
+                    session.delete_if_exists(kind, &name, None, Propagation::Background).await?;
+                }
+            }
+            return Err(superseded(rival));
+        }
         Ok(())
+    }
+
+    /// Fails if another command has recorded a release since this one has read the history. That release replaces this
+    /// command's, whose further writes would mix the two.
+    pub(crate) async fn ensure_latest(&self, session: &Session<'_>) -> Result<(), ApiError> {
+        let stored = self.stored(session).await?;
+        stored.last().filter(|latest| latest.number >= self.next_number()).map_or(Ok(()), |it| Err(superseded(it)))
+    }
+
+    async fn stored(&self, session: &Session<'_>) -> Result<Vec<Release>, ApiError> {
+        list(session, &format!("{RECORD_LABEL}={},{RELEASE}", self.project)).await
     }
 
     /// Records what the cluster shows of the current release before it is replaced: which of its tasks have finished, and
@@ -263,6 +290,12 @@ impl History {
         }
         Ok(())
     }
+}
+
+fn superseded(by: &Release) -> ApiError {
+    let because = format!("{} has begun release {} meanwhile", by.author, by.number);
+    ApiError::new(Reason::Conflict, "failed to deploy the project", because)
+        .hint("`quorate compose history` shows that release; repeat the command to replace it")
 }
 
 /// Returns the indexes from the last good release to the one with the copy of its data. A rollback needs them even

@@ -100,6 +100,8 @@ pub(crate) async fn run(
         let question = format!("{loss} Stop project {project}, and return to release {} and its data?", target.number);
         confirm(session, &question, FAILED, stdin)?;
     }
+    // The confirmation may have taken long, and the restore cannot be taken back.
+    history.ensure_latest(session).await?;
     let replaced = history.current().map_or(0, |current| current.number);
     // The restore deletes the pods that use the data once it has fetched that. Their replacements wait.
     let stopped = Box::pin(lifecycle::stop_new_pods(session, project)).await?;
@@ -382,7 +384,7 @@ impl EarlierRelease {
         let result = Box::pin(async {
             let spared: Vec<&str> = self.project.services.iter().flat_map(prepare::container_names).collect();
             write::prune(session, &self.project, WORKLOAD_KINDS, &spared).await?;
-            self.rollout().run(session).await
+            self.rollout().run(session, Some(history)).await
         })
         .await;
         Box::pin(up::conclude(session, history, &self.rollout(), result)).await

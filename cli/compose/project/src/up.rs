@@ -303,7 +303,7 @@ async fn deploy(session: &mut Session<'_>, mut options: Options, settings: &UpSe
         if is_release {
             before.history.mark_claims(session).await?;
         }
-        Box::pin(rollout.run(session)).await?;
+        Box::pin(rollout.run(session, is_release.then_some(&before.history))).await?;
         // No commit deletes a claim.
         if is_deployment && settings.commit.is_none() {
             Box::pin(storage::release_claims(session, &project)).await?;

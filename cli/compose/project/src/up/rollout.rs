@@ -9,6 +9,7 @@ use quorate_commands::{
 };
 use quorate_compose::{Condition, Project, Service};
 use quorate_objects::{compose::release::Outcome, kinds::PODS, object::Object};
+use quorate_proto::error::Reason;
 use tokio::time::Instant;
 
 use super::{
@@ -95,13 +96,15 @@ impl Rollout<'_> {
         Ok(updates)
     }
 
-    /// Writes the services in the order of their dependencies, and waits for them.
-    pub(crate) async fn run(&self, session: &mut Session<'_>) -> Result<(), CliError> {
+    /// Writes the services in the order of their dependencies, and waits for them. It ends as soon as another command has
+    /// added to the `history`.
+    pub(crate) async fn run(&self, session: &mut Session<'_>, history: Option<&History>) -> Result<(), CliError> {
         let Self { project, settings, .. } = *self;
         let deadline = Instant::now() + settings.wait_timeout;
         let is_one_off = |service: &Service| settings.one_off.as_ref() == Some(&service.name);
         let mut written = self.updated();
         written.retain(|service| !is_one_off(service));
+        start::ensure_latest(session, history).await?;
         write::remove_predecessors(session, project, &written, deadline).await?;
         // Pods that are not replaced still need the objects that the files no longer define.
         let prunes = settings.one_off.is_none();
@@ -120,7 +123,7 @@ impl Rollout<'_> {
             });
         }
         let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
-        Box::pin(start::run(session, &project.id.name, steps, goal, settings.stop_seconds, deadline)).await?;
+        Box::pin(start::run(session, &project.id.name, steps, goal, settings.stop_seconds, history, deadline)).await?;
         if prunes {
             write::prune(session, project, SUPPORT_KINDS, self.spared).await?;
         }
@@ -135,6 +138,12 @@ pub(crate) async fn conclude(
     Rollout { contents, settings, .. }: &Rollout<'_>,
     result: Result<(), CliError>,
 ) -> Result<(), CliError> {
+    // A later release has the project's objects by now, and its command keeps the history.
+    if let Err(error) = history.ensure_latest(session).await
+        && error.reason == Reason::Conflict
+    {
+        return result.and(Err(error.into()));
+    }
     let (outcome, cause) = match &result {
         Ok(()) if settings.waits_for_health => (Outcome::Ready, None),
         Ok(()) => (Outcome::Started, None),

@@ -29,6 +29,7 @@ use super::workload::{self, Rerun, Update};
 use crate::{
     lifecycle,
     readiness::{self, HealthWaiter, Obstacle, Phase, State},
+    release::History,
 };
 
 /// Time for which a Job must run to count as ready, so that an immediate failure is reported. Other
@@ -327,12 +328,14 @@ pub(super) async fn run(
     steps: Vec<Step<'_>>,
     goal: Condition,
     stop_seconds: Option<u32>,
+    history: Option<&History>,
     deadline: Instant,
 ) -> Result<(), CliError> {
     let progress = Progress::items("Starting services", steps.len());
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
     loop {
         let objects = inventory::list(session, project, &[WORKLOAD_KINDS, &[&PODS, &SERVICES]].concat()).await?;
+        ensure_latest(session, history).await?;
         let mut is_outdated = false;
         for tracker in &trackers {
             is_outdated |= tracker.run_heirs(session, &objects).await?;
@@ -390,6 +393,12 @@ pub(super) async fn run(
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Fails if a deployment has been replaced by a later release. One without a `history` is no release.
+pub(super) async fn ensure_latest(session: &Session<'_>, history: Option<&History>) -> Result<(), ApiError> {
+    let Some(history) = history else { return Ok(()) };
+    history.ensure_latest(session).await
 }
 
 fn health_waiter(tracker: &Tracker<'_>, all: &[Tracker<'_>], goal: Condition) -> HealthWaiter {
