@@ -88,6 +88,7 @@ impl<'a> Restoration<'a> {
             what: &what,
         })?;
         print_plan(session, &project, &sources, &plan)?;
+        session.warn(plan.warning_about_files(&sources.volumes).as_slice())?;
         if let Some(target) = nodes.iter().find(|listed| Some(listed.name()) == node) {
             warn_of_obstacles(session, &project, target)?;
         }

@@ -97,6 +97,25 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Returns a warning if the restored Compose files need not be those of the release that has written the restored data.
+    /// `backups` is oldest first.
+    pub(super) fn warning_about_files(&self, backups: &[BackupSnapshot]) -> Option<String> {
+        let has_files = |backup: &&BackupSnapshot| {
+            self.restores.get(&backup.id).is_some_and(|it| it.iter().any(|name| name == PROJECT_CLAIM))
+        };
+        let of_files = backups.iter().find(has_files)?;
+        let of_data = backups.iter().rfind(|backup| self.restores.contains_key(&backup.id))?;
+        let release =
+            |backup: &BackupSnapshot| backup.volumes.iter().find_map(|it| Some(it.release.as_ref()?.id.clone()));
+        // The `up` that has made a copy had already read the next release's files.
+        let are_of_next = of_files.is_before_release && !self.replaced.contains(PROJECT_CLAIM);
+        (are_of_next || release(of_files) != release(of_data)).then(|| {
+            "the restored Compose files may differ from the release that will run on this data; before the next `up`, see \
+             what it would change with `quorate compose up --dry-run`"
+                .to_owned()
+        })
+    }
+
     /// Records what becomes of the data that a claim has, unless the restore must not give it up.
     fn replace(&mut self, situation: &Situation<'_>, volume: &VolumeSummary) -> Result<(), ApiError> {
         let (claim, Some(current)) = (&volume.claim, volume.node.as_deref()) else { return Ok(()) };
@@ -292,6 +311,14 @@ mod tests {
     fn copy_before_a_release_is_chosen_only_if_data_is_lost() {
         let chosen = |on: &str, node| Vec::from_iter(plan(&[("db", on)], node).unwrap().restores.into_keys());
         assert_eq!([chosen("n2", None), chosen("n1", Some("n2"))], [["a"], ["b"]]);
+    }
+
+    #[test]
+    fn files_from_the_copy_before_a_release_come_with_a_warning() {
+        let copy = BackupSnapshot { id: "b".to_owned(), is_before_release: true, ..BackupSnapshot::default() };
+        let lost = plan(&[(PROJECT_CLAIM, "n1"), ("db", "n1")], Some("n2")).unwrap();
+        assert!(lost.warning_about_files(std::slice::from_ref(&copy)).is_some());
+        assert_eq!(lost.warning_about_files(&[BackupSnapshot { is_before_release: false, ..copy }]), None);
     }
 
     #[test]
