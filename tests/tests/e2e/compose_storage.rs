@@ -36,7 +36,8 @@ fn mounts_stay_with_their_data_whichever_machine_runs_up() {
     assert!(refusal.code == Some(1) && refusal.stderr.contains("/run/media is a path of a node"), "{refusal}");
     let output = run_on(&cluster, "n2", &format!("{on_node} up")).expect_success();
     assert!(output.contains("volume x on node n2; cannot fail over"), "{output}");
-    let claims = ["bind-data", "compose-home", "x"].map(|claim| format!("persistentvolumeclaim/{claim}\n"));
+    let claims = ["bind--run-media", "bind-data", "compose-home", "x"];
+    let claims = claims.map(|claim| format!("persistentvolumeclaim/{claim}\n"));
     assert_eq!(cluster.run_ok("get pvc -n local -o name"), claims.concat());
     assert_eq!(inside(&cluster, "local", "echo kept > /data/file; echo gone > /x/file; ls /media"), "found\n");
 
