@@ -3,7 +3,6 @@
 pub mod apply_guard;
 pub mod docker_volumes;
 mod image_volumes;
-pub mod internal_networks;
 pub mod inventory;
 pub mod namesakes;
 pub mod observed_storage;

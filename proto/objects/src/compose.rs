@@ -9,6 +9,10 @@ use crate::object::Object;
 /// The annotation of a claim that a restore has created, with the ID of the backup. A project adopts such a claim.
 pub const RESTORED_FROM: &str = "quorate.dev/restored-from";
 
+/// The annotation of a service's NetworkPolicy with those of its networks that are `internal`. In Docker that is a
+/// property of the network, so it also holds for the projects that join it.
+pub const INTERNAL_NETWORKS: &str = "quorate.dev/compose-internal-networks";
+
 /// The label on every object and pod of a service. Its value is the name of the service's workload.
 pub const SERVICE_LABEL: &str = "quorate.dev/compose-service";
 

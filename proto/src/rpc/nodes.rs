@@ -2,6 +2,8 @@
 //!
 //! They are JSON so that fields can be added.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::ClusterId;
@@ -26,6 +28,9 @@ pub struct NodeSummary {
     pub has_confining_options: bool,
     /// Whether a volume in place can have a backup of its own.
     pub supports_separate_volumes: bool,
+    /// The hashes of the names of all `internal` Compose networks. A name would let any user join its network.
+    #[serde(default)]
+    pub internal_networks: BTreeSet<u32>,
     /// The name of the user who asks, as the author of what it deploys.
     pub user: String,
 }

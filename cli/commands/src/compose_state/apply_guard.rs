@@ -4,22 +4,23 @@ use quorate_client::{error::CliError, session::Session};
 use quorate_compose::{Cluster, Project};
 use quorate_proto::error::{ApiError, Reason};
 
-use super::{docker_volumes, image_volumes, internal_networks, namesakes, observed_storage};
+use super::{docker_volumes, image_volumes, namesakes, observed_storage};
 
 /// Fails if the objects of `project`, which was converted without a cluster, would hide, lose or expose data. `is_trial`
 /// means that they will not be written.
 pub async fn check(session: &mut Session<'_>, project: &Project, is_trial: bool) -> Result<(), CliError> {
     let given_namespace = session.named_namespace.replace(project.id.namespace.clone());
     let observed = observed_storage::storage(session, &project.id.name).await;
-    let internal_networks = internal_networks::observe(session, &project.id).await;
     session.named_namespace = given_namespace;
     match observed {
         // Writing objects needs fewer rights than this check, and such a user cannot run `up` either.
         Err(error) if error.reason == Reason::Forbidden => {}
         observed => Box::pin(ensure_data_stays(&observed?, project)).await?,
     }
-    if let Some(service) = quorate_compose::opened_service(project, &internal_networks?) {
-        let because = format!("service {service} has only `internal` networks of other projects, and would be opened");
+    let internal_networks = observed_storage::node_summary(session).await?.internal_networks;
+    if let Some(service) = quorate_compose::opened_service(project, &internal_networks) {
+        let because =
+            format!("service {service} has only networks that are `internal` in the cluster, and would be opened");
         return Err(refusal(Reason::Conflict, project, because).hint("deploy it with `quorate compose up`").into());
     }
     if let Some(path) = quorate_compose::unwritable_copy(project) {

@@ -5,7 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::LocalBoxFuture;
-use quorate_client::session::{Filter, Session};
+use quorate_client::{
+    client::unexpected,
+    output::decode_json,
+    session::{Filter, Session},
+};
 use quorate_compose::{
     ClaimRole, Cluster, DeployedService, ExistingClaim, MountRecord, PROJECT_LABEL, ROLE_ANNOTATION,
 };
@@ -13,7 +17,10 @@ use quorate_objects::{
     kinds::{DAEMONSETS, Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, PODS},
     object::Object,
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::{Request, Response, nodes::NodeSummary},
+};
 use quorate_storage::{
     in_place::{self, InPlace},
     persistent_volume,
@@ -48,6 +55,15 @@ pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture
         cluster.follow_moves();
         Ok(cluster)
     })
+}
+
+/// Requests the facts about the nodes that every user may know.
+pub async fn node_summary(session: &Session<'_>) -> Result<NodeSummary, ApiError> {
+    let request = Request::NodeSummary;
+    match session.client.request(request.clone()).await? {
+        Response::Overview(document) => decode_json(&document),
+        response => Err(unexpected(&request, &response)),
+    }
 }
 
 /// Lists a kind that is outside the namespace. The list is empty if the user may not read it.

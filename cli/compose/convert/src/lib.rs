@@ -35,7 +35,7 @@ pub use cluster::{
 pub use convert::{
     anonymous::image_volume_paths,
     convert,
-    network::{INTERNAL_NETWORKS, opened_service},
+    network::opened_service,
     outline::{Declarations, Outline, ServiceOutline, declarations, outline},
     render::{EnvFiles, Rendered, render},
     update::written_claims,

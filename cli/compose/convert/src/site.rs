@@ -23,8 +23,8 @@ pub struct Site {
     pub supports_separate_volumes: bool,
     /// Whether a node runs its pods on a Docker Engine, if that is known.
     pub has_docker_node: Option<bool>,
-    /// The shared networks that other projects define as `internal`.
-    pub internal_networks: BTreeSet<String>,
+    /// The hashes of the names of the cluster's `internal` networks.
+    pub internal_networks: BTreeSet<u32>,
     /// The nodes, and the storage that the project already has. `None` without a cluster.
     pub cluster: Option<Cluster>,
     /// The images that have been resolved, by their names in the file.

@@ -15,7 +15,10 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_commands::{
-    compose_state::inventory::{self, WORKLOAD_KINDS},
+    compose_state::{
+        inventory::{self, WORKLOAD_KINDS},
+        observed_storage::node_summary,
+    },
     image,
     volume::project::release_copy,
 };
@@ -32,7 +35,6 @@ use quorate_storage::volume_backup;
 use serde_json::json;
 
 pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
-use crate::site;
 
 /// The number of releases in the history.
 const HISTORY_LENGTH: usize = 10;
@@ -50,7 +52,7 @@ pub(crate) struct History {
 
 impl History {
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
-        let summary = site::node_summary(session).await?;
+        let summary = node_summary(session).await?;
         let empty = Self { project: project.to_owned(), releases: Vec::new(), user: summary.user };
         Ok(Self { releases: empty.stored(session).await?, ..empty })
     }

@@ -9,15 +9,10 @@ use std::{fs, io, path::Path};
 use quorate_args::socket_url::DAEMON_SOCKET;
 use quorate_client::{
     administration,
-    client::unexpected,
     local_node::{self, PROBE_TIMEOUT},
-    output::decode_json,
     session::Session,
 };
-use quorate_commands::compose_state::{
-    internal_networks,
-    observed_storage::{list_if_allowed, storage},
-};
+use quorate_commands::compose_state::observed_storage::{list_if_allowed, node_summary, storage};
 use quorate_compose::{ProjectId, Site};
 use quorate_objects::{
     kinds::{NAMESPACES, NODES},
@@ -27,11 +22,7 @@ use quorate_policy::pod_security;
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Document},
-    rpc::{
-        Request, Response,
-        nodes::{NodeMarker, NodeSummary},
-        write::WriteOperation,
-    },
+    rpc::{Request, Response, nodes::NodeMarker, write::WriteOperation},
 };
 use quorate_storage::{in_place::HOST_PATH, persistent_volume};
 use serde_json::json;
@@ -60,7 +51,7 @@ pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Sit
     let local_node = this_machine(Path::new(DAEMON_SOCKET)).await?.filter(is_in_cluster).map(|marker| marker.name);
     let mut site = Site {
         local_node,
-        internal_networks: internal_networks::observe(session, id).await?,
+        internal_networks: summary.internal_networks,
         lacks_confining_options: !summary.has_confining_options,
         supports_separate_volumes: summary.supports_separate_volumes,
         has_docker_node: summary.has_docker_node,
@@ -97,15 +88,6 @@ pub(crate) async fn check_host_paths(session: &Session<'_>, site: &mut Site) -> 
         Err(error) => return Err(error),
     };
     Ok(())
-}
-
-/// Requests the facts about the nodes that every user may know.
-pub(crate) async fn node_summary(session: &Session<'_>) -> Result<NodeSummary, ApiError> {
-    let request = Request::NodeSummary;
-    match session.client.request(request.clone()).await? {
-        Response::Overview(document) => decode_json(&document),
-        response => Err(unexpected(&request, &response)),
-    }
 }
 
 /// Returns the node that runs pods on this machine, in whatever cluster.

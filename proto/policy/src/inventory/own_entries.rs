@@ -527,7 +527,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&NETWORKPOLICIES],
         location: Location::Annotation,
         writer: Writer::Editors,
-        effect: "The shared networks that a service's project defines as `internal`, for the projects that join them.",
+        effect: "The networks of a Compose service that are `internal`, for the projects that join them.",
     },
     Entry {
         key: "quorate.dev/compose-unhealthy-after",

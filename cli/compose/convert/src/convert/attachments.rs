@@ -1,6 +1,9 @@
 //! The networks to which a service is attached.
 
-use quorate_objects::dns_names::{MAX_ENTRIES, SHARED_PREFIX};
+use quorate_objects::{
+    compose::name_hash,
+    dns_names::{MAX_ENTRIES, SHARED_PREFIX},
+};
 
 use super::{context::Context, external::external_name};
 use crate::{diagnostic::Result, names::dns_label, node::Node};
@@ -17,9 +20,8 @@ pub(super) struct Network {
     pub(super) name: String,
     /// Whether pods of other namespaces can join.
     pub(super) is_shared: bool,
-    is_internal: bool,
-    /// Whether this project's file makes it `internal`.
-    pub(super) is_defined_as_internal: bool,
+    /// Whether it has no connection to the outside.
+    pub(super) is_internal: bool,
     /// Whether its members may connect to each other.
     pub(super) connects_members: bool,
     /// The address of the node on which a port is published, unless its entry names one.
@@ -65,7 +67,6 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
         name,
         is_shared: false,
         is_internal: false,
-        is_defined_as_internal: false,
         connects_members: true,
         host_address: None,
     };
@@ -76,7 +77,6 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
             let external = external_name(key, definition)?;
             let given_name = external.or(definition.text_of("name")?);
             network.is_shared = definition.flag("attachable")? || given_name.is_some();
-            network.is_defined_as_internal = definition.flag("internal")?;
             if let Some(option) = definition.at(&["driver_opts", CONNECTIVITY_OPTION]) {
                 network.connects_members = match option.text()? {
                     "0" => false,
@@ -93,8 +93,10 @@ fn network(context: &Context<'_>, key: &str, reference: &Node) -> Result<Option<
             if let Some(name) = given_name {
                 network.name = dns_label(name);
             }
-            let is_internal_elsewhere = network.is_shared && context.site.internal_networks.contains(&network.name);
-            network.is_internal = network.is_defined_as_internal || is_internal_elsewhere;
+            // The project's own policies count too, so the network stays closed while its defining project is down.
+            let is_joined_as_internal =
+                external.is_some() && context.site.internal_networks.contains(&name_hash(&network.name));
+            network.is_internal = definition.flag("internal")? || is_joined_as_internal;
         }
     }
     Ok(Some(network))

@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_objects::dns_names::DNS_NETWORKS;
+use quorate_objects::{
+    compose::{INTERNAL_NETWORKS, name_hash},
+    dns_names::DNS_NETWORKS,
+};
 use quorate_routing::network_policy::HOST_PORT_RULE;
 use serde_json::{Value, json};
 
@@ -23,9 +26,6 @@ use crate::{
 
 /// The prefix of the label that marks the members of a network.
 const LABEL_PREFIX: &str = "network.compose.quorate.dev/";
-
-/// The annotation of a service's policy with the shared networks that its project defines as `internal`.
-pub const INTERNAL_NETWORKS: &str = "quorate.dev/compose-internal-networks";
 
 /// Attaches a pod to its networks, and returns its policy. A pod on the host's network has none.
 pub(super) fn policy(
@@ -83,7 +83,7 @@ pub(super) fn policy(
         body["metadata"]["annotations"][HOST_PORT_RULE] = json!(index.to_string());
         push(&mut spec["ingress"], json!({"ports": policy_ports(on_one_address)}));
     }
-    let closed = networks.iter().filter(|network| network.is_shared && network.is_defined_as_internal);
+    let closed = networks.iter().filter(|network| network.is_internal);
     let closed: Vec<&str> = closed.map(|network| network.name.as_str()).collect();
     if !closed.is_empty() {
         body["metadata"]["annotations"][INTERNAL_NETWORKS] = json!(closed.join(","));
@@ -105,16 +105,16 @@ pub(super) fn policy(
     context.object("NetworkPolicy", group.name(), Some(group.name()), &service.location, body).map(Some)
 }
 
-/// Returns a service that can connect to the outside although all its networks are among the `internal` ones of other
-/// projects. A conversion without a cluster does not know those.
+/// Returns a service that can connect to the outside although all its networks are `internal` in the cluster, which a
+/// conversion without one does not know. `internal` has the hashes of their names.
 #[must_use]
-pub fn opened_service<'a>(project: &'a Project, internal: &BTreeSet<String>) -> Option<&'a str> {
+pub fn opened_service<'a>(project: &'a Project, internal: &BTreeSet<u32>) -> Option<&'a str> {
     let is_opened = |service: &&Service| {
         let labels = service.workload.object["spec"]["template"]["metadata"]["labels"].as_object();
         let keys = labels.into_iter().flat_map(|labels| labels.keys());
         let mut networks = keys.filter_map(|key| key.strip_prefix(LABEL_PREFIX)).peekable();
         let is_closed = service.resources.iter().any(|resource| resource.object["spec"]["egress"].is_array());
-        !is_closed && networks.peek().is_some() && networks.all(|name| internal.contains(name))
+        !is_closed && networks.peek().is_some() && networks.all(|name| internal.contains(&name_hash(name)))
     };
     project.services.iter().find(is_opened).map(|service| service.name.as_str())
 }

@@ -1,6 +1,9 @@
 //! Tests of names, ports and network isolation.
 
-use quorate_objects::dns_names::{DNS_NAMES, DNS_NETWORKS};
+use quorate_objects::{
+    compose::{INTERNAL_NETWORKS, name_hash},
+    dns_names::{DNS_NAMES, DNS_NETWORKS},
+};
 use quorate_routing::{endpoints::ALL_PORTS, network_policy::HOST_PORT_RULE};
 use serde_json::json;
 
@@ -78,17 +81,18 @@ fn service_without_a_way_outside_publishes_nothing() {
 
 #[test]
 fn internal_network_also_closes_a_project_that_joins_it() {
-    let owner = project(&(web("networks: [back, default]") + "networks: {back: {internal: true, name: vault}}"));
-    let declared = &object(&owner, "NetworkPolicy", "web")["metadata"]["annotations"][crate::INTERNAL_NETWORKS];
-    assert_eq!(declared, "vault");
+    let networks = "networks: {back: {internal: true, name: vault}, own: {internal: true}}";
+    let owner = project(&(web("networks: [back, default, own]") + networks));
+    let declared = &object(&owner, "NetworkPolicy", "web")["metadata"]["annotations"][INTERNAL_NETWORKS];
+    assert_eq!(declared, "vault,shop-own");
 
     let text = web("networks: [vault]\nports: ['81:81']") + "networks: {vault: {external: true}}";
     let mut options = options();
-    options.site.internal_networks.insert("vault".to_owned());
+    options.site.internal_networks.insert(name_hash("vault"));
     let joined = convert_files(&options, &[("compose.yaml", &text)]).unwrap();
     let policy = object(&joined, "NetworkPolicy", "web");
     assert!(find(&joined, "Service", "web-published").is_none() && policy["spec"]["egress"].is_array());
-    assert!(policy["metadata"]["annotations"][crate::INTERNAL_NETWORKS].is_null());
+    assert_eq!(policy["metadata"]["annotations"][INTERNAL_NETWORKS], "vault");
     assert_eq!(crate::opened_service(&joined, &options.site.internal_networks), None);
     assert_eq!(crate::opened_service(&project(&text), &options.site.internal_networks), Some("web"));
 }

@@ -2,7 +2,9 @@
 
 use quorate_objects::{
     capability::Capability,
+    compose::{INTERNAL_NETWORKS, name_hash},
     feature_gate,
+    kinds::NETWORKPOLICIES,
     node_role::{self, DOCKER_RUNTIME},
     snapshot::Snapshot,
 };
@@ -32,6 +34,8 @@ fn summarize(snapshot: &Snapshot) -> NodeSummary {
         has_docker_node |= runtime == Some(DOCKER_RUNTIME);
         has_unknown_runtime |= runtime.is_none();
     }
+    let lists = snapshot.list(&NETWORKPOLICIES).filter_map(|policy| policy.object.annotation(INTERNAL_NETWORKS));
+    summary.internal_networks = lists.flat_map(|names| names.split(',')).map(name_hash).collect();
     summary.has_docker_node = (has_docker_node || !has_unknown_runtime).then_some(has_docker_node);
     summary
 }
@@ -43,6 +47,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn internal_networks_of_all_namespaces_are_listed_without_their_names() {
+        let metadata = json!({"name": "db", "namespace": "other", "annotations": {INTERNAL_NETWORKS: "back,vault"}});
+        let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": metadata});
+        let (mut snapshot, key) = (Snapshot::default(), NETWORKPOLICIES.key(Some("other"), "db").unwrap());
+        snapshot.commit(&Txn::new().put(key, Object::from_value(policy).unwrap().to_document())).unwrap();
+        assert_eq!(summarize(&snapshot).internal_networks, ["back", "vault"].map(name_hash).into());
+    }
 
     #[test]
     fn workers_count_and_witnesses_do_not() {
