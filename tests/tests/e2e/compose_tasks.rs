@@ -70,6 +70,7 @@ fn scale_and_rollback_repeat_no_finished_task() {
     write(&shop, 1, &[&task("seed", "seed"), &worker("sleep 3600")]);
     let _ = shop.compose_ok("up");
     wait_for_state(&shop, "seed", "Completed");
+    write(&shop, 0, &[&task("seed", "seed"), &worker("sleep 3600")]);
     let _ = shop.compose_ok("scale web=1");
     assert_eq!(runs(&shop), "migration-1 seed\n");
 

@@ -27,7 +27,7 @@ use quorate_commands::{
 use quorate_compose::{Project, ProjectId};
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, DataCopy, Release, Source},
-    kinds::{JOBS, PERSISTENTVOLUMECLAIMS},
+    kinds::{JOBS, PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
     pod::task,
 };
@@ -40,6 +40,7 @@ use serde_json::{Value, json};
 
 use crate::{
     admission, build, lifecycle, prepare,
+    readiness::{self, Phase},
     release::{
         Contents, History, ReleasedService,
         copy::{self, Occasion},
@@ -260,17 +261,23 @@ pub(crate) fn stays_stopped(mut error: CliError) -> CliError {
     error
 }
 
-/// Returns the services that a return to `release` must not run again. `workloads` are those that the project has now.
-fn finished_tasks(release: &Release, contents: &Contents, is_current: bool, workloads: &[Object]) -> BTreeSet<String> {
+/// Returns the services that a return to `release` must not run again. `objects` are the present workloads and pods.
+fn finished_tasks(release: &Release, contents: &Contents, is_current: bool, objects: &[Object]) -> BTreeSet<String> {
     let has_finished = |service: &&ReleasedService| {
         let is_job = service.workload["kind"] == *JOBS.kind;
-        let is_recorded = release.finished_tasks.as_ref().map_or(is_job, |tasks| tasks.contains(&service.name));
-        // The record may be older than a site backup, whose restore leaves out the Jobs that had finished.
-        let is_restored_as_finished = match workloads.iter().find(|stored| service_of(stored) == Some(&service.name)) {
-            Some(stored) => task::has_finished_earlier(stored),
-            None => is_job,
+        let stored = objects.iter().find(|it| it.kind() != PODS.kind && service_of(it) == Some(&service.name));
+        let had_finished = match (&release.finished_tasks, stored) {
+            (Some(recorded), _) => recorded.contains(&service.name),
+            // Without a record, a second run is the greater risk.
+            (None, None) => is_job || service.may_complete(),
+            (None, Some(stored)) => {
+                is_job
+                    || task::has_finished_earlier(stored)
+                    || readiness::state(stored, objects).phase == Phase::Completed
+            }
         };
-        is_recorded || is_current && is_restored_as_finished
+        // The record may be older than a site backup, whose restore leaves out the Jobs that had finished.
+        had_finished || is_current && stored.map_or(is_job, task::has_finished_earlier)
     };
     contents.services.iter().filter(has_finished).map(|service| service.name.clone()).collect()
 }
@@ -295,7 +302,7 @@ impl EarlierRelease {
     ) -> Result<Self, CliError> {
         let contents = history.contents(session, release).await?;
         let mut earlier = Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await?;
-        let objects = inventory::list(session, &history.project, WORKLOAD_KINDS).await?;
+        let objects = inventory::list(session, &history.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
         let except = finished_tasks(release, &earlier.contents, earlier.is_current, &objects);
         earlier.settings.tasks = Tasks::RunChanged { except };
         Ok(earlier)
@@ -455,8 +462,13 @@ mod tests {
 
     #[test]
     fn return_repeats_no_task_that_had_finished_and_starts_what_was_running() {
-        let service = |name: &str, kind: &str| json!({"name": name, "workload": {"kind": kind}});
-        let services = [service("seed", "Deployment"), service("worker", "Job"), service("migration", "Job")];
+        let service = |name: &str, kind: &str| {
+            let options = json!({"containers": {"seed": {"staysCompleted": name == "seed"}}}).to_string();
+            let template = json!({"metadata": {"annotations": {"quorate.dev/container-options": options}}});
+            json!({"name": name, "workload": {"kind": kind, "spec": {"template": template}}})
+        };
+        let kinds = [("seed", "Deployment"), ("web", "Deployment"), ("worker", "Job"), ("migration", "Job")];
+        let services = kinds.map(|(name, kind)| service(name, kind));
         let contents: Contents = serde_json::from_value(json!({"services": services})).unwrap();
         let finished = |recorded: Option<&[&str]>, is_current| {
             let finished_tasks = recorded.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
@@ -464,7 +476,7 @@ mod tests {
             Vec::from_iter(super::finished_tasks(&release, &contents, is_current, &[]))
         };
         assert_eq!(finished(Some(&["migration", "seed"]), false), ["migration", "seed"]);
-        assert_eq!(finished(None, false), ["migration", "worker"]);
+        assert_eq!(finished(None, false), ["migration", "seed", "worker"]);
         assert_eq!(finished(Some(&["seed"]), true), ["migration", "seed", "worker"]);
     }
 

@@ -98,6 +98,8 @@ pub(crate) enum Tasks {
     /// It runs them again, as Docker Compose does.
     #[default]
     RunAll,
+    /// It runs none of them, even if its definition changes.
+    RunNone,
     /// It runs only those whose definition changes.
     RunChanged {
         /// The services that have finished with their new definition before.
@@ -165,7 +167,7 @@ impl UpSettings {
             no_build: true,
             no_deps: arguments.no_deps,
             wait_timeout: DEFAULT_TIMEOUT,
-            tasks: Tasks::RunChanged { except: BTreeSet::new() },
+            tasks: Tasks::RunNone,
             replicas: replicas(&arguments.scale),
             ..Self::default()
         }

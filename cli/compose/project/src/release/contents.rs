@@ -13,7 +13,10 @@ use quorate_objects::{
     host_paths::written_paths,
     kinds::Kind,
     object::Object,
-    pod::{run_state, task},
+    pod::{
+        container_options::{self, PodOptions},
+        run_state, task,
+    },
     source::UpdatePolicy,
 };
 use quorate_proto::error::{ApiError, Reason};
@@ -229,6 +232,13 @@ impl ReleasedService {
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.workload == other.workload && self.resources == other.resources && self.loaded_ids() == other.loaded_ids()
+    }
+
+    /// Returns whether its container stays stopped after a success.
+    pub(crate) fn may_complete(&self) -> bool {
+        let annotations = &self.workload["spec"]["template"]["metadata"]["annotations"];
+        PodOptions::parse(annotations[container_options::ANNOTATION].as_str())
+            .is_ok_and(|it| it.stays_completed(&self.name))
     }
 
     pub(crate) fn has_same_images(&self, other: &Self) -> bool {

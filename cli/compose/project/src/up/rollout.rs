@@ -87,7 +87,8 @@ impl Rollout<'_> {
             };
             let rerun = match &self.settings.tasks {
                 Tasks::RunAll => Rerun::Always,
-                Tasks::RunChanged { except } if except.contains(&service.name) => Rerun::Never,
+                Tasks::RunNone => Rerun::Never,
+                Tasks::RunChanged { except } if except.contains(&service.name) => Rerun::FinishedEarlier,
                 Tasks::RunChanged { .. } => Rerun::IfChanged,
             };
             let update = Update { inputs, recreates, stays_stopped: false, rerun };

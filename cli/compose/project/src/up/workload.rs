@@ -46,8 +46,9 @@ pub(super) enum Rerun {
     Always,
     /// Those that change its definition.
     IfChanged,
-    /// None, because it has finished with this definition under an earlier release.
     Never,
+    /// Like [`Self::Never`], for one that has finished under an earlier release, whatever its present state.
+    FinishedEarlier,
 }
 
 /// A workload after its write.
@@ -110,7 +111,12 @@ pub(super) async fn apply(
     if update.rerun != Rerun::Always && is_finished && cannot_be_written {
         return Ok(Written::FINISHED);
     }
-    if update.rerun == Rerun::Never && !is_finished {
+    let must_not_run = match update.rerun {
+        Rerun::Always | Rerun::IfChanged => false,
+        Rerun::Never => stored.is_some_and(|stored| task::is_finished_workload(stored, pods.clone())),
+        Rerun::FinishedEarlier => true,
+    };
+    if must_not_run && !is_finished {
         task::keep_finished(&mut manifest.object);
         write::object(session, &manifest, deadline).await?;
         let name = &service.name;
