@@ -20,7 +20,7 @@ use quorate_proto::{
 };
 
 use crate::{
-    compose_state::{apply_guard, secret_versions},
+    compose_state::{applied_secrets, apply_guard},
     resource::{custom_kinds, manifests},
 };
 
@@ -52,18 +52,14 @@ pub(crate) async fn run(
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     let mut input = manifests::collect_with_compose(&arguments.files, stdin, mode.verb(), session.console.err)?;
-    let (dry_run, mut superseded) = (arguments.trial.dry_run, Vec::new());
+    let dry_run = arguments.trial.dry_run;
     if let Some(project) = &input.project {
         Box::pin(apply_guard::check(session, project, dry_run)).await?;
         if mode == WriteMode::Apply {
-            superseded = Box::pin(secret_versions::name_in_manifests(session, project, &mut input.objects)).await?;
+            Box::pin(applied_secrets::prepare(session, project, &mut input.objects, dry_run)).await?;
         }
     }
-    write_all(session, mode, input.objects, dry_run).await?;
-    if !dry_run {
-        Box::pin(secret_versions::delete(session, &superseded)).await?;
-    }
-    Ok(())
+    write_all(session, mode, input.objects, dry_run).await.map(drop)
 }
 
 /// Writes manifests in order and prints each change. Returns the stored objects if all were accepted.

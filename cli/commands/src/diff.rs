@@ -27,7 +27,7 @@ use similar::TextDiff;
 
 use crate::{
     apply::{WriteMode, write},
-    compose_state::secret_versions,
+    compose_state::applied_secrets,
     resource::{custom_kinds, manifests},
 };
 
@@ -47,7 +47,7 @@ pub(crate) async fn run(session: &mut Session<'_>, files: Files, stdin: &mut dyn
     let input = manifests::collect_with_compose(&files, stdin, "compare", session.console.err)?;
     let mut manifests = input.objects;
     if let Some(project) = &input.project {
-        Box::pin(secret_versions::name_in_manifests(session, project, &mut manifests)).await?;
+        Box::pin(applied_secrets::prepare(session, project, &mut manifests, true)).await?;
     }
     let kinds = custom_kinds::for_manifests(session, &manifests).await?;
     for manifest in manifests {

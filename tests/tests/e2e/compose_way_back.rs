@@ -92,6 +92,13 @@ fn history_leaves_room_in_a_quota() {
     let _ = cluster.run_ok("create secret generic own -n shop --from-literal a=b");
     let _ = shop.compose_ok("rollback");
     wait_for_settings(&shop, "4");
+
+    let program = cluster.command("").get_program().to_str().unwrap().to_owned();
+    for build in 6..=9 {
+        write_settings(&shop, &build.to_string());
+        let _ = shop.shell(&format!("{program} apply -f compose.yaml"));
+        wait_for_settings(&shop, &build.to_string());
+    }
 }
 
 #[test]

@@ -6,9 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_client::{error::CliError, session::Session};
-use quorate_compose::{ONE_OFF_LABEL, Project, ProjectId, Service};
-use quorate_manifest::manifest::ManifestObject;
+use quorate_client::session::Session;
+use quorate_compose::{ONE_OFF_LABEL, Service};
 use quorate_objects::{
     kinds::{CONTROLLERREVISIONS, Kind, PODS, REPLICASETS, SECRETS},
     object::Object,
@@ -18,7 +17,6 @@ use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
 use super::inventory::{self, WORKLOAD_KINDS, service_of};
-use crate::resource::compose;
 
 /// The kinds besides workloads that can need a Secret.
 const USER_KINDS: &[&Kind] = &[&PODS, &REPLICASETS, &CONTROLLERREVISIONS];
@@ -98,6 +96,22 @@ impl SecretVersions {
         })
     }
 
+    /// Returns the number of Secrets of these services that the cluster lacks.
+    #[must_use]
+    pub fn count_new<'a>(&self, services: impl Iterator<Item = &'a Service>) -> usize {
+        let objects = services.flat_map(|service| &service.resources).map(|resource| &resource.object);
+        let names = objects.filter(|it| it["kind"] == *SECRETS.kind).filter_map(|it| it["metadata"]["name"].as_str());
+        names.filter(|name| !self.contains(name)).count()
+    }
+
+    /// Returns the stored versions of the Secrets of `service` that nothing needs once it is written as `named`.
+    pub(super) fn superseded(&self, service: &Service, named: &Service) -> Vec<Object> {
+        let needed = &self.needed() | &references(&named.workload.object["spec"]["template"]);
+        let secrets = references(&service.workload.object["spec"]["template"]);
+        let versions = secrets.iter().flat_map(|secret| self.versions(&service.name, secret));
+        versions.filter(|stored| !needed.contains(stored.name())).cloned().collect()
+    }
+
     /// Returns whether a Secret is the project's.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
@@ -115,48 +129,6 @@ impl SecretVersions {
     pub fn needed(&self) -> BTreeSet<String> {
         &referenced_by(&self.users) | &referenced_by(&self.workloads)
     }
-}
-
-/// Names the Secrets of a project that is written without `up`, and updates its objects among `manifests`. Returns the
-/// stored versions that nothing needs any longer.
-pub async fn name_in_manifests(
-    session: &mut Session<'_>,
-    project: &Project,
-    manifests: &mut [ManifestObject],
-) -> Result<Vec<Object>, CliError> {
-    let ProjectId { name, namespace, .. } = &project.id;
-    let given_namespace = session.named_namespace.replace(namespace.clone());
-    let versions = Box::pin(SecretVersions::read(session, name)).await;
-    session.named_namespace = given_namespace;
-    let versions = versions?;
-    let (mut needed, mut superseded) = (versions.needed(), Vec::new());
-    for service in &project.services {
-        let mut named = service.clone();
-        versions.name(&mut named, false);
-        needed
-            .extend(named.resources.iter().filter_map(|it| it.object["metadata"]["name"].as_str()).map(str::to_owned));
-        for secret in references(&service.workload.object["spec"]["template"]) {
-            superseded.extend(versions.versions(&service.name, &secret).cloned());
-        }
-        let pairs = service.resources.iter().zip(&named.resources).chain([(&service.workload, &named.workload)]);
-        for (before, after) in pairs.filter(|(before, after)| before.object != after.object) {
-            let before = compose::to_manifest(before, "apply")?.object;
-            for manifest in manifests.iter_mut().filter(|manifest| manifest.object == before) {
-                *manifest = compose::to_manifest(after, "apply")?;
-            }
-        }
-    }
-    superseded.retain(|secret| !needed.contains(secret.name()));
-    Ok(superseded)
-}
-
-/// Deletes the versions that [`name_in_manifests`] has returned.
-pub async fn delete(session: &mut Session<'_>, superseded: &[Object]) -> Result<(), CliError> {
-    let Some(first) = superseded.first() else { return Ok(()) };
-    let given_namespace = std::mem::replace(&mut session.named_namespace, first.namespace().map(str::to_owned));
-    let deleted = inventory::delete_all(session, superseded).await;
-    session.named_namespace = given_namespace;
-    deleted
 }
 
 /// Returns the names of the Secrets that pods, workloads or their revisions refer to.
@@ -206,6 +178,7 @@ mod tests {
     use quorate_compose::Options;
 
     use super::*;
+    use crate::resource::compose;
 
     /// Converts a service whose variable, env file and mounted file all say `value`.
     fn service(value: &str) -> Service {

@@ -70,7 +70,14 @@ impl History {
     }
 
     pub(crate) async fn contents(&self, session: &Session<'_>, release: &Release) -> Result<Contents, ApiError> {
-        store::read(session, &self.project, release).await
+        let read = store::read(session, &self.project, release).await;
+        let repeated = release.source.repeats().and_then(|to| self.releases.iter().rfind(|it| it.number == to));
+        match (read, repeated) {
+            (Err(error), Some(repeated)) if error.reason == Reason::NotFound => {
+                store::read(session, &self.project, repeated).await
+            }
+            (read, _) => read,
+        }
     }
 
     /// Returns the contents of the current release. One that cannot be read must not block the next one.
@@ -116,7 +123,11 @@ impl History {
         let mut summary = store::manifest(session, "ConfigMap", &self.project, &release);
         summary["data"] = json!({SUMMARY_KEY: json!(release).to_string()});
         let written = async {
-            store::write(session, &self.project, &release, contents).await?;
+            match store::write(session, &self.project, &release, contents).await {
+                // No quota may block a way back, and the release that it repeats has the same contents.
+                Err(error) if error.reason == Reason::Forbidden && release.source.repeats().is_some() => {}
+                written => written?,
+            }
             session.create(&summary).await
         };
         if let Err(error) = written.await {

@@ -18,7 +18,11 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_commands::{
-    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
+    compose_state::{
+        inventory::{self, WORKLOAD_KINDS, service_of},
+        quota,
+        secret_versions::SecretVersions,
+    },
     volume::{
         follow, format,
         project::{confirm, release_copy},
@@ -150,11 +154,7 @@ fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<
     let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
     let earlier = &earlier[..earlier.len().saturating_sub(repetitions)];
     // Repeating the command must not return to the release that it has just left.
-    let repeated = match current.source {
-        Source::Rollback { to } | Source::Restore { to } => Some(to),
-        Source::Up | Source::Found | Source::ImageUpdate => None,
-    };
-    match number.or(repeated) {
+    match number.or(current.source.repeats()) {
         Some(number) => releases
             .iter()
             .rfind(|it| it.number == number)
@@ -324,6 +324,9 @@ impl EarlierRelease {
         prepare::name_secrets(session, &mut project, None).await?;
         Box::pin(name_exact_images(session, &mut project, &contents)).await?;
         Box::pin(admission::check(session, project.services.iter_mut().collect())).await?;
+        let versions = Box::pin(SecretVersions::read(session, &history.project)).await?;
+        Box::pin(quota::shorten_revisions(session, &history.project, versions.count_new(project.services.iter())))
+            .await?;
         write::preflight(session, &project, &prepare::selected(&project)).await?;
 
         let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));

@@ -76,6 +76,17 @@ pub enum Source {
     },
 }
 
+impl Source {
+    /// Returns the number of the earlier release that it returns to, if it is a way back.
+    #[must_use]
+    pub const fn repeats(self) -> Option<u32> {
+        match self {
+            Self::Rollback { to } | Self::Restore { to } => Some(to),
+            Self::Up | Self::Found | Self::ImageUpdate => None,
+        }
+    }
+}
+
 /// The end of a release's deployment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

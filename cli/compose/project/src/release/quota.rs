@@ -3,61 +3,41 @@
 //! Invariant: no release gives way that is current, that a rollback after a failure needs, or that a manual or scheduled
 //! backup names.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, io};
 
 use quorate_client::session::Session;
 use quorate_commands::{
     compose_state::{
-        inventory::{self, service_of},
-        observed_storage::list_if_allowed,
-        secret_versions::{self, SecretVersions},
+        inventory,
+        quota::{self, Pressure},
+        secret_versions::SecretVersions,
     },
     volume::project::release_copy,
 };
+use quorate_compose::Service;
 use quorate_objects::{
     compose::{RECORD_LABEL, release::Release},
-    kinds::{CONFIGMAPS, Kind, PERSISTENTVOLUMECLAIMS, REPLICASETS, RESOURCEQUOTAS, SECRETS},
-    meta::quantity::Quantity,
-    object::Object,
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, SECRETS},
 };
-use quorate_policy::workload::rollout::revision;
-use quorate_proto::{error::ApiError, rpc::Propagation};
+use quorate_proto::error::ApiError;
 use quorate_storage::volume_backup;
 
 use super::{History, needed_for_rollback};
 
-/// The Secrets that a typical deployment adds: its release, and a new version of some variables.
-const ROOM_OF_DEPLOYMENT: usize = 2;
-
-/// The shortage of room in a quota.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Pressure {
-    None,
-    /// The history takes more than it leaves to the namespace's users.
-    Crowded,
-    /// The next deployment would not fit.
-    Full,
-}
-
-impl Pressure {
-    const fn new(free: usize, history: usize) -> Self {
-        if free < ROOM_OF_DEPLOYMENT {
-            Self::Full
-        } else if free < history {
-            Self::Crowded
-        } else {
-            Self::None
+impl History {
+    /// Deletes the oldest revisions and releases while they crowd a quota that is to take a release of these services.
+    /// A failure only leaves the quota as full as it is, so it is a warning.
+    pub(crate) async fn make_room(&mut self, session: &mut Session<'_>, services: &[&Service]) -> io::Result<()> {
+        match Box::pin(self.shorten(session, services)).await {
+            Ok(()) => Ok(()),
+            Err(error) => session.warn(&[format!("failed to shorten the project's history: {}", error.because)]),
         }
     }
-}
 
-impl History {
-    /// Deletes the oldest releases, and the revisions of workloads from their time, while they crowd a quota.
-    pub(crate) async fn leave_room(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
-        let quotas = list_if_allowed(session, &RESOURCEQUOTAS).await?;
+    async fn shorten(&mut self, session: &Session<'_>, services: &[&Service]) -> Result<(), ApiError> {
         let mut backed_up = None;
         loop {
-            let pressure = Box::pin(self.pressure(session, &quotas)).await?;
+            let pressure = Box::pin(self.pressure(session, services)).await?;
             if pressure == Pressure::None {
                 return Ok(());
             }
@@ -65,26 +45,29 @@ impl History {
                 Some(named) => named,
                 None => Box::pin(self.deliberately_backed_up(session)).await?,
             };
-            let oldest = first_to_give_way(&self.releases, &named, pressure).map(|index| self.releases.remove(index));
+            let Some(index) = first_to_give_way(&self.releases, &named, pressure) else { return Ok(()) };
             backed_up = Some(named);
-            self.delete(session, oldest.as_slice()).await?;
-            Box::pin(self.delete_older_revisions(session)).await?;
-            if oldest.is_none() {
-                return Ok(());
-            }
+            let oldest = self.releases.remove(index);
+            self.delete(session, &[oldest]).await?;
         }
     }
 
-    async fn pressure(&self, session: &Session<'_>, quotas: &[Object]) -> Result<Pressure, ApiError> {
+    /// Returns the pressure that remains once the revisions have given way, whose contents the releases have too.
+    async fn pressure(&self, session: &Session<'_>, services: &[&Service]) -> Result<Pressure, ApiError> {
         let mut highest = Pressure::None;
         for kind in [&SECRETS, &CONFIGMAPS] {
-            let Some(limit) = limit(quotas, kind) else { continue };
-            let objects = list_if_allowed(session, kind).await?;
-            let mut history = objects.iter().filter(|it| it.label(RECORD_LABEL) == Some(&self.project)).count();
+            let Some(mut room) = quota::room(session, kind).await? else { continue };
+            // A release has one object of each kind.
+            let mut wanted = 1;
             if kind == &SECRETS {
-                history += Box::pin(SecretVersions::read(session, &self.project)).await?.earlier().len();
+                let versions = Box::pin(SecretVersions::read(session, &self.project)).await?;
+                wanted += versions.count_new(services.iter().copied());
+                Box::pin(quota::shorten_revisions(session, &self.project, wanted)).await?;
+                room = quota::room(session, kind).await?.unwrap_or(room);
             }
-            highest = highest.max(Pressure::new(limit.saturating_sub(objects.len()), history));
+            let (free, objects) = room;
+            let held = objects.iter().filter(|object| object.label(RECORD_LABEL) == Some(&self.project)).count();
+            highest = highest.max(Pressure::new(free, wanted, held));
         }
         Ok(highest)
     }
@@ -97,34 +80,6 @@ impl History {
         }
         release_copy::backed_up_releases(session, |backup| !backup.is_before_release).await
     }
-
-    /// Leaves each Deployment as many revisions as there are releases, and deletes the Secrets of the others.
-    async fn delete_older_revisions(&self, session: &Session<'_>) -> Result<(), ApiError> {
-        let sets = inventory::list(session, &self.project, &[&REPLICASETS]).await?;
-        let is_older = |set: &&Object| {
-            let newer = sets.iter().filter(|it| service_of(it) == service_of(set) && revision(it) > revision(set));
-            set.as_workload().replicas() == Some(0) && newer.count() >= self.releases.len().max(1)
-        };
-        let older: Vec<Object> = sets.iter().filter(is_older).cloned().collect();
-        for set in &older {
-            inventory::delete(session, set, Propagation::Background).await?;
-        }
-        let versions = Box::pin(SecretVersions::read(session, &self.project)).await?;
-        for name in secret_versions::referenced_by(&older).difference(&versions.needed()) {
-            // An `external` Secret is not the project's.
-            if versions.contains(name) {
-                session.delete_if_exists(&SECRETS, name, None, Propagation::Background).await?;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns the lowest number of objects of a kind that the quotas allow.
-fn limit(quotas: &[Object], kind: &Kind) -> Option<usize> {
-    let keys = [kind.plural.to_string(), format!("count/{}", kind.plural)];
-    let texts = quotas.iter().flat_map(|quota| keys.iter().filter_map(|key| quota.text(&["spec", "hard", key])));
-    texts.filter_map(|text| usize::try_from(text.parse::<Quantity>().ok()?.units()).ok()).min()
 }
 
 /// Returns the index of the oldest release that may be deleted. `named` has the IDs of those that backups need.

@@ -125,10 +125,7 @@ impl Before {
         let occasion = if is_rerun { Occasion::Rerun } else { Occasion::Update };
         let copied = copy::before(session, &self.history, self.current.as_ref(), &next, settings.data_copy, occasion);
         let data_before = Box::pin(copied).await?;
-        // An earlier release of Quorate, or the namespace's users, may have filled the quota.
-        if let Err(error) = Box::pin(self.history.leave_room(session)).await {
-            session.warn(&[format!("failed to shorten the project's history: {}", error.because)])?;
-        }
+        Box::pin(self.history.make_room(session, updated)).await?;
         retain_images(session, &mut next).await?;
         let draft =
             Release { data_before, is_repetition: is_same, commit: settings.commit.clone(), ..Release::default() };

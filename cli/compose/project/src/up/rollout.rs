@@ -153,8 +153,7 @@ pub(crate) async fn conclude(
     };
     let recorded = async {
         history.end(session, outcome, cause).await?;
-        history.forget_oldest(session).await?;
-        history.leave_room(session).await
+        history.forget_oldest(session).await
     };
     if let Err(error) = Box::pin(recorded).await {
         session.warn(&[format!("failed to update the project's history: {}", error.because)])?;

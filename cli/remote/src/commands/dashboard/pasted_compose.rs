@@ -12,9 +12,8 @@ use std::{
 use quorate_client::{error::CliError, output::object_name, session::Session};
 use quorate_commands::{
     compose_state::{
-        apply_guard,
+        applied_secrets, apply_guard,
         inventory::{self, WORKLOAD_KINDS},
-        secret_versions,
     },
     resource::compose,
 };
@@ -72,10 +71,7 @@ pub(super) async fn read(
     CliError::if_any(errors)?;
     // The workloads show neither the node of a path, nor anything after `down`.
     Box::pin(apply_guard::check(session, &project, is_review)).await?;
-    let superseded = Box::pin(secret_versions::name_in_manifests(session, &project, &mut objects)).await?;
-    if !is_review {
-        Box::pin(secret_versions::delete(session, &superseded)).await?;
-    }
+    Box::pin(applied_secrets::prepare(session, &project, &mut objects, is_review)).await?;
     if creates_namespace {
         objects.insert(0, namespace);
     }
