@@ -140,6 +140,29 @@ fn task_runs_only_after_a_whole_copy() {
 }
 
 #[test]
+fn release_does_not_wait_for_the_copy_of_a_lost_node() {
+    let cluster = DevCluster::up();
+    let shop = create_shop(&cluster);
+    let write = |version: u32| {
+        let on = |node| format!("command: sleep 3600, deploy: {{placement: {{constraints: [node.hostname=={node}]}}}}");
+        let db = format!("db: {{{SERVER}, {}, volumes: ['orders:/data']}}", on("n3"));
+        let web = format!("web: {{{SERVER}, {}, environment: [VERSION={version}]}}", on("n1"));
+        shop.write("compose.yaml", &format!("services: {{{db}, {web}}}\nvolumes: {{orders: {{}}}}"));
+    };
+    write(1);
+    let _ = shop.compose_ok("up");
+    let _ = cluster.run_ok("dev kill n3");
+    wait_for("the loss of n3 to be noticed", WAIT_TIMEOUT, || {
+        let node = cluster.run("get node n3 --no-headers --request-timeout 5s");
+        ensure(node.stdout.contains("NotReady"), node.to_string())
+    });
+    write(2);
+    shop.compose("up web").assert_error(1, &["failed to copy pvc/orders", "not Ready", "--data-copy never"]);
+    let _ = shop.compose_ok("up --data-copy never web");
+    assert_eq!(shop.exec_ok("web", "echo $VERSION"), "2\n");
+}
+
+#[test]
 fn rollback_with_data_never_starts_the_version_that_crashed() {
     let cluster = DevCluster::single_node();
     let shop = create_shop(&cluster);

@@ -63,6 +63,11 @@ pub async fn take(session: &mut Session<'_>, names: &BTreeSet<String>, need: Nee
     for claims in by_node(&volumes).values().flat_map(|claims| claims.chunks(MAX_VOLUMES)) {
         let mut claims = claims.to_vec();
         claims.sort();
+        // The copy would wait for the node's return.
+        if volumes.iter().any(|volume| volume.is_node_unready && claims.contains(&volume.claim)) {
+            give_up(session, &claims, "the node with that data is not Ready", need)?;
+            continue;
+        }
         Box::pin(await_earlier_copies(session, &claims, need)).await?;
         let mut outcome = Box::pin(attempt(session, claims.clone(), false, need)).await?;
         if let Err(Failure { because, was_local: false }) = &outcome {
