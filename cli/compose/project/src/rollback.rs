@@ -304,7 +304,7 @@ impl EarlierRelease {
         let mut earlier = Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await?;
         let objects = inventory::list(session, &history.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
         let except = finished_tasks(release, &earlier.contents, earlier.is_current, &objects);
-        earlier.settings.tasks = Tasks::RunChanged { except };
+        earlier.settings.tasks = Tasks::Changed { except };
         Ok(earlier)
     }
 
@@ -330,7 +330,7 @@ impl EarlierRelease {
         write::preflight(session, &project, &prepare::selected(&project)).await?;
 
         let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));
-        let tasks = Tasks::RunChanged { except: BTreeSet::new() };
+        let tasks = Tasks::Changed { except: BTreeSet::new() };
         let settings = UpSettings { waits_for_health: true, tasks, wait_timeout, ..UpSettings::default() };
         let earlier = Self { contents, is_current, current, project, settings };
         Box::pin(earlier.rollout().fetch_images(session, earlier.current.as_ref())).await?;

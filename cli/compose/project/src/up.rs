@@ -92,16 +92,16 @@ pub(crate) struct UpSettings {
     pub(crate) commit: Option<String>,
 }
 
-/// The treatment of finished tasks in a deployment.
+/// The finished tasks that a deployment runs again.
 #[derive(Debug, Default)]
 pub(crate) enum Tasks {
-    /// It runs them again, as Docker Compose does.
+    /// All of them, as with Docker Compose.
     #[default]
-    RunAll,
-    /// It runs none of them, even if its definition changes.
-    RunNone,
-    /// It runs only those whose definition changes.
-    RunChanged {
+    All,
+    /// Not even one whose definition changes.
+    None,
+    /// Only those whose definition changes.
+    Changed {
         /// The services that have finished with their new definition before.
         except: BTreeSet<String>,
     },
@@ -136,7 +136,7 @@ impl UpSettings {
             forces_build: arguments.build,
             recreates_dependencies: arguments.always_recreate_deps,
             keeps_running: arguments.no_recreate,
-            tasks: Tasks::RunAll,
+            tasks: Tasks::All,
             no_start: arguments.no_start,
             removes_orphans: arguments.remove_orphans,
             quiet_pull: arguments.quiet_pull,
@@ -167,7 +167,7 @@ impl UpSettings {
             no_build: true,
             no_deps: arguments.no_deps,
             wait_timeout: DEFAULT_TIMEOUT,
-            tasks: Tasks::RunNone,
+            tasks: Tasks::None,
             replicas: replicas(&arguments.scale),
             ..Self::default()
         }

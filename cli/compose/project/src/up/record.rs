@@ -149,7 +149,7 @@ impl Before {
                 || workload["spec"]["template"]["metadata"]["annotations"][MAX_RESTARTS].is_string()
         };
         let tasks: Vec<&&Service> = updated.iter().filter(is_task).collect();
-        if tasks.is_empty() || !matches!(settings.tasks, Tasks::RunAll) {
+        if tasks.is_empty() || !matches!(settings.tasks, Tasks::All) {
             return Ok(false);
         }
         // A worker looks like a task too, but keeps running.

@@ -86,10 +86,10 @@ impl Rollout<'_> {
                 false => self.settings.recreates_dependencies,
             };
             let rerun = match &self.settings.tasks {
-                Tasks::RunAll => Rerun::Always,
-                Tasks::RunNone => Rerun::Never,
-                Tasks::RunChanged { except } if except.contains(&service.name) => Rerun::FinishedEarlier,
-                Tasks::RunChanged { .. } => Rerun::IfChanged,
+                Tasks::All => Rerun::Always,
+                Tasks::None => Rerun::Never,
+                Tasks::Changed { except } if except.contains(&service.name) => Rerun::FinishedEarlier,
+                Tasks::Changed { .. } => Rerun::IfChanged,
             };
             let update = Update { inputs, recreates, stays_stopped: false, rerun };
             updates.insert(service.name.clone(), update);
