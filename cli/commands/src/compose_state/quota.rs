@@ -38,22 +38,30 @@ impl Pressure {
     }
 }
 
-/// Returns the number of further objects of a kind that the namespace's quotas allow, with the present objects. `None`
-/// if there is no limit.
-pub async fn room(session: &Session<'_>, kind: &Kind) -> Result<Option<(usize, Vec<Object>)>, ApiError> {
+/// The use of a namespace's quotas by one kind.
+#[derive(Debug)]
+pub struct Room {
+    /// The number of further objects that they allow.
+    pub free: usize,
+    /// The objects that count towards them.
+    pub objects: Vec<Object>,
+}
+
+/// Returns the room for a kind, or `None` if no quota limits it.
+pub async fn room(session: &Session<'_>, kind: &Kind) -> Result<Option<Room>, ApiError> {
     let quotas = list_if_allowed(session, &RESOURCEQUOTAS).await?;
     let keys = [kind.plural.to_string(), format!("count/{}", kind.plural)];
     let texts = quotas.iter().flat_map(|quota| keys.iter().filter_map(|key| quota.text(&["spec", "hard", key])));
     let limits = texts.filter_map(|text| usize::try_from(text.parse::<Quantity>().ok()?.units()).ok());
     let Some(limit) = limits.min() else { return Ok(None) };
     let objects = list_if_allowed(session, kind).await?;
-    Ok(Some((limit.saturating_sub(objects.len()), objects)))
+    Ok(Some(Room { free: limit.saturating_sub(objects.len()), objects }))
 }
 
 /// Deletes the oldest revisions with their Secrets while those crowd a quota that is to take `wanted` more. The revision
 /// that `rollout undo` returns to goes only if they would not fit otherwise.
 pub async fn shorten_revisions(session: &Session<'_>, project: &str, wanted: usize) -> Result<(), ApiError> {
-    while let Some((free, _)) = room(session, &SECRETS).await? {
+    while let Some(Room { free, .. }) = room(session, &SECRETS).await? {
         let held = Box::pin(SecretVersions::read(session, project)).await?.earlier().len();
         let min_depth = match Pressure::new(free, wanted, held) {
             Pressure::None => break,

@@ -65,9 +65,8 @@ impl History {
                 Box::pin(quota::shorten_revisions(session, &self.project, wanted)).await?;
                 room = quota::room(session, kind).await?.unwrap_or(room);
             }
-            let (free, objects) = room;
-            let held = objects.iter().filter(|object| object.label(RECORD_LABEL) == Some(&self.project)).count();
-            highest = highest.max(Pressure::new(free, wanted, held));
+            let held = room.objects.iter().filter(|object| object.label(RECORD_LABEL) == Some(&self.project)).count();
+            highest = highest.max(Pressure::new(room.free, wanted, held));
         }
         Ok(highest)
     }
