@@ -1,6 +1,7 @@
 //! The commands that act on this machine, one module per verb. `cli/remote/` has the client's.
 
 pub(crate) mod autolock;
+pub(crate) mod confined;
 pub(crate) mod daemon;
 pub(crate) mod doctor;
 pub(crate) mod ingress_proxy;

@@ -13,7 +13,8 @@ use quorate_remote::{block_on, commands::provision::steps};
 
 use crate::{
     commands::{
-        autolock, daemon, doctor, ingress_proxy, init, pull_image, recover, reset, restore_backup, run_source, site, up,
+        autolock, confined, daemon, doctor, ingress_proxy, init, pull_image, recover, reset, restore_backup,
+        run_source, site, up,
     },
     service::launch,
 };
@@ -33,6 +34,8 @@ fn execute(arguments: Arguments, console: Console<'_>) -> Result<(), CliError> {
         Verb::IngressProxy(proxy) => ingress_proxy::run(proxy),
         Verb::PullImage => pull_image::run(),
         Verb::RunSource => run_source::run(),
+        Verb::RunOperation => confined::run_operation(),
+        Verb::RunDashboardCommand => confined::run_dashboard_command(),
         Verb::CopyFiles => quorate_node::serve_copy(),
         Verb::FsGroup { always, group, directory } => {
             let Err(error) = quorate_node::apply_fs_group(&directory, group, always) else { return Ok(()) };

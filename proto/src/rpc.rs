@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod node_loss;
 pub mod nodes;
 pub mod problem;
+pub mod project;
 pub mod self_test;
 mod status_update;
 pub mod storage;
@@ -35,6 +36,7 @@ use self::{
     cluster::ClusterRequest,
     image::{ImageAction, ImageRequest, ImageResponse},
     kv::{KvRequest, KvResponse},
+    project::{ProjectAction, ProjectRequest},
     streaming::Connect,
     user::UserRequest,
     volume::VolumeRequest,
@@ -259,7 +261,8 @@ pub enum Request {
         /// The only namespace whose objects are included. `None` selects all.
         namespace: Option<String>,
     },
-    /// Counts the nodes, for any user. Response: `Overview`, with a [`nodes::NodeSummary`].
+    /// [`Self::Summary`] as release 0.5 requests it. Its CLI does so before it changes a project, so the request is refused
+    /// once the cluster owns the projects.
     NodeSummary,
     /// Lists, moves, backs up or restores volumes. Response: `Volume`.
     Volume(VolumeRequest),
@@ -279,6 +282,10 @@ pub enum Request {
         /// The namespace.
         namespace: String,
     },
+    /// Counts the nodes, for any user. Response: `Overview`, with a [`nodes::NodeSummary`].
+    Summary,
+    /// Starts, watches or cancels an operation on a Compose project. Response: see [`ProjectAction`].
+    Project(ProjectRequest),
 }
 
 /// A source, with the exact settings that a user vouches for.
@@ -327,6 +334,7 @@ impl Request {
             | Self::Delegate(_)
             | Self::Leave { .. } => true,
             Self::Write(write) => !write.dry_run,
+            Self::Project(request) => !matches!(request.action, ProjectAction::Status { .. }),
             Self::Volume(request) => request.request_id().is_some(),
             Self::Store(request) => matches!(request, KvRequest::Execute(_)),
             Self::User(request) => !matches!(request, UserRequest::List),
@@ -346,6 +354,7 @@ impl Request {
             | Self::Heartbeat { .. }
             | Self::Endpoints
             | Self::NodeSummary
+            | Self::Summary
             | Self::Overview { .. }
             | Self::Backup { .. }
             | Self::Connect(_)

@@ -26,6 +26,7 @@ mod in_process;
 mod local_storage;
 mod manifest;
 mod network;
+pub mod projects;
 mod render;
 pub mod replication;
 pub mod scenario;
@@ -40,6 +41,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::{Either, select};
 use quorate_mesh::{ClusterAuthority, ClusterKey};
 use quorate_node::{
     cluster_config::ClusterSettings,
@@ -73,6 +75,7 @@ use self::{
     coverage::Coverage,
     host::Host,
     network::Network,
+    projects::Operations,
     replication::{Mutant, Replication},
     volumes::Volumes,
 };
@@ -116,13 +119,19 @@ pub fn run<F: Future>(seed: u64, script: impl FnOnce(Sim) -> F) -> F::Output {
         .rng_seed(RngSeed::from_bytes(&seed.to_le_bytes()))
         .build()
         .expect("failed to build the single-threaded runtime");
-    crate::task_panics::block_on(&runtime, async move { script(Sim::new(seed)).await })
+    crate::task_panics::block_on(&runtime, async move {
+        let random = Arc::new(SimRandom::new(seed));
+        let clock = Arc::new(SimClock::start());
+        let (operations, steps) = Operations::new(Arc::clone(&clock) as _, Arc::clone(&random) as _);
+        match select(Box::pin(script(Sim::new(clock, random, operations))), Box::pin(steps)).await {
+            Either::Left((output, _)) => output,
+            Either::Right((never, _)) => match never {},
+        }
+    })
 }
 
 impl Sim {
-    fn new(seed: u64) -> Self {
-        let random = Arc::new(SimRandom::new(seed));
-        let clock = Arc::new(SimClock::start());
+    fn new(clock: Arc<SimClock>, random: Arc<SimRandom>, operations: Arc<Operations>) -> Self {
         let checker = Arc::new(InvariantChecker::new(&clock));
         let world = SimEnvironment {
             network: Arc::new(Network::new(random.number(), &checker)),
@@ -140,6 +149,7 @@ impl Sim {
             has_keys: false,
             replication: None,
             volumes: None,
+            operations,
         };
         Self {
             world,

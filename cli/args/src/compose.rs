@@ -26,7 +26,7 @@ pub use self::{
     lifecycle::{
         ComposeDown, ComposeKill, ComposePause, ComposeRemove, ComposeRestart, ComposeStart, ComposeStop, RemovedImages,
     },
-    release::{ComposeHistory, ComposeRollback, DataCopyFlag},
+    release::{ComposeHistory, ComposeOperation, ComposeRollback, DataCopyFlag},
     up::{ComposeBuild, ComposeCreate, ComposePull, ComposeScale, ComposeUp, PullFlag, Scale},
     views::{ComposeImages, ComposeStats, ComposeTop, ComposeVolumes},
 };
@@ -134,6 +134,8 @@ pub enum ComposeCommand {
     History(ComposeHistory),
     /// Return to an earlier release, with or without its data
     Rollback(ComposeRollback),
+    /// Watch the project's last release, rollback, restore or move until it ends, or cancel it
+    Operation(ComposeOperation),
     /// Delete the services, and keep their volumes
     Down(ComposeDown),
     /// Pull the images of the services, which the next `up` deploys
@@ -197,6 +199,7 @@ impl ComposeCommand {
             Self::Up(ComposeUp { files, .. })
             | Self::Down(ComposeDown { files, .. })
             | Self::History(ComposeHistory { files, .. })
+            | Self::Operation(ComposeOperation { files, .. })
             | Self::Rollback(ComposeRollback { files, .. })
             | Self::Pull(ComposePull { files, .. })
             | Self::Build(ComposeBuild { files, .. })

@@ -286,6 +286,12 @@ pub enum Verb {
     /// Run a source of `quorate follow` for the daemon that is connected to the standard input
     #[command(hide = true)]
     RunSource,
+    /// Run an operation on a Compose project for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    RunOperation,
+    /// Run a command of the dashboard for the daemon that is connected to the standard input
+    #[command(hide = true)]
+    RunDashboardCommand,
     /// Copy files as a container's user for the daemon that is connected to the standard input
     #[command(hide = true)]
     CopyFiles,

@@ -87,6 +87,23 @@ impl CliError {
         }
     }
 
+    /// Returns the errors of the requests, or else one that describes the failure.
+    pub fn into_errors(self) -> Vec<ApiError> {
+        match self {
+            Self::Api(errors) => errors,
+            Self::Usage(error) => vec![error],
+            other => vec![ApiError::new(Reason::Internal, "failed to run the command", other.cause())],
+        }
+    }
+
+    /// Returns whether the cluster was unavailable or has refused the user, which says nothing about the command.
+    pub fn is_interruption(&self) -> bool {
+        let interrupts = |error: &ApiError| {
+            matches!(error.reason, Reason::Unavailable | Reason::TooManyRequests | Reason::Unauthorized)
+        };
+        matches!(self, Self::Api(errors) if errors.iter().any(interrupts))
+    }
+
     /// Returns whether the reader closed stdout, as `head` does. No message is printed in that
     /// case.
     pub fn is_broken_pipe(&self) -> bool {

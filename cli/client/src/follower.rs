@@ -24,6 +24,30 @@ pub fn deadline(timeout: Duration) -> Option<Instant> {
     Instant::now().checked_add(timeout).filter(|_| !timeout.is_zero())
 }
 
+/// The pace of the polls for something that usually happens soon. The interval is a fraction of the time waited so far, so
+/// a short wait is seen to end soon, and a long one costs few requests.
+#[derive(Debug)]
+pub struct Pace(Instant);
+
+impl Pace {
+    /// Starts a wait.
+    #[must_use]
+    pub fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Returns the interval after this much waiting.
+    #[must_use]
+    pub fn interval(waited: Duration) -> Duration {
+        (waited / 25).clamp(Duration::from_millis(10), POLL_INTERVAL)
+    }
+
+    /// Sleeps until the next poll.
+    pub async fn pause(&self) {
+        sleep(Self::interval(self.0.elapsed())).await;
+    }
+}
+
 /// The result of one poll.
 #[derive(Debug)]
 pub enum Step<T> {

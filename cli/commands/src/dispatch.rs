@@ -101,6 +101,8 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Notify(_)
         | Verb::Follow(_)
         | Verb::RunSource
+        | Verb::RunOperation
+        | Verb::RunDashboardCommand
         | Verb::SetupStep(_)
         | Verb::Relay { .. }
         | Verb::Completion { .. }

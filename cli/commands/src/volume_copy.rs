@@ -6,3 +6,4 @@ pub(crate) mod archive;
 pub(crate) mod attributes;
 pub mod copy_pod;
 pub mod transfer;
+pub mod tree_digests;

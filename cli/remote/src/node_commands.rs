@@ -35,6 +35,8 @@ pub(crate) fn refuse(verb: &Verb) -> Result<(), CliError> {
         Verb::IngressProxy(_) => ("ingress-proxy", NODE),
         Verb::PullImage => ("pull-image", NODE),
         Verb::RunSource => ("run-source", NODE),
+        Verb::RunOperation => ("run-operation", NODE),
+        Verb::RunDashboardCommand => ("run-dashboard-command", NODE),
         Verb::CopyFiles => ("copy-files", NODE),
         Verb::FsGroup { .. } => ("fs-group", NODE),
         Verb::ReleaseVolumes => ("release-volumes", NODE),

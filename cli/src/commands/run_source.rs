@@ -21,7 +21,6 @@ use nix::{
         prctl,
         stat::{Mode, umask},
     },
-    unistd::{Gid, Uid, setgroups, setresgid, setresuid},
 };
 use quorate_args::socket_url;
 use quorate_client::{error::CliError, transport};
@@ -33,8 +32,7 @@ use quorate_process::Program;
 use quorate_proto::error::{ApiError, Reason};
 use quorate_remote::block_on;
 
-/// The user and the group `nobody`.
-const NOBODY: u32 = 65_534;
+use super::confined::{NOBODY, become_nobody};
 
 /// The room for a commit, both packed and unpacked.
 const FILE_SYSTEM_OPTIONS: &str = "size=256m,nr_inodes=50000,mode=1777";
@@ -129,11 +127,7 @@ impl Sandbox for MountSandbox {
         chroot(ROOT)?;
         env::set_current_dir("/")?;
         chown("/tmp", Some(NOBODY), Some(NOBODY))?;
-        // The C library applies these to all threads.
-        let (user, group) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
-        setgroups(&[])?;
-        setresgid(group, group, group)?;
-        setresuid(user, user, user)?;
+        become_nobody()?;
         Ok(Path::new("/").join(CHECKOUT.trim_start_matches(ROOT)))
     }
 }

@@ -38,6 +38,7 @@ mod metrics;
 pub mod node;
 pub mod peer;
 mod problems;
+pub mod projects;
 pub mod recovery;
 pub mod server;
 mod sources;

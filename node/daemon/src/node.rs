@@ -56,6 +56,7 @@ use crate::{
     membership::member_state,
     metrics::reports::NodeReports,
     problems::HEARTBEAT_TASK,
+    projects::{self, OperationHost},
     recovery::upgrade_backup,
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
     sources,
@@ -101,6 +102,8 @@ pub struct NodeDeps {
     /// Stands in for the volumes and the backup target of a node without a data directory.
     #[cfg(feature = "simulation")]
     pub volume_model: Option<Arc<dyn quorate_operations::simulation::VolumeModel>>,
+    /// Runs the steps of the operations on Compose projects.
+    pub operation_host: Arc<dyn OperationHost>,
     /// Has the replicated volumes released when the machine shuts down.
     pub machine_shutdown: MachineShutdown,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
@@ -175,6 +178,7 @@ impl Node {
         let (snapshots, objects) = start_cache(&store, &sealer, runner)?;
         let upstream = watch_leader(&store, runner);
         let runs_sources = !is_witness && !deps.simulated;
+        let operation_host = (!is_witness).then(|| Arc::clone(&deps.operation_host));
         let NodeDeps { local, settings, links, clock, random, .. } = &deps;
         let (member_state, rejected) = member_state::spawn(local.node, snapshots.clone(), runner);
         let planner = VoterPlanner::new(
@@ -373,6 +377,9 @@ impl Node {
             frames: FrameCache::default(),
         };
         services.spawn_worker_hub(own, upstream.clone(), runner);
+        if let Some(host) = operation_host {
+            projects::spawn(services.clone(), host, Arc::clone(&random), runner);
+        }
         if runs_sources {
             sources::spawn(services.clone(), random, runner);
         }

@@ -9,7 +9,7 @@
 pub(crate) mod api_service;
 pub(crate) mod audit_log;
 mod bearer;
-pub(crate) mod delegated;
+pub mod delegated;
 pub(crate) mod fenced;
 pub(crate) mod gateway;
 pub(crate) mod https;

@@ -12,6 +12,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use quorate_apiserver::ObjectStore as _;
 use quorate_objects::{
     backstop::Component,
+    capability::Capability,
+    feature_gate,
     kinds::{CONFIGMAPS, SECRETS},
     snapshot::{Snapshot, Stored},
     source::{self, Grant, Settings, State},
@@ -84,6 +86,10 @@ impl Task for SourceRunner {
             return Ok(Next::OnWork);
         }
         let snapshot = Arc::clone(&self.snapshots.borrow());
+        // A source asks for operations, and `quorate problems` says that it waits for them.
+        if !feature_gate::is_open(&snapshot, Capability::ProjectOperations).map_err(ApiError::from)? {
+            return Ok(Next::OnWork);
+        }
         let (mut existing, mut due, mut removal) = (Vec::new(), Vec::new(), None);
         // `quorate problems` reports a source whose grant is unreadable.
         for (stored, grant) in Grant::list(&snapshot).flatten() {

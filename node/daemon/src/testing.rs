@@ -100,6 +100,7 @@ impl SingleNode {
             parallel_starts: 1,
             kubelet_dir: None,
             data_dir: None,
+            operation_host: Arc::new(crate::projects::ChildProcess),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,

@@ -20,6 +20,8 @@ pub enum Capability {
     PodSecurityExceptions,
     /// Volumes in place that have a backup of their own, and whose files only a restore by name replaces.
     SeparateVolumes,
+    /// The controller that performs the operations on Compose projects, and its records.
+    ProjectOperations,
 }
 
 impl Capability {
@@ -31,6 +33,7 @@ impl Capability {
             Self::ConfiningOptions => Release::new(0, 6, 0),
             Self::PodSecurityExceptions => Release::new(0, 6, 0),
             Self::SeparateVolumes => Release::new(0, 6, 0),
+            Self::ProjectOperations => Release::new(0, 6, 0),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! The marks on the objects of Compose projects and of volume imports that other components must recognise.
 
 mod health;
+pub mod project;
 pub mod release;
 
-pub use self::health::{UNHEALTHY_AFTER, unhealthy_containers};
+pub use self::health::{UNHEALTHY_AFTER, time_until_unhealthy, unhealthy_containers};
 use crate::object::Object;
 
 /// The annotation of a claim that a restore has created, with the ID of the backup. A project adopts such a claim.

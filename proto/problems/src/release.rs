@@ -1,27 +1,35 @@
-//! The releases of Compose projects that have failed, or that their command has left unfinished.
+//! The releases of Compose projects that have failed or are unfinished, and the services that an operation has left stopped.
 
 use std::collections::BTreeMap;
 
 use quorate_objects::{
     compose::{
         ONE_OFF_LABEL, PROJECT_LABEL, RECORD_LABEL,
+        project::ProjectRecord,
         release::{Outcome, RELEASE, Release},
     },
     diagnosis::{Finding, Inspector},
-    kinds::{CONFIGMAPS, PODS},
+    kinds::{CONFIGMAPS, DAEMONSETS, DEPLOYMENTS, JOBS, PODS},
     object::Object,
     pod::{container_options::has_completed, run_state, task},
+    record::Record,
 };
+use quorate_proto::clock::Timestamp;
 
 use crate::report::Report;
 
-/// Seconds after which a command that deploys a release has ended. It waits five minutes by default.
-const UNFINISHED_GRACE: i64 = 900;
+/// Seconds for which an operation may keep services stopped before that is a problem.
+const HOLD_GRACE: i64 = 300;
 
 /// Seconds for which a crash counts against a release whose command has not waited for its health.
 const PROBATION: i64 = 3600;
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
+    // The requests about an unreadable record report it.
+    let records: Vec<ProjectRecord> = Record::list(inspector.snapshot).flatten().map(|(_, record)| record).collect();
+    for record in &records {
+        report_held_services(record, inspector, report);
+    }
     let mut newest: BTreeMap<(&str, &str), (&Object, Release)> = BTreeMap::new();
     for object in inspector.snapshot.list(&CONFIGMAPS).map(|stored| &stored.object) {
         // Unlike `label`, this does not parse the ConfigMap.
@@ -44,12 +52,46 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         let pods = inspector.snapshot.list_in(&PODS, namespace).map(|stored| &stored.object);
         let is_own = |pod: &&Object| pod.label(PROJECT_LABEL) == Some(project) && pod.label(ONE_OFF_LABEL).is_none();
         let pods: Vec<&Object> = pods.filter(is_own).collect();
-        let finding = check(&release, project, &pods, inspector.now.as_second());
+        let record = records.iter().find(|record| record.namespace == namespace && record.project == project);
+        let is_active = record.is_some_and(|record| record.status.active().is_some());
+        let finding = check(&release, project, &pods, is_active, inspector.now.as_second());
         report.add(object, finding.map(|finding| finding.hint(hint(&release, project, namespace))));
     }
 }
 
-fn check(release: &Release, project: &str, pods: &[&Object], now: i64) -> Option<Finding> {
+fn report_held_services(record: &ProjectRecord, inspector: Inspector<'_>, report: &mut Report) {
+    let Some(operation) = record.operation() else { return };
+    let ProjectRecord { namespace, project, status, .. } = record;
+    let command = format!("quorate compose -p {project} -n {namespace}");
+    let kind = operation.kind.name();
+    for workload in
+        [&DEPLOYMENTS, &DAEMONSETS, &JOBS].into_iter().flat_map(|kind| inspector.snapshot.list_in(kind, namespace))
+    {
+        let workload = &workload.object;
+        let is_held =
+            workload.label(PROJECT_LABEL) == Some(project) && status.facts.held_services.contains(workload.name());
+        if !is_held || !run_state::is_stopped(workload) {
+            continue;
+        }
+        let finding = if status.active().is_some() {
+            Finding::warning(
+                "OperationSlow",
+                format!("it cannot start a pod until the {kind} of project {project} ends"),
+            )
+            .since(Timestamp::from_second(operation.requested).ok(), HOLD_GRACE)
+            .hint(format!("`{command} operation` shows what that waits for"))
+        } else {
+            let cause = format!("a rollback or a restore of project {project} has stopped it, and has not finished");
+            Finding::error("OperationFailed", cause).hint(format!(
+                "`{command} operation` shows the cause; repeat that command, or run `{command} rollback`"
+            ))
+        };
+        report.add(workload, [finding]);
+    }
+}
+
+/// `is_active` tells whether an operation on the project has steps left.
+fn check(release: &Release, project: &str, pods: &[&Object], is_active: bool, now: i64) -> Option<Finding> {
     let subject = format!("release {} of project {project}", release.number);
     let age = now.saturating_sub(release.time);
     let is_failing = |pod: &&Object| {
@@ -71,8 +113,8 @@ fn check(release: &Release, project: &str, pods: &[&Object], now: i64) -> Option
         let cause = release.cause.as_deref().unwrap_or("a container keeps exiting");
         return Some(Finding::error("ReleaseFailed", format!("{subject} has failed: {cause}")));
     }
-    let is_unfinished = release.outcome == Outcome::Deploying && age > UNFINISHED_GRACE && !pods.is_empty();
-    let cause = format!("the command of {subject} was interrupted, so some services may run the earlier version");
+    let is_unfinished = release.outcome == Outcome::Deploying && !is_active && !pods.is_empty();
+    let cause = format!("{subject} was ended early, so some services may run the earlier version");
     is_unfinished.then(|| Finding::warning("ReleaseUnfinished", cause))
 }
 

@@ -1,7 +1,9 @@
 //! The sources of `quorate follow`: failed commits, obstacles, and new images.
 
 use quorate_objects::{
+    capability::Capability,
     diagnosis::{Finding, Inspector, enumerate},
+    feature_gate,
     kinds::{CONFIGMAPS, PODS},
     object::Object,
     snapshot::Snapshot,
@@ -53,6 +55,11 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
     if let Some(because) = because {
         let cause = format!("source {name} deploys nothing, because {because}");
         return vec![Finding::error("SourceUnauthorized", cause).hint(renewal)];
+    }
+
+    if feature_gate::is_open(snapshot, Capability::ProjectOperations) == Ok(false) && !state.is_paused {
+        let cause = format!("source {name} deploys nothing until the upgrade is finalized");
+        return vec![Finding::warning("SourceWaiting", cause).hint("run `quorate upgrade finalize`")];
     }
 
     let retry = format!("`quorate follow run {name} -n {namespace}` tries again");

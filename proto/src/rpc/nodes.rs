@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::ClusterId;
 
-/// The response to [`super::Request::NodeSummary`].
+/// The response to [`super::Request::Summary`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSummary {
@@ -28,10 +28,12 @@ pub struct NodeSummary {
     pub has_confining_options: bool,
     /// Whether a volume in place can have a backup of its own.
     pub supports_separate_volumes: bool,
+    /// Whether the cluster performs the operations on Compose projects.
+    pub owns_projects: bool,
     /// The hashes of the names of all `internal` Compose networks. A name would let any user join its network.
     #[serde(default)]
     pub internal_networks: BTreeSet<u32>,
-    /// The name of the user who asks, as the author of what it deploys.
+    /// The name of the user who asks. The CLI of release 0.5 reads it.
     pub user: String,
 }
 

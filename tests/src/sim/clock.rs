@@ -10,7 +10,9 @@ use quorate_proto::{
 };
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
-use super::{check::InvariantChecker, network::Network, replication::Replication, volumes::Volumes};
+use super::{
+    check::InvariantChecker, network::Network, projects::Operations, replication::Replication, volumes::Volumes,
+};
 
 /// State shared by all hosts.
 pub(super) struct SimEnvironment {
@@ -25,6 +27,7 @@ pub(super) struct SimEnvironment {
     pub(super) replication: Option<Arc<Replication>>,
     /// The disks and the backup target, if volumes have data.
     pub(super) volumes: Option<Arc<Volumes>>,
+    pub(super) operations: Arc<Operations>,
 }
 
 /// Wall clock time at the start of a simulation: 2027-01-15T08:00:00Z.

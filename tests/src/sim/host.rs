@@ -256,7 +256,8 @@ impl Host {
     }
 
     pub(super) async fn start(&mut self, world: &SimEnvironment) {
-        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication, volumes } = world;
+        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication, volumes, operations } =
+            world;
         self.incarnation += 1;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let node_random: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
@@ -284,6 +285,7 @@ impl Host {
             data_dir: None,
             replica_machine: replication.as_ref().and_then(|replication| replication.machine(&self.name)),
             volume_model: volumes.as_ref().map(|volumes| volumes.model(&self.name)),
+            operation_host: Arc::clone(operations) as _,
             machine_shutdown: MachineShutdown::default(),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),

@@ -2,7 +2,7 @@
 //!
 //! The API handlers, the controllers, the calls of the steps, the tags and the rules for selection and retention are
 //! real. The model stands in for rsync and restic: the contents of a volume are a version number, and the effect of
-//! a step takes no time and is durable. Each operation has one claim.
+//! a step takes no time and is durable. Only the last claim of an operation has data.
 //!
 //! A ledger records what the user may count on. Broken invariants become violations of the run.
 
@@ -26,7 +26,7 @@ use quorate_operations::simulation::VolumeModel;
 use quorate_proto::{clock::Clock as _, kv::txn::Revision, rpc::volume::Phase};
 use quorate_storage::{
     persistent_volume::should_remove_data,
-    volume_operation::{Action, Operation, create::Hold},
+    volume_operation::{Action, Operation, OperationVolume, create::Hold},
 };
 
 use self::{ledger::Ledger, repository::Repository, runner::HostVolumes};
@@ -39,7 +39,7 @@ use super::{
 pub const NAMESPACE: &str = "default";
 
 /// The version of a volume's contents. Each write makes a new one.
-type Contents = u64;
+pub type Contents = u64;
 
 /// The contents of a volume that nothing has written to, and of one that a disk lacks.
 const EMPTY: Contents = 0;
@@ -77,6 +77,8 @@ struct Disk {
     staged: BTreeMap<String, Contents>,
     /// The data that restores have replaced, by the ID of their operation.
     replaced: BTreeMap<String, Contents>,
+    /// The local copies from before releases, by the ID of their operation.
+    checkpoints: BTreeMap<String, Contents>,
     /// The seconds by which the machine's own clock, which dates its backups, is ahead of the cluster's time.
     clock_error: i64,
 }
@@ -105,6 +107,12 @@ impl Volumes {
     /// Checks that a host's copy of a volume has what the user last wrote or restored.
     pub fn check_contents(&self, host: &str, volume: &str) {
         self.update(|state| state.read(host, volume));
+    }
+
+    /// Returns what a host's copy of a volume has.
+    #[must_use]
+    pub fn contents(&self, host: &str, volume: &str) -> Contents {
+        self.update(|state| state.read(host, volume))
     }
 
     /// Replaces the contents of a volume, as a pod on the host does after it has read them.
@@ -273,7 +281,7 @@ impl State {
 
     /// Checks that an operation which has succeeded has had its effect.
     fn observe_operation(&mut self, snapshot: &Snapshot, operation: &Operation) {
-        let volume = operation.volumes.first().and_then(|volume| volume.volume.as_deref());
+        let volume = operation.volumes.last().and_then(|volume| volume.volume.as_deref());
         let is_backup = matches!(operation.action, Action::Backup { .. });
         if is_backup && operation.phase == Phase::Copying && volume.is_some_and(|name| is_terminating(snapshot, name)) {
             self.ledger.reach("a terminating claim was backed up");
@@ -302,6 +310,10 @@ impl State {
             self.ledger.violate(format!("{} {} has succeeded without effect", operation.action.name(), operation.id));
         }
     }
+}
+
+fn modelled_volume(operation: &Operation) -> &OperationVolume {
+    operation.volumes.last().expect("the operation has a claim")
 }
 
 /// Returns whether the claim of a volume is being deleted.

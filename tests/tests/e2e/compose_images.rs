@@ -9,6 +9,8 @@ use quorate_tests::e2e::{
 };
 use serde_json::Value;
 
+use crate::static_registry::Registry;
+
 const PUBLISH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/compose/publish");
 
 /// The engine accepts a registry without TLS on its host's loopback address.
@@ -19,40 +21,6 @@ services:
   private: {image: 'private/app:1', init: true}
 ";
 const SERVICES: [&str; 3] = ["floating", "fixed", "private"];
-
-/// A read-only registry on n1: nginx, serving the files that `publish` writes.
-struct Registry<'a> {
-    cluster: &'a DevCluster,
-    nginx: String,
-}
-
-impl<'a> Registry<'a> {
-    fn start(cluster: &'a DevCluster) -> Self {
-        let directory = cluster.directory().display();
-        // nginx creates its temporary directories at startup, by default in /var/lib/nginx, which a sandbox lacks.
-        let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|module| format!("{module}_temp_path {directory}/temporary;"))
-            .join(" ");
-        let config = format!(
-            "user root; pid {directory}/nginx.pid; error_log {directory}/nginx.log; events {{}}
-            http {{ access_log off; {temporary} server {{
-                listen 127.0.0.1:5000; root {directory};
-                location = /v2/ {{ return 200; }}
-                location ~ /manifests/ {{ default_type application/vnd.docker.distribution.manifest.v2+json; }}
-            }} }}"
-        );
-        fs::write(cluster.directory().join("nginx.conf"), config).unwrap();
-        let nginx = format!("/usr/sbin/nginx -c {directory}/nginx.conf");
-        let _ = cluster.exec_on("n1", &nginx).expect_success();
-        Self { cluster, nginx }
-    }
-}
-
-impl Drop for Registry<'_> {
-    fn drop(&mut self) {
-        let _ = self.cluster.exec_on("n1", &format!("{} -s stop", self.nginx));
-    }
-}
 
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 fn publish(cluster: &DevCluster, version: &str, tags: &[&str]) {
@@ -98,7 +66,7 @@ fn images_change_only_as_their_policies_say() {
     let cluster = DevCluster::on_docker().with_one_host();
     let file = cluster.directory().join("compose.yaml");
     fs::write(&file, PROJECT).unwrap();
-    let registry = Registry::start(&cluster);
+    let registry = Registry::start(&cluster, "n1");
     publish(&cluster, "v1", &["latest", "1"]);
     load_private(&cluster, "p1");
     compose_ok(&cluster, "up");

@@ -4,6 +4,7 @@
 
 use std::{
     fs,
+    io::{BufRead as _, BufReader},
     process::{Command, Stdio},
     sync::atomic::{AtomicBool, Ordering::SeqCst},
     thread,
@@ -12,19 +13,22 @@ use std::{
 
 use quorate_tests::e2e::{
     cluster::{DevCluster, WAIT_TIMEOUT},
+    images,
     output::CommandOutput,
     wait::{ensure, sleep_for, wait_for},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
-use crate::chaos::number_from_env;
+use crate::{chaos::number_from_env, static_registry::Registry};
+
+const PUBLISH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/compose/publish-archive");
 
 /// The web service has no volume, and migrates the database. Its page has its version and the orders.
 const PROJECT: &str = r#"
 name: shop
 services:
   web:
-    image: guestbook/postgres:1
+    image: ${REGISTRY}guestbook/postgres:1
     restart: always
     init: true
     x-quorate: {domain: shop.home.arpa, port: 8080}
@@ -45,7 +49,7 @@ services:
     depends_on:
       db: {condition: service_healthy}
   db:
-    image: guestbook/postgres:1
+    image: ${REGISTRY}guestbook/postgres:1
     restart: always
     environment: {POSTGRES_PASSWORD_FILE: /run/secrets/password}
     secrets: [password]
@@ -70,13 +74,31 @@ impl Shop {
     fn deploy() -> Self {
         let shop = Self { cluster: DevCluster::single_node() };
         shop.cluster.load_guestbook_images();
-        fs::write(shop.cluster.directory().join(".env"), "DB_PASSWORD=horse\n").unwrap();
-        shop.write("v1", CREATE);
-        let output = shop.cluster.run("compose up");
+        shop.deploy_first_version("");
+        shop
+    }
+
+    /// `registry` is the start of the images' names.
+    fn deploy_first_version(&self, registry: &str) {
+        fs::write(self.cluster.directory().join(".env"), format!("DB_PASSWORD=horse\nREGISTRY={registry}\n")).unwrap();
+        self.write("v1", CREATE);
+        let output = self.cluster.run("compose up");
         assert!(output.stderr.contains("has no DNS record"), "{output}");
         let _ = output.expect_success();
         wait_for_page("v1 tea");
-        shop
+    }
+
+    /// Starts a command, and loses its client and the leader's power once the cluster has its operation.
+    fn interrupt(&self, arguments: &str, sign: &str) {
+        let cluster = &self.cluster;
+        let leader = wait_for("a leader", WAIT_TIMEOUT, || cluster.leader());
+        let mut command = cluster.command(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(command.stdout.take().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains(sign)), "`{arguments}` has not printed `{sign}`");
+        command.kill().unwrap();
+        command.wait().unwrap();
+        let _ = cluster.run_ok(&format!("dev kill --power {leader}"));
+        let _ = cluster.run_ok(&format!("dev start {leader}"));
     }
 
     fn write(&self, version: &str, start: &str) {
@@ -176,6 +198,36 @@ fn releases_fail_no_request_and_a_dropped_table_comes_back() {
     assert_failure(&cluster.run("compose -p shop rollback 5 --data --yes"), "already been undone");
     wait_for_page("v2 tea toast");
     assert_eq!(cluster.run_ok("compose -p shop history").lines().count(), 1 + 8);
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn cluster_finishes_the_way_back_from_a_crashed_migration_without_client_and_leader() {
+    let shop = Shop { cluster: DevCluster::up() };
+    let (cluster, directory) = (&shop.cluster, shop.cluster.directory());
+    let archive = images::guestbook(directory);
+    let _ = CommandOutput::capture(Command::new(PUBLISH).arg(directory).arg(archive), b"").expect_success();
+    let start_registries = || ["n1", "n2", "n3"].map(|host| Registry::start(cluster, host));
+    let registries = start_registries();
+    shop.deploy_first_version("127.0.0.1:5000/");
+    shop.insert("toast");
+
+    shop.write("v2", &format!("{DROP}; {CRASH}"));
+    assert_failure(&cluster.run("compose up -d --wait"), "exited with code 3");
+    wait_for_page("v1 ERROR");
+    // The way back needs no registry.
+    drop(registries);
+    shop.interrupt("compose rollback --data --yes", "");
+    wait_for_page("v1 tea toast");
+    let _ = cluster.run_ok("compose operation");
+
+    shop.insert("jam");
+    let repeated = cluster.run_ok("compose rollback --data --yes");
+    assert!(repeated.contains("already back"), "{repeated}");
+    let _registries = start_registries();
+    shop.write("v3", "true");
+    shop.interrupt("compose up -d --wait", "Data from before this release");
+    wait_for_page("v3 tea toast jam");
 }
 
 #[test]

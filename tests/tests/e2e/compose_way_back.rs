@@ -10,9 +10,9 @@ use quorate_tests::e2e::{
 
 use crate::compose_recovery::mount_own_srv;
 
-const SERVER: &str = "image: guestbook/nginx:1, restart: always, stop_grace_period: 1s";
+pub(crate) const SERVER: &str = "image: guestbook/nginx:1, restart: always, stop_grace_period: 1s";
 
-fn create_shop(cluster: &DevCluster) -> ProjectDirectory<'_> {
+pub(crate) fn create_shop(cluster: &DevCluster) -> ProjectDirectory<'_> {
     cluster.load_guestbook_images();
     // The default directory is below `/run`, whose files count as no data.
     mount_own_srv(cluster, "n1");
@@ -204,7 +204,25 @@ fn overtaken_release_writes_no_further_service() {
         wait_for("the first release to wait", WAIT_TIMEOUT, || cluster.json("get deployment db -n shop"));
         let _ = shop.compose_ok("up");
         let slow = slow.join().unwrap();
-        assert!(slow.code == Some(1) && slow.stderr.contains("has begun release 2 meanwhile"), "{slow}");
+        assert!(slow.code == Some(1) && slow.stderr.contains("has replaced it with a release"), "{slow}");
     });
     assert_eq!(shop.exec_ok("web", "echo $NAME"), "quick\n");
+}
+
+#[test]
+fn rollback_with_data_keeps_the_compose_files_of_a_mounted_project_directory() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let write = |table: &str| {
+        let command = format!("command: [sh, -c, 'echo {table} >/app/table; exec sleep 3600']");
+        shop.write("compose.yaml", &format!("services: {{web: {{{SERVER}, volumes: ['.:/app'], {command}}}}}"));
+    };
+    for table in ["orders", "dropped"] {
+        write(table);
+        let _ = shop.compose_ok("up");
+    }
+    write("corrected");
+    shop.write("later", "text");
+    let _ = shop.compose_ok("rollback --data --yes");
+    assert_eq!(shop.shell("ls; cat table; grep -c corrected compose.yaml"), "compose.yaml\ntable\norders\n1\n");
 }

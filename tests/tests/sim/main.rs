@@ -4,6 +4,7 @@ mod backups;
 mod membership;
 mod node_loss;
 mod randomized;
+mod releases;
 mod replicated;
 mod roles;
 mod scenarios;

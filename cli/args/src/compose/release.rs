@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
 
 use super::{ComposeFiles, ListFormat};
 use crate::values::seconds_or_duration;
 
 /// When a release copies the project's data first.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub enum DataCopyFlag {
     /// Before a pod is replaced or a task runs; on the node if the backup target is slow
     #[default]
@@ -29,6 +30,15 @@ pub struct ComposeHistory {
 }
 
 #[derive(Debug, Args)]
+pub struct ComposeOperation {
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    /// End the operation where it is
+    #[arg(long)]
+    pub cancel: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct ComposeRollback {
     /// Number of the release, as shown by `quorate compose history` [default: the last good one before this one]
     #[arg(value_name = "RELEASE")]
@@ -41,7 +51,7 @@ pub struct ComposeRollback {
     /// Copy the project's data first
     #[arg(long, value_enum, value_name = "WHEN", default_value = "auto", conflicts_with = "data")]
     pub data_copy: DataCopyFlag,
-    /// Replace the current data without asking
+    /// Do not ask before the data is replaced, or an unverified release is deployed
     #[arg(short, long)]
     pub yes: bool,
     /// Wait at most this long for the services: 30s, 5m

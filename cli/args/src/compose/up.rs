@@ -1,14 +1,15 @@
 //! Arguments of `quorate compose up`, `pull` and `build`. The flags match those of `docker compose`.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
 
 use super::{ComposeFiles, DataCopyFlag};
 use crate::values::seconds_or_duration;
 
 /// A policy that overrides the `pull_policy` of every service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 pub enum PullFlag {
     Always,
     Missing,
@@ -61,6 +62,12 @@ pub struct ComposeUp {
     /// Run a service even if another project, or another replica, runs it on the same data
     #[arg(long)]
     pub share_data: bool,
+    /// From now on, keep what the cluster has of this mounted directory; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub keep_directory: Vec<PathBuf>,
+    /// From now on, ship this mounted directory even over what containers have written; may be repeated
+    #[arg(long, value_name = "PATH")]
+    pub replace_directory: Vec<PathBuf>,
     /// Copy the project's data first, so that `rollback --data` can return to it
     #[arg(long, value_enum, value_name = "WHEN", default_value = "auto")]
     pub data_copy: DataCopyFlag,

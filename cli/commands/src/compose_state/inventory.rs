@@ -1,11 +1,17 @@
 //! The objects of a Compose project in the cluster: listing, ownership and deletion.
 
-use std::time::Duration;
+use std::{convert::Infallible, future::pending, time::Duration};
 
+use futures_util::{
+    FutureExt as _,
+    future::{LocalBoxFuture, join_all, try_join_all},
+};
 use quorate_client::{
     error::CliError,
+    follower::Pace,
     output::object_name,
     session::{Filter, Session},
+    watch::ObjectWatcher,
 };
 use quorate_compose::{PROJECT_LABEL, SERVICE_LABEL};
 use quorate_objects::{
@@ -14,9 +20,12 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::Propagation,
+    rpc::{OutputFormat, Propagation},
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
 /// Interval between checks of the cluster's state.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -33,11 +42,45 @@ pub const SUPPORT_KINDS: &[&Kind] = &[&NETWORKPOLICIES, &CONFIGMAPS, &SECRETS];
 /// Lists the objects of a project in the session's namespace.
 pub async fn list(session: &Session<'_>, project: &str, kinds: &[&Kind]) -> Result<Vec<Object>, ApiError> {
     let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
-    let mut objects = Vec::new();
-    for kind in kinds {
-        objects.extend(session.list(kind, &filter).await?);
+    let lists = try_join_all(kinds.iter().map(|kind| session.list(kind, &filter))).await?;
+    Ok(lists.into_iter().flatten().collect())
+}
+
+/// The changes to some of a project's objects.
+#[derive(Default)]
+pub struct Changes(Notify);
+
+impl Changes {
+    /// Returns the future that watches them. It must be polled beside all other requests, which may wait for a connection
+    /// that it is opening.
+    pub fn watch<'a>(
+        &'a self,
+        session: &Session<'_>,
+        project: &str,
+        kinds: &[&Kind],
+    ) -> LocalBoxFuture<'a, Infallible> {
+        let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
+        let watch = |kind: &&Kind| {
+            let selection = session.selection(kind, &filter, OutputFormat::Objects);
+            let mut watcher = ObjectWatcher::new(&session.client, selection);
+            // A watch that fails, as for a user who may only list, leaves the limit of each wait.
+            async move {
+                while let Ok(Some(_)) = watcher.next().await {
+                    self.0.notify_one();
+                }
+            }
+        };
+        Box::pin(join_all(kinds.iter().map(watch)).then(|_| pending()))
     }
-    Ok(objects)
+
+    /// Waits until an object may have changed, or for `limit`.
+    pub async fn wait(&self, limit: Duration) {
+        tokio::select! {
+            biased;
+            () = self.0.notified() => {}
+            () = sleep(limit) => {}
+        }
+    }
 }
 
 /// Returns the name of the Compose service that an object belongs to.
@@ -73,12 +116,13 @@ pub async fn delete_all(session: &mut Session<'_>, objects: &[Object]) -> Result
 
 /// Waits until a deleted object is gone.
 pub async fn wait_until_gone(session: &Session<'_>, object: &Object, deadline: Instant) -> Result<(), ApiError> {
+    let pace = Pace::start();
     while find(session, object).await?.is_some_and(|stored| stored.uid() == object.uid()) {
         if Instant::now() >= deadline {
             let what = format!("timed out waiting for {} to be deleted", object_name(object));
             return Err(ApiError::new(Reason::Timeout, what, "it is still terminating").hint(explain(session, object)));
         }
-        sleep(POLL_INTERVAL).await;
+        pace.pause().await;
     }
     Ok(())
 }

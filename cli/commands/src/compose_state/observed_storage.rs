@@ -53,14 +53,20 @@ pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture
             }
         }
         cluster.follow_moves();
+        cluster.follow_versions();
         Ok(cluster)
     })
 }
 
 /// Requests the facts about the nodes that every user may know.
 pub async fn node_summary(session: &Session<'_>) -> Result<NodeSummary, ApiError> {
-    let request = Request::NodeSummary;
-    match session.client.request(request.clone()).await? {
+    let request = Request::Summary;
+    let response = match session.client.request(request.clone()).await {
+        // A node of the last release cannot decode it.
+        Err(error) if error.reason == Reason::BadRequest => session.client.request(Request::NodeSummary).await,
+        response => response,
+    };
+    match response? {
         Response::Overview(document) => decode_json(&document),
         response => Err(unexpected(&request, &response)),
     }

@@ -29,7 +29,7 @@ pub struct SecretVersions {
     /// Pods, and the revisions of workloads.
     users: Vec<Object>,
     /// The end of new names.
-    suffix: String,
+    pub suffix: String,
 }
 
 impl SecretVersions {

@@ -9,7 +9,7 @@ use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
     client::Client,
     error::CliError,
-    follower::{FollowError, Follower, POLL_INTERVAL, Step, deadline},
+    follower::{FollowError, Follower, Pace, Step, deadline},
     interrupt::InterruptNote,
     output::progress::Progress,
     session::Session,
@@ -22,11 +22,6 @@ use quorate_proto::{
 use tokio::time::Instant;
 
 use super::format;
-
-/// The interval between polls is this fraction of the time waited so far, up to [`POLL_INTERVAL`]. A
-/// short operation is thus seen to end soon, and a long one costs few requests.
-const POLL_DIVISOR: u32 = 25;
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between two lines about the same phase, where no bar is drawn.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -64,6 +59,8 @@ pub(super) enum Goal {
     /// A success without an error, such as a backup into a damaged repository has.
     CleanSuccess,
     Cancellation,
+    /// The commit of a backup, after which only older ones are deleted.
+    Commit,
 }
 
 /// Waits for operations to end, and prints the result of each.
@@ -158,8 +155,7 @@ impl OperationFollower {
             let summary = self.report_progress(session, &bar)?;
             Ok(polled.map_or_else(Step::Unknown, |()| Step::Pending(summary)))
         };
-        let interval = |waited: Duration| (waited / POLL_DIVISOR).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL);
-        let follower = Follower { deadline, interval, is_transient, progress: Some(&bar) };
+        let follower = Follower { deadline, interval: Pace::interval, is_transient, progress: Some(&bar) };
         let error = match follower.follow(poll).await {
             Ok(()) => return Ok(()),
             Err(FollowError::Command(error)) => return Err(error),
@@ -175,7 +171,7 @@ impl OperationFollower {
 
     fn print_recorded(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
         let change = match self.goal {
-            Goal::Success | Goal::CleanSuccess => "started",
+            Goal::Success | Goal::CleanSuccess | Goal::Commit => "started",
             Goal::Cancellation => "is being cancelled",
         };
         for Followed { status, .. } in self.running.drain(..) {
@@ -199,6 +195,9 @@ impl OperationFollower {
     /// may wait for a node that never returns.
     fn remove_ended(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
         let namespace = session.namespace().to_owned();
+        if self.goal == Goal::Commit {
+            self.running.retain(|it| it.status.phase != Phase::Pruning);
+        }
         let has_ended = |it: &mut Followed| it.status.phase.is_final() || it.status.phase == Phase::Aborting;
         for Followed { status, .. } in self.running.extract_if(.., has_ended) {
             match conclusion(self.goal, &status, &namespace) {
@@ -256,8 +255,8 @@ const fn is_transient(error: &ApiError) -> bool {
 /// Returns the line that reports an operation that has ended as the command wanted.
 fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<String, ApiError> {
     match (goal, status.phase == Phase::Succeeded) {
-        (Goal::Success | Goal::CleanSuccess, true) => Ok(format::result(status, namespace)),
-        (Goal::Success | Goal::CleanSuccess, false) => {
+        (Goal::Success | Goal::CleanSuccess | Goal::Commit, true) => Ok(format::result(status, namespace)),
+        (Goal::Success | Goal::CleanSuccess | Goal::Commit, false) => {
             let what = format!("failed to {} {}", format::verb(status), format::subject(status, namespace));
             let because = status.error.as_deref().unwrap_or("the operation was cancelled");
             let error = ApiError::new(Reason::Conflict, what, because);

@@ -26,7 +26,11 @@ use quorate_proto::{
 use quorate_storage::in_place::{self, InPlace};
 use serde_json::Value;
 
-pub use self::{backup::back_up, relocation::move_project, restoration::Restoration};
+pub use self::{
+    backup::back_up,
+    relocation::{Relocation, move_project},
+    restoration::Restoration,
+};
 pub use super::backups::confirm;
 use super::{bind_mounts, claims};
 use crate::compose_state::inventory::{self, WORKLOAD_KINDS};

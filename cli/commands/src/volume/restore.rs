@@ -13,6 +13,7 @@ use quorate_client::{
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
+    ids::RequestId,
     rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES},
 };
 use quorate_storage::{
@@ -116,7 +117,7 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
         }
     }
     let intent = Intent::Restore { snapshot: Some(backup.id.clone()), from, force: *force };
-    replace(session, names, &intent, &undoable, *wait).await
+    replace(session, names, &intent, &undoable, *wait, session.client.request_id()).await
 }
 
 /// Explains why no backup was selected, and shows the candidates if the user must choose. `listed` has only the
@@ -178,7 +179,7 @@ async fn undo(
         backups::confirm(session, &question, &what, stdin)?;
     }
     let intent = Intent::Undo { operation: undone.operation.clone(), force: arguments.force };
-    replace(session, names, &intent, names, arguments.wait).await
+    replace(session, names, &intent, names, arguments.wait, session.client.request_id()).await
 }
 
 /// Returns the claim's restore with the ID `operation`, or else its last restore of a backup. An undo is never the
@@ -206,17 +207,19 @@ fn restore_to_undo(claim: &Object, operation: Option<&str>, what: &str) -> Resul
     Err(ApiError::new(Reason::NotFound, what, because).hint(hint))
 }
 
-/// Runs the operation, and then prints the command that brings back the data of the `undoable` claims.
+/// Runs the operation, and then prints the command that brings back the data of the `undoable` claims. A repeated
+/// call with the same `key` follows the same operation.
 pub(super) async fn replace(
     session: &mut Session<'_>,
     names: &[String],
     intent: &Intent,
     undoable: &[String],
     wait: OperationWaitArgs,
+    key: RequestId,
 ) -> Result<(), CliError> {
     let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: names.to_vec() };
     let progress = Progress::spinner("Starting the restore");
-    let operation = start::start(session, &group, intent).await?;
+    let operation = start::start_once(session, &group, intent, key).await?;
     drop(progress);
     let command =
         format!("quorate restore claim {} --undo={} -n {}", undoable.join(" "), operation.id, group.namespace);

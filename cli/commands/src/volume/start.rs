@@ -6,6 +6,7 @@ use quorate_args::volume::{BackupArgs, CancelArgs, MigrateArgs, MoveArgs};
 use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_proto::{
     error::{ApiError, Reason},
+    ids::RequestId,
     rpc::volume::{Intent, MAX_VOLUMES, OperationStatus, VolumeRequest},
 };
 
@@ -137,6 +138,16 @@ pub(super) async fn start(
     group: &ClaimGroup,
     intent: &Intent,
 ) -> Result<OperationStatus, ApiError> {
+    start_once(session, group, intent, session.client.request_id()).await
+}
+
+/// Like [`start`], but returns the operation that the same request with this key has recorded before.
+pub(super) async fn start_once(
+    session: &Session<'_>,
+    group: &ClaimGroup,
+    intent: &Intent,
+    key: RequestId,
+) -> Result<OperationStatus, ApiError> {
     let verb = match intent {
         Intent::Move { .. } => "move",
         Intent::Backup => "back up",
@@ -148,7 +159,7 @@ pub(super) async fn start(
     };
     let subject = format::claim(&group.namespace, &group.claims.join(", pvc/"), session.namespace());
     let request = VolumeRequest::Start {
-        request: session.client.request_id(),
+        request: key,
         namespace: group.namespace.clone(),
         claims: group.claims.clone(),
         intent: intent.clone(),

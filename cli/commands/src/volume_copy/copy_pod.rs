@@ -9,9 +9,9 @@
 //! | `volumes` | Mounts the claims. |
 //! | `hold` | Is never created, so the pod never finishes and its volumes stay mounted. |
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
-use quorate_client::{error::CliError, output::progress::Progress, session::Session};
+use quorate_client::{error::CliError, follower::Pace, output::progress::Progress, session::Session};
 use quorate_compose::dns_label;
 use quorate_objects::{
     compose::{COPY_PROGRAM, POPULATION_SOURCE},
@@ -24,12 +24,9 @@ use quorate_proto::{
     kv::query::ReadConsistency,
 };
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::transfer::RemoteDirectory;
-
-/// Interval between checks of the pod's state.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// An image that cannot exist, because the domain `invalid` is reserved.
 pub const ABSENT_IMAGE: &str = "quorate.invalid/stopped:0";
@@ -97,6 +94,20 @@ impl CopyPod {
         }
     }
 
+    /// Mounts a directory of the pod's node in place of a claim, and returns it.
+    pub fn mount_host_directory(&mut self, path: &str) -> RemoteDirectory {
+        const NAME: &str = "host";
+        let spec = &mut self.manifest["spec"];
+        if let Some(volumes) = spec["volumes"].as_array_mut() {
+            volumes.push(json!({"name": NAME, "hostPath": {"path": path, "type": "Directory"}}));
+        }
+        let containers = spec["containers"].as_array_mut().into_iter().flatten();
+        for container in containers.filter(|container| container["name"] == VOLUMES_CONTAINER) {
+            container["volumeMounts"] = json!([{"name": NAME, "mountPath": mount_path(NAME)}]);
+        }
+        self.volume(NAME)
+    }
+
     /// Returns the pod's name.
     pub fn name(&self) -> &str {
         &self.name
@@ -126,6 +137,7 @@ impl CopyPod {
         let subject = &self.subject;
         let _progress = Progress::spinner(&format!("Preparing volume {subject}"));
         let mut reported: Option<String> = None;
+        let pace = Pace::start();
         loop {
             let pod = session.get(&PODS, &self.name, ReadConsistency::Linearizable).await?;
             if let Some(claim) = &self.required_claim {
@@ -150,7 +162,7 @@ impl CopyPod {
                 let hint = format!("`quorate explain why pod/{} -n {}` shows the cause", self.name, self.namespace);
                 return Err(error.hint(hint).into());
             }
-            sleep(POLL_INTERVAL).await;
+            pace.pause().await;
         }
     }
 }

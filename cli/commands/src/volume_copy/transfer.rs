@@ -4,7 +4,7 @@
 //! confirmed the extraction. A truncated archive can look complete to the node.
 
 use std::{
-    io::{self, Write},
+    io::{self, BufWriter, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -21,13 +21,17 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
         Response,
-        streaming::{Connect, Input, StreamKind},
+        streaming::{Connect, Input, MAX_DATA, StreamKind},
     },
 };
-use quorate_tar::Metadata;
+use quorate_tar::{Entry, Kind, Metadata, Writer};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
-use super::{archive, attributes::AttributeFilter};
+use super::{
+    archive,
+    attributes::AttributeFilter,
+    tree_digests::{self, TreeDigests},
+};
 
 /// Number of bytes between two lines of progress, where no bar is drawn.
 const REPORT_INTERVAL: u64 = 256 << 20;
@@ -113,6 +117,11 @@ impl RemoteDirectory {
             Err(error) if error.reason == Reason::NotFound => self.contents(client).await.map(|_| false),
             Err(error) => Err(error),
         }
+    }
+
+    /// Reads the whole directory, and returns its digests.
+    pub async fn digests(&self, client: &Client) -> Result<TreeDigests, ApiError> {
+        self.read(client, inside(&self.path), tree_digests::of_archive).await
     }
 
     /// Returns the metadata of the entry at a relative path, which is empty for the directory itself.
@@ -257,6 +266,25 @@ impl Upload<'_> {
         let (skipped, filter) = Box::pin(self.send_packed(directory, pack, err)).await?;
         report_skipped(&skipped, err)?;
         Ok(filter)
+    }
+
+    /// Writes files, each with its name and its metadata.
+    pub async fn write_files(
+        &self,
+        files: Vec<(String, Metadata, Vec<u8>)>,
+        err: &mut dyn Write,
+    ) -> Result<(), CliError> {
+        let root = self.root();
+        let pack = move |to: ChannelWriter| {
+            let mut writer = Writer::new(BufWriter::with_capacity(MAX_DATA, to));
+            for (name, metadata, contents) in files {
+                let path = format!("{root}/{name}").into_bytes();
+                let entry = Entry { path, kind: Kind::File { size: contents.len() as u64 }, metadata };
+                writer.append(&entry, &mut contents.as_slice())?;
+            }
+            writer.finish()?.flush()
+        };
+        Box::pin(self.send_packed(Path::new("the files"), pack, err)).await
     }
 
     /// Extracts the archive of a local directory that `pack` writes on a blocking thread.

@@ -50,6 +50,33 @@ impl Cluster {
         Some((name.as_str(), claim))
     }
 
+    /// Updates the record with the version of each directory that the services mount, as after a rollback.
+    pub fn follow_versions(&mut self) {
+        let mounted: Vec<String> = self.services.values().flat_map(|service| service.claims.clone()).collect();
+        for name in self.recorded_claims().filter(|name| !mounted.contains(name)) {
+            if let Some(version) = mounted.iter().find(|other| first_version(other) == first_version(name)) {
+                name.clone_from(version);
+            }
+        }
+    }
+
+    /// Makes the next conversion mount a new claim in place of one that holds a directory.
+    pub fn add_version(&mut self, claim: &str, version: &str) {
+        for name in self.recorded_claims().filter(|name| *name == claim) {
+            version.clone_into(name);
+        }
+        let earlier = self.claims.get(claim).cloned().unwrap_or_default();
+        self.claims.insert(version.to_owned(), ExistingClaim { is_bound: false, ..earlier });
+    }
+
+    fn recorded_claims(&mut self) -> impl Iterator<Item = &mut String> {
+        let directories = self.record.iter_mut().flat_map(|record| record.directories.values_mut());
+        directories.filter_map(|directory| match &mut directory.place {
+            Place::Claim { name, .. } => Some(name),
+            Place::Copy | Place::Host { .. } => None,
+        })
+    }
+
     /// Updates the record with the nodes to which moves and restores have brought the claims in place.
     pub fn follow_moves(&mut self) {
         let Some(mut record) = self.record.take() else { return };
@@ -69,6 +96,13 @@ impl Cluster {
         }
         self.record = Some(record);
     }
+}
+
+/// Returns the name of the first claim that has held the same directory. Each later version of the directory has that name
+/// with a dot and a suffix. The result for any other claim is its own name.
+#[must_use]
+pub fn first_version(claim: &str) -> &str {
+    claim.split_once('.').filter(|_| claim.starts_with("bind")).map_or(claim, |(first, _)| first)
 }
 
 /// A claim in the namespace.

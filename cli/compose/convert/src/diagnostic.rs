@@ -5,13 +5,14 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// Maximum number of further lines that a warning lists.
 const MAX_LISTED_LINES: usize = 12;
 
 /// A line of a file.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Location {
     /// The file's path, relative to the working directory if it is inside it.
     pub file: Arc<str>,

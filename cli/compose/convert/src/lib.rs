@@ -30,7 +30,7 @@ mod yaml;
 
 pub use cluster::{
     ClaimRole, Cluster, DeployedService, ExistingClaim, MountRecord, PIN_CLAIM, PROJECT_CLAIM, RECORD_LABEL,
-    ROLE_ANNOTATION,
+    ROLE_ANNOTATION, first_version,
 };
 pub use convert::{
     anonymous::image_volume_paths,

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The name of a project and its place in the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectId {
     /// The name, as a DNS label.
     pub name: String,
@@ -27,8 +27,8 @@ pub struct ProjectId {
     pub engine_name: String,
 }
 
-/// A converted project.
-#[derive(Debug, Clone)]
+/// A converted project. Its serialized form is what the cluster needs to deploy it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Project {
     /// The name and namespace.
     pub id: ProjectId,
@@ -47,8 +47,10 @@ pub struct Project {
     /// The names of the services whose profiles are not enabled.
     pub disabled: BTreeSet<String>,
     /// Keys that are ignored or approximated, in file order.
+    #[serde(skip)]
     pub warnings: Vec<Diagnostic>,
     /// Keys that the objects alone do not implement: builds, start order and volume copies.
+    #[serde(skip)]
     pub manifest_warnings: Vec<Diagnostic>,
     /// What it was converted from.
     pub sources: Sources,
@@ -69,7 +71,7 @@ impl Project {
 }
 
 /// A Kubernetes object.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Resource {
     /// The manifest.
     pub object: Value,
@@ -78,7 +80,7 @@ pub struct Resource {
 }
 
 /// A service, together with the services that share its network namespace.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Service {
     /// The name, as a DNS label.
     pub name: String,
@@ -91,10 +93,12 @@ pub struct Service {
     /// The images of its containers, as the file names them.
     pub images: Vec<String>,
     /// The policies that the file sets, by image.
+    #[serde(skip)]
     pub pull_policies: BTreeMap<String, PullPolicy>,
     /// The values of `x-quorate.update`, by container.
     pub update_policies: BTreeMap<String, UpdatePolicy>,
     /// The images to build.
+    #[serde(skip)]
     pub builds: Vec<Build>,
     /// The services to wait for.
     pub dependencies: Vec<Dependency>,
@@ -178,7 +182,7 @@ pub struct Build {
 }
 
 /// A claim, and the place where a container mounts it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClaimMount {
     /// The name of the claim.
     pub claim: String,
@@ -197,7 +201,7 @@ pub struct ClaimMount {
 }
 
 /// The kind of Compose storage that a claim stands for.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimOrigin {
     /// A volume that the project creates.
     Named {
@@ -226,7 +230,7 @@ pub enum ClaimOrigin {
 }
 
 /// The storage of a service besides its claims.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceStorage {
     /// The paths on its node that hold data.
     pub host_paths: BTreeSet<String>,
@@ -241,7 +245,7 @@ pub struct ServiceStorage {
 }
 
 /// The facts about a project's storage that `up` stores in the cluster.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ProjectStorage {
     /// The record of the bind mounts, updated with this conversion.
     pub record: MountRecord,

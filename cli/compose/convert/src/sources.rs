@@ -39,6 +39,12 @@ impl Sources {
     pub fn has_same_contents(&self, other: &Self) -> bool {
         self.stdin == other.stdin && self.recorded.contents() == other.recorded.contents()
     }
+
+    /// Returns everything that was read, without its place.
+    #[must_use]
+    pub fn essence(&self) -> serde_json::Value {
+        serde_json::json!([self.stdin, self.recorded.contents(), self.environment, self.profiles])
+    }
 }
 
 /// The part of a file system that a conversion has seen.
@@ -58,6 +64,12 @@ impl RecordedFiles {
     #[must_use]
     pub fn text(&self, path: &Path) -> Option<String> {
         files::decode(&self.read(path, usize::MAX).ok()?, "").ok()
+    }
+
+    /// Returns the contents and the metadata of a file that was read.
+    #[must_use]
+    pub fn file(&self, path: &Path) -> Option<(Vec<u8>, Metadata)> {
+        self.read(path, usize::MAX).ok().zip(self.metadata(path).ok())
     }
 
     /// Replaces the contents of a file, or adds one.

@@ -25,7 +25,7 @@ use quorate_proto::{
 use serde_json::{Value, json};
 
 /// The words with which a quota refuses an object. Clients of Kubernetes rely on them too.
-const EXCEEDED_QUOTA: &str = "exceeded quota";
+pub(crate) const EXCEEDED_QUOTA: &str = "exceeded quota";
 
 /// Stand-ins for what the controller has yet to create.
 const TRIAL_OWNER_UID: &str = "00000000-0000-0000-0000-000000000000";

@@ -1,24 +1,63 @@
 //! `quorate compose backup`, `restore` and `move`, which are volume operations on all claims of a project.
 
-use std::io::Read;
+use std::{io::Read, path::Path};
 
-use quorate_args::compose::ComposeRestore;
+use quorate_args::{
+    compose::{ComposeMove, ComposeRestore},
+    volume::OperationWaitArgs,
+};
 use quorate_client::{error::CliError, session::Session};
-pub(crate) use quorate_commands::volume::project::{back_up, move_project};
+pub(crate) use quorate_commands::volume::project::back_up;
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS},
-    volume::project::Restoration,
+    volume::project::{Relocation, Restoration},
+    volume_copy::{copy_pod::PodModel, transfer::Upload},
 };
-use quorate_compose::ProjectId;
-use quorate_objects::compose::release::{self, DataCopy, Outcome, Release, Source};
-use quorate_proto::error::ApiError;
+use quorate_compose::{Location, PROJECT_CLAIM, ProjectId};
+use quorate_objects::{
+    compose::release::{self, DataCopy, Outcome, Release, Source},
+    kinds::PERSISTENTVOLUMECLAIMS,
+};
+use quorate_proto::{
+    error::ApiError,
+    rpc::project::{OperationKind, ProjectStatus},
+};
+use quorate_storage::in_place::InPlace;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
+    journal::Journal,
     lifecycle,
     release::History,
-    rollback::{self, EarlierRelease},
-    site, up,
+    request::{self, Command, OrderType, Turn, UNTIL_THE_END},
+    settings::DEFAULT_TIMEOUT,
+    site,
+    volume_population::{MIN_STEP_TIMEOUT, copy_pod, with_copy_pod},
+    way_back::{self, EarlierRelease, Failure, Recall},
 };
+
+/// What `restore` asks the cluster for.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RestoreOrder {
+    restoration: Restoration,
+    /// Whether the services that exist, or come from a site backup, are those of the current release. They are not if the
+    /// history has outlived `down`.
+    matches_history: bool,
+    /// Whether the command returns once the restores of the volumes are recorded.
+    no_wait: bool,
+}
+
+pub(crate) async fn move_project(
+    session: &mut Session<'_>,
+    project: &str,
+    arguments: &ComposeMove,
+) -> Result<(), CliError> {
+    let order = Relocation { node: arguments.node.clone(), force: arguments.force, no_wait: arguments.wait.no_wait };
+    let command = Command::new(project, OperationKind::Move, &json!(order));
+    let make = async |_: &mut Session<'_>, _: &ProjectStatus| Ok(Some(order.clone()));
+    command.run(session, OrderType::Move, arguments.wait.timeout, arguments.wait, make).await
+}
 
 pub(crate) async fn restore(
     session: &mut Session<'_>,
@@ -26,88 +65,205 @@ pub(crate) async fn restore(
     arguments: &ComposeRestore,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
-    let namespace = session.namespace().to_owned();
-    let id = ProjectId { name: project.to_owned(), namespace, engine_name: project.to_owned() };
-    let local_node = Box::pin(site::observe(session, &id)).await?.local_node;
-    let mut restoration = Box::pin(Restoration::plan(session, project, arguments, local_node.as_deref())).await?;
-    let wanted = restoration.release().map(str::to_owned);
-    if let Some(number) = wanted.as_deref().and_then(release::number_of) {
+    let mut command =
+        Command::new(project, OperationKind::Restore, &json!([arguments.snapshot, arguments.node, arguments.force]));
+    // Only the choice of the backups tells whether a lost node is given up, for which another operation may be waiting.
+    let mut may_be_recovery = arguments.node.is_some();
+    let id = loop {
+        let turn = match may_be_recovery {
+            true => command.look(session, None).await?,
+            false => command.await_turn(session, arguments.wait.timeout).await?,
+        };
+        let status = match turn {
+            Turn::Joined(id) => break id,
+            Turn::Free(status) => status,
+        };
+        let order = Box::pin(make_order(session, project, arguments, &status)).await?;
+        may_be_recovery = order.restoration.gives_up_node();
+        command.kind = if may_be_recovery { OperationKind::Recovery } else { OperationKind::Restore };
+        if status.active().is_some_and(|other| !command.kind.may_follow(other.progress.stage)) {
+            continue;
+        }
+        if !arguments.yes {
+            order.restoration.confirm(session, stdin)?;
+        }
+        if let Some(id) = command.start(session, &status, OrderType::Restore, &order).await? {
+            break id;
+        }
+    };
+    Box::pin(request::watch(session, project, &id, arguments.wait)).await
+}
+
+/// Chooses the backups, and prints what the restore will do.
+async fn make_order(
+    session: &mut Session<'_>,
+    project: &str,
+    arguments: &ComposeRestore,
+    status: &ProjectStatus,
+) -> Result<RestoreOrder, CliError> {
+    let local_node = Box::pin(site::observe(session, &project_id(session, project))).await?.local_node;
+    let restoration = Box::pin(Restoration::plan(session, project, arguments, local_node.as_deref())).await?;
+    let (history, has_services) = (History::read(session, project).await?, has_services(session, project).await?);
+    if let Some(number) = restoration.release.as_deref().and_then(release::number_of) {
         writeln!(session.console.out, "Release {number} has written this data, and runs on it again")?;
     }
-    // The services of a site backup match the history that comes with them, but not one that has outlived `down`.
-    let matches_history =
-        has_services(session, project).await? || History::read(session, project).await?.current().is_none();
-    Box::pin(restoration.begin(session, stdin)).await?;
+    let wanted = history.releases.iter().find(|release| restoration.release.as_ref() == Some(&release.id));
+    if let Some(release) = wanted.filter(|release| !status.facts.verified_releases.contains(&release.id))
+        && let Err(error) = Box::pin(way_back::show_difference(session, &history, release)).await
+    {
+        session.warn(&[format!("release {} cannot be compared with what runs: {}", release.number, error.cause())])?;
+    }
+    let matches_history = has_services || history.current().is_none();
+    Ok(RestoreOrder { restoration, matches_history, no_wait: arguments.wait.no_wait })
+}
+
+fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
+    ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
+}
+
+/// Takes the steps of a restore.
+pub(crate) async fn perform_restore(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    project: &str,
+    order: RestoreOrder,
+) -> Result<(), CliError> {
+    let restoration = &order.restoration;
+    let mut omissions = Box::pin(restoration.create_objects(session)).await?;
+    omissions.extend_from_slice(restoration.unrestorable());
+    way_back::note_stopped_services(session, journal, project).await?;
+    way_back::keep_no_files(session, project).await?;
 
     let mut history = History::read(session, project).await?;
     let has_services = has_services(session, project).await?;
-    let current = history.current().filter(|current| current.outcome != Outcome::Deploying);
-    let running = current.filter(|_| has_services && matches_history).map(|current| current.id.clone());
+    // After an interruption, this operation or an earlier one may have stopped the services for another release.
+    let is_intact = has_services && order.matches_history && journal.facts.borrow().held_services.is_empty();
+    let is_intact = is_intact && !history.ends_with_own(journal);
+    let running = history.current().filter(|current| is_intact && current.outcome != Outcome::Deploying);
+    let running = running.map(|current| current.id.clone());
+    let found = history.releases.iter().find(|release| restoration.release.as_ref() == Some(&release.id)).cloned();
     // A backup of an earlier release of Quorate names none.
-    let Some(wanted) = wanted.filter(|wanted| running.as_ref() != Some(wanted)) else {
-        let omissions = Box::pin(restoration.restore_data(session)).await?;
-        return finish(session, project, arguments, omissions, true).await;
-    };
-    let found = history.releases.iter().find(|release| release.id == wanted).cloned();
+    let mut keeps_services = restoration.release.is_none() || restoration.release == running;
     let mut earlier = None;
-    if let Some(release) = &found {
-        match Box::pin(EarlierRelease::prepare(session, &history, release, up::DEFAULT_TIMEOUT)).await {
+    if let Some(release) = found.as_ref().filter(|_| !keeps_services) {
+        match Box::pin(EarlierRelease::prepare(session, journal, &history, release, Recall::default())).await {
+            Ok(prepared) if prepared.is_current && running.is_some() => keeps_services = true,
             Ok(prepared) => earlier = Some((release.number, prepared)),
+            Err(error) if error.is_interruption() => return Err(error),
             // The data is worth restoring all the same.
             Err(error) => {
                 session.warn(&[format!("release {} cannot be deployed: {}", release.number, error.cause())])?;
             }
         }
     }
-    if running.is_some() && earlier.as_ref().is_some_and(|(_, earlier)| earlier.is_current) {
-        let omissions = Box::pin(restoration.restore_data(session)).await?;
-        return finish(session, project, arguments, omissions, true).await;
-    }
 
-    // Another release could destroy the restored data again.
-    Box::pin(lifecycle::stop_all(session, project)).await?;
-    let omissions = Box::pin(restoration.restore_data(session)).await.map_err(rollback::stays_stopped)?;
-    match earlier {
-        Some((number, _)) if arguments.wait.no_wait => {
-            writeln!(session.console.out, "When the restore has ended, run `quorate compose rollback {number}`.")?;
-            CliError::if_any(omissions)
-        }
-        Some((to, earlier)) => {
+    if keeps_services {
+        Box::pin(restore_data(session, journal, &order)).await?;
+    } else {
+        // Another release could destroy the restored data again.
+        let replace = async |session: &mut Session<'_>| match restore_data(session, journal, &order).await {
+            Err(CliError::Api(errors)) if restoration.is_atomic() && errors.iter().all(way_back::is_refusal) => {
+                Err(Failure::Unchanged(CliError::Api(errors)))
+            }
+            restored => Ok(restored?),
+        };
+        Box::pin(way_back::replace_data(session, journal, project, DEFAULT_TIMEOUT, replace)).await?;
+        Box::pin(lifecycle::stop_all(session, journal, project)).await?;
+    }
+    if restoration.has_other_files {
+        Box::pin(restore_files(session, journal, &history, found.as_ref())).await?;
+    }
+    let runs = keeps_services || earlier.is_some();
+    if let Some((to, earlier)) = earlier {
+        if !history.ends_with_own(journal) {
             // No later copy has the data of the releases before this one.
             let draft = Release {
                 source: Source::Restore { to },
                 data_before: Some(DataCopy::default()),
                 ..Release::default()
             };
-            history.add(session, &earlier.contents, draft).await?;
-            Box::pin(earlier.deploy_on_restored_data(session, &mut history)).await?;
-            finish(session, project, arguments, omissions, true).await
+            history.add(session, journal, earlier.contents(), draft).await?;
         }
-        None => {
-            if has_services {
-                session.warn(&[
-                    "the services stay stopped, because they are not the release that has written this data".to_owned(),
-                ])?;
-            }
-            finish(session, project, arguments, omissions, false).await
-        }
+        Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await?;
+    } else if has_services && !runs {
+        session.warn(&[
+            "the services stay stopped, because they are not the release that has written this data".to_owned()
+        ])?;
     }
+    CliError::if_any(omissions)?;
+    Box::pin(Restoration::print_result(session, project, runs)).await
+}
+
+async fn restore_data(session: &mut Session<'_>, journal: &Journal, order: &RestoreOrder) -> Result<(), CliError> {
+    if order.no_wait && !journal.progress.borrow().is_under_way {
+        let wait = OperationWaitArgs { no_wait: true, ..UNTIL_THE_END };
+        Box::pin(order.restoration.restore_data(session, wait, journal.key())).await?;
+        journal.progress.borrow_mut().is_under_way = true;
+        journal.save().await?;
+    }
+    Box::pin(order.restoration.restore_data(session, UNTIL_THE_END, journal.key())).await
 }
 
 async fn has_services(session: &Session<'_>, project: &str) -> Result<bool, ApiError> {
     Ok(!inventory::list(session, project, WORKLOAD_KINDS).await?.is_empty())
 }
 
-async fn finish(
+/// Replaces the restored files in the project's directory with those of the release that runs on the restored data. The
+/// next `up` there would otherwise start another version on it.
+async fn restore_files(
     session: &mut Session<'_>,
-    project: &str,
-    arguments: &ComposeRestore,
-    omissions: Vec<ApiError>,
-    runs: bool,
+    journal: &Journal,
+    history: &History,
+    release: Option<&Release>,
 ) -> Result<(), CliError> {
-    CliError::if_any(omissions)?;
-    if arguments.wait.no_wait {
+    // Whoever has forged a release must not get to write the files that the owner deploys.
+    let release = release.filter(|release| journal.facts.borrow().verified_releases.contains(&release.id));
+    let because = match release {
+        Some(release) => match Box::pin(write_files(session, history, release)).await {
+            Ok(()) => return Ok(()),
+            Err(error) => error.cause(),
+        },
+        None => "the cluster has no verified record of it".to_owned(),
+    };
+    let advice = "before the next `up`, see what it would change with `quorate compose up --dry-run`";
+    let warning = format!("the restored Compose files may differ from the release that runs on this data ({because})");
+    Ok(session.warn(&[format!("{warning}; {advice}")])?)
+}
+
+async fn write_files(session: &mut Session<'_>, history: &History, release: &Release) -> Result<(), CliError> {
+    let contents = history.contents(session, release).await?;
+    let claim = session.find(&PERSISTENTVOLUMECLAIMS, PROJECT_CLAIM).await?;
+    let Some(Ok(Some(InPlace { directory, files: Some(names) }))) = claim.as_ref().map(InPlace::of) else {
         return Ok(());
-    }
-    Box::pin(Restoration::print_result(session, project, runs)).await
+    };
+    let Some(sources) = contents.sources.as_ref().filter(|sources| sources.local_node.is_some()) else { return Ok(()) };
+    let read = |name: &String| {
+        let path = Path::new(&directory).join(name);
+        let (bytes, recorded) = sources.recorded.file(&path).filter(|_| sources.definitions.contains(&path))?;
+        let metadata = quorate_tar::Metadata {
+            uid: recorded.uid,
+            gid: recorded.gid,
+            mode: recorded.mode & 0o777,
+            ..Default::default()
+        };
+        (!recorded.is_symlink).then(|| (name.clone(), metadata, bytes))
+    };
+    let files: Vec<_> = names.iter().filter_map(read).collect();
+    let on_that_node = contents
+        .services
+        .iter()
+        .find(|service| service.pod_spec().volumes().any(|it| it.claim_name() == Some(PROJECT_CLAIM)));
+    let Some(service) = on_that_node.filter(|_| !files.is_empty()) else { return Ok(()) };
+    let spec = &service.workload["spec"]["template"]["spec"];
+    let model = PodModel { spec, container: &service.name, is_running: true };
+    let mut copier = copy_pod(&project_id(session, &history.project), model, &[]);
+    let destination = copier.mount_host_directory(&directory);
+    let label = format!("Writing the Compose files of release {} to {directory}", release.number);
+    let write = async |session: &mut Session<'_>| {
+        let upload = Upload { client: &session.client, destination, label, stall_timeout: MIN_STEP_TIMEOUT };
+        upload.announce(session.console.err)?;
+        upload.write_files(files, session.console.err).await
+    };
+    let location = Location { file: format!("release {}", release.number).into(), line: 1 };
+    with_copy_pod(session, &copier, &location, DEFAULT_TIMEOUT, write).await
 }

@@ -53,6 +53,22 @@ struct Definition {
     dependencies: Vec<Dependency>,
 }
 
+/// The files that define a project, and the names in them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    files: Vec<PathBuf>,
+    volume_names: BTreeMap<String, String>,
+    service_names: BTreeMap<String, String>,
+}
+
+impl Origin {
+    pub(crate) fn read(options: &Options) -> Result<Self, ApiError> {
+        let files = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
+        let declared = quorate_compose::declarations(options, &LocalFiles).map_err(compose::load_error)?;
+        Ok(Self { files, volume_names: declared.volume_names, service_names: declared.services })
+    }
+}
+
 impl Definitions {
     /// Reads the record. Release 0.3 has none, but its last `up` has deleted the services of all other files.
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
@@ -69,19 +85,18 @@ impl Definitions {
         Ok(definitions)
     }
 
-    /// Records that `services` are about to be written from the files of `options`.
+    /// Records that `services` are about to be written from these files.
     pub(crate) async fn commit(
         mut self,
         session: &Session<'_>,
-        options: &Options,
+        origin: &Origin,
         project: &Project,
         services: &[&Service],
     ) -> Result<(), ApiError> {
-        let files = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
+        let Origin { files, volume_names, service_names } = origin.clone();
         self.name = Some(project.id.engine_name.clone());
-        let declared = quorate_compose::declarations(options, &LocalFiles).map_err(compose::load_error)?;
-        self.volumes.extend(declared.volume_names);
-        self.service_names.extend(declared.services);
+        self.volumes.extend(volume_names);
+        self.service_names.extend(service_names);
         for Service { name, dependencies, .. } in services {
             self.services.insert(name.clone(), Definition { files: files.clone(), dependencies: dependencies.clone() });
         }

@@ -21,7 +21,7 @@ use serde_json::json;
 
 use crate::{
     build, config, copy, data, definitions, down, dry_run, exec, history, lifecycle, list, logs, port, ps, pull,
-    remove, rollback, up, views,
+    remove, request, rollback, settings, status, up, views,
 };
 
 /// Runs a command that needs no cluster.
@@ -51,7 +51,9 @@ pub fn run_without_files<'a>(
     session: &'a mut Session<'_>,
     arguments: ComposeArgs,
 ) -> LocalBoxFuture<'a, Result<(), CliError>> {
-    use ComposeCommand::{Backup, Down, Ls, Move, Pause, Ps, Restart, Restore, Rollback, Start, Stop, Unpause};
+    use ComposeCommand::{
+        Backup, Down, Ls, Move, Operation, Pause, Ps, Restart, Restore, Rollback, Start, Stop, Unpause,
+    };
     Box::pin(async move {
         let needs_no_files = matches!(
             arguments.command,
@@ -60,6 +62,7 @@ pub fn run_without_files<'a>(
                 | Rollback(_)
                 | Ls(_)
                 | Move(_)
+                | Operation(_)
                 | Pause(_)
                 | Ps(_)
                 | Restart(_)
@@ -125,7 +128,10 @@ async fn run_identified(
 ) -> Result<(), CliError> {
     let command = &arguments.command;
     Box::pin(definitions::check_names(session, &options, id)).await?;
-    if let Some((services, settings)) = up::request_of(command) {
+    if !arguments.dry_run {
+        Box::pin(make_way(session, &id.name, command)).await?;
+    }
+    if let Some((services, settings)) = settings::request_of(command) {
         options.services = services;
         return match arguments.dry_run {
             true => Box::pin(dry_run::deploy(session, &options, &settings)).await,
@@ -136,6 +142,23 @@ async fn run_identified(
         return Box::pin(dry_run::run(session, &options, &id.name, command)).await;
     }
     Box::pin(run_on_project(session, &options, &id.name, command, stdin)).await
+}
+
+/// Fails if the cluster does not let a command change the project yet. One that starts containers waits while an operation
+/// may be replacing their data.
+async fn make_way(session: &mut Session<'_>, project: &str, command: &ComposeCommand) -> Result<(), CliError> {
+    use ComposeCommand::{Down, Kill, Move, Pause, Restart, Restore, Rm, Rollback, Start, Stop, Unpause};
+    match command {
+        Start(_) | Restart(_) | Rm(_) => {
+            status::ensure_cluster_owns_projects(session).await?;
+            request::await_rest(session, project, settings::DEFAULT_TIMEOUT).await.map(drop)
+        }
+        Down(_) | Kill(_) | Move(_) | Pause(_) | Restore(_) | Rollback(_) | Stop(_) | Unpause(_) => {
+            Ok(status::ensure_cluster_owns_projects(session).await?)
+        }
+        // Those that deploy check it themselves.
+        _ => Ok(()),
+    }
 }
 
 /// Runs a command in the session's namespace, which is that of `project`.
@@ -152,6 +175,7 @@ async fn run_on_project(
         ComposeCommand::Down(arguments) => Box::pin(down::run(session, options, project, arguments)).await,
         ComposeCommand::History(arguments) => Box::pin(history::run(session, project, arguments)).await,
         ComposeCommand::Rollback(arguments) => Box::pin(rollback::run(session, project, arguments, stdin)).await,
+        ComposeCommand::Operation(arguments) => Box::pin(request::show(session, project, arguments)).await,
         ComposeCommand::Stop(arguments) => Box::pin(lifecycle::stop(session, options, project, arguments)).await,
         ComposeCommand::Start(arguments) => Box::pin(lifecycle::start(session, options, project, arguments)).await,
         ComposeCommand::Restart(arguments) => Box::pin(lifecycle::restart(session, options, project, arguments)).await,

@@ -39,6 +39,7 @@ use crate::{
     deployed::{self, DeployedService, Selection},
     image_watch, lifecycle,
     release::History,
+    request,
 };
 
 /// Time after its grace period within which a reachable node confirms that a pod has stopped.
@@ -52,7 +53,16 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     // These come first, so that an unreadable file changes nothing.
     let images = built_images(options, arguments)?;
+    let mut status = request::await_rest(session, project, arguments.wait_timeout).await?;
     let plan = Box::pin(Plan::new(session, options, project, arguments)).await?;
+    // An operation that waits would go on to create services. It also observes those that stay.
+    if status.active().is_some() || arguments.services.is_empty() {
+        status = request::cancel(session, project, status).await?;
+    }
+    if arguments.services.is_empty() {
+        // This ends its observation too.
+        request::cancel(session, project, status).await?;
+    }
     let deadline = Instant::now() + arguments.wait_timeout;
 
     // The nodes of the claims in place are about to be forgotten.

@@ -2,24 +2,11 @@
 
 use quorate_args::compose::ComposeCommand;
 use quorate_client::{error::CliError, output::object_name, session::Session};
-use quorate_commands::{
-    compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS},
-    resource::compose,
-};
-use quorate_compose::{Options, Resource, ServiceOutline};
+use quorate_commands::resource::compose;
+use quorate_compose::{Options, ServiceOutline};
 use quorate_objects::object::Object;
-use quorate_schema::patch::LAST_APPLIED;
-use serde_json::Value;
 
-use crate::{
-    definitions::Definitions,
-    deployed::DeployedProject,
-    down,
-    images::Resolver,
-    prepare,
-    up::{self, UpSettings},
-    write,
-};
+use crate::{deployed::DeployedProject, down, rollback, settings::UpSettings, up};
 
 /// Returns whether a command changes anything.
 pub(crate) const fn applies_to(command: &ComposeCommand) -> bool {
@@ -38,6 +25,10 @@ pub(crate) async fn run(
         ComposeCommand::Down(arguments) => {
             let plan = Box::pin(down::Plan::new(session, options, project, arguments)).await?;
             return print_deletions(session, plan.objects());
+        }
+        ComposeCommand::Rollback(arguments) => {
+            let lines = Box::pin(rollback::describe(session, project, arguments)).await?;
+            return print_lines(session, &lines);
         }
         ComposeCommand::Stop(arguments) => (&arguments.services, "be stopped"),
         ComposeCommand::Start(arguments) => (&arguments.services, "be started, after its dependencies"),
@@ -89,44 +80,13 @@ pub(crate) async fn deploy(
     options: &Options,
     settings: &UpSettings,
 ) -> Result<(), CliError> {
-    let mut options = prepare::open(session, options).await?;
-    let draft = prepare::draft(&options)?;
-    options.site.images = Resolver::open(session, &draft, true).await?.resolved();
-    let mut project = up::adjust(compose::load(&options, session.console.err)?, &options, settings)?;
-    Box::pin(up::check_data(session, &project, &options, settings)).await?;
-    let definitions = Definitions::read(session, &draft.id.name).await?;
-    prepare::name_secrets(session, &mut project, None).await?;
-    let orphans = Box::pin(up::orphans(session, &options, &project, &definitions, settings)).await?;
-
-    let selected = prepare::selected(&project);
-    let of_services = selected.iter().flat_map(|service| service.resources.iter().chain([&service.workload]));
-    let resources: Vec<&Resource> = project.volumes.iter().chain(of_services).collect();
-    for resource in resources {
-        let desired = compose::to_manifest(resource, "apply")?.object;
-        match inventory::find(session, &desired).await? {
-            None => writeln!(session.console.out, "{} would be created", object_name(&desired))?,
-            Some(stored) if is_current(&stored, &desired) => {}
-            Some(_) => writeln!(session.console.out, "{} would be updated", object_name(&desired))?,
-        }
-    }
-    if !settings.no_start {
-        let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS].concat();
-        let kept: Vec<&str> = orphans.iter().map(String::as_str).collect();
-        let obsolete = write::obsolete(session, &project, &kinds, &kept).await?;
-        print_deletions(session, obsolete.iter())?;
-    }
+    let lines = Box::pin(up::describe(session, options, settings)).await?;
+    print_lines(session, &lines)?;
     Ok(writeln!(session.console.err, "note: no image was pulled or built; a new one would replace its pods too")?)
 }
 
-/// Returns whether an object was last written from the same definition.
-fn is_current(stored: &Object, desired: &Object) -> bool {
-    if write::holds_data(desired) {
-        return write::has_same_data(stored, desired);
-    }
-    let last = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let Some(mut last) = last.and_then(|last| Object::from_value(last).ok()) else { return false };
-    up::remove_additions(&mut last, desired);
-    last.at(&["spec"]) == desired.at(&["spec"])
+fn print_lines(session: &mut Session<'_>, lines: &[String]) -> Result<(), CliError> {
+    Ok(lines.iter().try_for_each(|line| writeln!(session.console.out, "{line}"))?)
 }
 
 fn print_deletions<'a>(session: &mut Session<'_>, objects: impl Iterator<Item = &'a Object>) -> Result<(), CliError> {

@@ -16,7 +16,8 @@ use crate::{
     definitions::Definitions,
     dry_run,
     release::History,
-    up::{self, UpSettings},
+    settings::{DEFAULT_TIMEOUT, UpSettings},
+    up,
 };
 
 const FAILED: &str = "failed to edit the project";
@@ -88,7 +89,7 @@ pub fn deploy<'a>(
         let settings = UpSettings {
             no_build: true,
             waits_for_health: true,
-            wait_timeout: up::DEFAULT_TIMEOUT,
+            wait_timeout: DEFAULT_TIMEOUT,
             ..UpSettings::default()
         };
         match edit.dry_run {

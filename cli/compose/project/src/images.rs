@@ -282,7 +282,15 @@ impl Resolver {
                 writeln!(session.console.err, "Pulling {name}")?;
             }
             match node::pull(session, name).await {
-                Ok(description) => pulled = Some(Entry::pulled(description, present.as_ref(), now)),
+                Ok(description) => {
+                    let mut entry = Entry::pulled(description.clone(), present.as_ref(), now);
+                    // Some registries delete a digest once no tag names it, even if the image is the same.
+                    let is_earlier = description.source.as_deref().and_then(entry::digest_of) != entry.digest;
+                    if is_earlier && confirm(session, name, Some(&entry.reference(name))).await?.is_none() {
+                        entry = Entry::pulled(description, None, now);
+                    }
+                    pulled = Some(entry);
+                }
                 Err(Failure::Unobtainable(error)) if pull == Pull::Attempt => {
                     note(session, &error, "using the present image")?;
                 }
@@ -388,7 +396,8 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
     }
     match fetched {
         Err(Failure::Unobtainable(error)) if is_pinned => {
-            Err(error.hint(format!("node {node} needs it; no service was changed")).into())
+            let remedy = "push that image again, or take the tag's present one with `quorate compose up --pull always`";
+            Err(error.hint(format!("node {node} needs it, so no service was changed; {remedy}")).into())
         }
         // The node then obtains it when the pod starts, by means that only a pod has.
         Ok(_) | Err(Failure::Unobtainable(_) | Failure::Forbidden(_)) => Ok(()),

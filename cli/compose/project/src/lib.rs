@@ -1,7 +1,7 @@
 //! `quorate compose`: run the services of a Compose file on the cluster.
 //!
-//! `quorate_compose` converts the files to objects. The cluster has no notion of a project, so
-//! these commands find a project's objects by their labels.
+//! `quorate_compose` converts the files to objects, which these commands find again by their labels. A command that
+//! deploys, restores or moves a project only asks for an [`operation`], whose steps run in the cluster.
 
 mod admission;
 pub mod applications;
@@ -10,22 +10,27 @@ mod config;
 mod container_data;
 mod copy;
 mod data;
-
 mod definitions;
 mod deployed;
+mod directories;
 mod dispatch;
 mod down;
 mod dry_run;
 pub mod edit;
 mod exec;
+mod handover;
 mod history;
 mod image_watch;
 mod images;
+mod journal;
 mod lifecycle;
 mod list;
 mod logs;
+pub mod operation;
+mod plan;
 mod port;
 mod port_ranges;
+mod preflight;
 mod prepare;
 mod ps;
 mod pull;
@@ -34,16 +39,21 @@ mod release;
 mod remove;
 mod renew;
 mod replicas;
+mod request;
 mod rollback;
+mod rollout;
 mod run;
+mod settings;
 mod shared_data;
 mod site;
+mod status;
 mod storage;
 mod takeover;
 pub mod unattended;
 mod up;
 mod views;
 mod volume_population;
+mod way_back;
 mod write;
 
 pub use self::dispatch::{run, run_offline, run_without_files};

@@ -15,6 +15,7 @@ use std::time::Duration;
 use quorate_args::compose::{ComposeKill, ComposeRestart, ComposeStart, ComposeStop};
 use quorate_client::{
     error::CliError,
+    follower::Pace,
     output::{object_name, progress::Progress},
     session::Session,
 };
@@ -45,6 +46,7 @@ pub(crate) use self::{
 use crate::{
     container_data,
     deployed::{DeployedProject, DeployedService, Selection},
+    journal::Journal,
     readiness::{self, HealthWaiter, Obstacle, Phase},
     renew, replicas,
 };
@@ -148,23 +150,25 @@ pub(crate) async fn restart(
 }
 
 /// Stops all services of a project until they are written or started again, also the pods that replace theirs.
-pub(crate) async fn stop_all(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
+pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
     // A user who may not keep new pods stopped must not get as far as replacing their data.
-    stop_new_pods(session, project).await?;
+    stop_new_pods(session, journal, project).await?;
     let services = unfinished_services(session, project).await?;
     stop_until_started(session, project, services.iter().collect(), None).await
 }
 
-/// Lets the pods of a project keep running, but no pod that replaces one of them. Returns the services that were running.
-pub(crate) async fn stop_new_pods(session: &mut Session<'_>, project: &str) -> Result<Selection, CliError> {
-    let mut running = Selection::new();
-    for DeployedService { name, workload, .. } in unfinished_services(session, project).await? {
-        if let Some(patch) = stop_in_place_patch(&workload) {
-            session.patch(kind_of(&workload), workload.name(), &patch, false).await?;
-            running.insert(name);
-        }
+/// Lets the pods of a project keep running, but no pod that replaces one of them. The project's status names the services
+/// first, so that they never pass for ones that a user has stopped.
+pub(crate) async fn stop_new_pods(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
+    let mut running = unfinished_services(session, project).await?;
+    running.retain(|service| stop_in_place_patch(&service.workload).is_some());
+    journal.facts.borrow_mut().held_services.extend(running.iter().map(|service| service.name.clone()));
+    journal.save().await?;
+    for DeployedService { workload, .. } in &running {
+        let patch = stop_in_place_patch(workload).unwrap_or_default();
+        session.patch(kind_of(workload), workload.name(), &patch, false).await?;
     }
-    Ok(running)
+    Ok(())
 }
 
 /// Returns the services of a project besides the finished tasks, for which a stop would prepare another run.
@@ -180,17 +184,21 @@ async fn unfinished_services(session: &mut Session<'_>, project: &str) -> Result
     Ok(services)
 }
 
-/// Starts the services that [`stop_new_pods`] has returned.
+/// Starts those of the services that an operation has stopped which are not among `earlier`.
 pub(crate) async fn start_again(
     session: &mut Session<'_>,
+    journal: &Journal,
     project: &str,
-    stopped: &Selection,
+    earlier: &Selection,
     timeout: Duration,
 ) -> Result<(), CliError> {
     let options = Options { ignores_files: true, ..Options::default() };
     let deployed = DeployedProject::load(session, &options, project).await?;
-    let services = deployed.selected(stopped);
-    start_services(session, project, &services, &Selection::new(), Condition::Started, timeout).await
+    let stopped = &journal.facts.borrow().held_services - earlier;
+    start_services(session, project, &deployed.selected(&stopped), &Selection::new(), Condition::Started, timeout)
+        .await?;
+    journal.facts.borrow_mut().held_services.clone_from(earlier);
+    Ok(())
 }
 
 /// Returns the services whose containers a stop ends.
@@ -223,20 +231,29 @@ pub(crate) async fn start_pods(session: &Session<'_>, workload: &Object) -> Resu
     Box::pin(in_place::start(session, &pods)).await
 }
 
-/// Like [`start_pods`], for a workload that has just been written. The stopped pods of its other definitions must not open
-/// the data again, so those of a Deployment are removed. `is_unchanged` means that the write has kept the template.
+/// Like [`start_pods`], for a workload that has just been written. `is_unchanged` means that the write has kept the template.
 pub(crate) async fn start_written_pods(
     session: &Session<'_>,
     workload: &Object,
     pods: &[&Object],
     is_unchanged: bool,
 ) -> Result<(), ApiError> {
-    let has_stopped_pods = pods.iter().any(|pod| run_state::is_stopped(pod));
-    let Some(project) =
-        workload.label(PROJECT_LABEL).filter(|_| has_stopped_pods && workload.kind() == DEPLOYMENTS.kind)
-    else {
-        return if is_unchanged { start_pods(session, workload).await } else { Ok(()) };
-    };
+    match remove_earlier_pods(session, workload, pods).await? {
+        Some(own) => Box::pin(in_place::start(session, &own)).await,
+        None if is_unchanged => start_pods(session, workload).await,
+        None => Ok(()),
+    }
+}
+
+/// Removes the stopped pods of a Deployment's other definitions, which must not open the data again. Returns its other
+/// stopped pods, or `None` if it is no Deployment or has no stopped pod.
+pub(crate) async fn remove_earlier_pods(
+    session: &Session<'_>,
+    workload: &Object,
+    pods: &[&Object],
+) -> Result<Option<Vec<Object>>, ApiError> {
+    let applies = workload.kind() == DEPLOYMENTS.kind && pods.iter().any(|pod| run_state::is_stopped(pod));
+    let Some(project) = workload.label(PROJECT_LABEL).filter(|_| applies) else { return Ok(None) };
     let mut own = Vec::new();
     for set in inventory::list(session, project, &[&REPLICASETS]).await?.iter().filter(|set| set.is_owned_by(workload))
     {
@@ -248,7 +265,7 @@ pub(crate) async fn start_written_pods(
             session.patch(&REPLICASETS, set.name(), &json!({"spec": {"replicas": 0}}), false).await?;
         }
     }
-    Box::pin(in_place::start(session, &own)).await
+    Ok(Some(own))
 }
 
 fn kind_of(workload: &Object) -> &'static Kind {
@@ -421,6 +438,7 @@ async fn wait_until_stopped(
     // Zero would also remove a pod whose node cannot confirm that it has stopped.
     let shorter_grace = timeout.filter(|seconds| *seconds < grace).map(|seconds| seconds.max(1));
     let deadline = Instant::now() + Duration::from_secs(grace.into()) + STOP_MARGIN;
+    let pace = Pace::start();
     loop {
         let pods = pods_to_stop(session, project, service, timeout, mode).await?;
         let Some(remaining) = pods.iter().find(|pod| !pod.as_pod().is_lost()) else {
@@ -444,7 +462,7 @@ async fn wait_until_stopped(
                 shorten_grace_period(session, pod, seconds).await?;
             }
         }
-        sleep(POLL_INTERVAL).await;
+        pace.pause().await;
     }
 }
 

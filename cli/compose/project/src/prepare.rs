@@ -7,15 +7,21 @@ use quorate_commands::{
     compose_state::secret_versions::SecretVersions,
     resource::compose::{self, LocalFiles},
 };
-use quorate_compose::{ClaimRole, Options, Project, Service, dns_label};
+use quorate_compose::{ClaimRole, Options, Project, ProjectId, Service, dns_label};
 use quorate_proto::error::ApiError;
 
 use crate::site;
 
-/// Switches the session to the project's namespace, and returns the options with the cluster's facts.
-pub(crate) async fn open(session: &mut Session<'_>, options: &Options) -> Result<Options, ApiError> {
+/// Switches the session to the project's namespace.
+pub(crate) fn select(session: &mut Session<'_>, options: &Options) -> Result<ProjectId, ApiError> {
     let id = quorate_compose::identify(options, &LocalFiles).map_err(compose::load_error)?;
     session.named_namespace = Some(id.namespace.clone());
+    Ok(id)
+}
+
+/// Switches the session to the project's namespace, and returns the options with the cluster's facts.
+pub(crate) async fn open(session: &mut Session<'_>, options: &Options) -> Result<Options, ApiError> {
+    let id = select(session, options)?;
     let mut site = Box::pin(site::observe(session, &id)).await?;
     if options.recorded_files.is_some() {
         site.local_node.clone_from(&options.site.local_node);
@@ -41,13 +47,16 @@ pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
     convert_silently(&options)
 }
 
-/// Names the Secrets of all services after their stored versions. `one_off` is the service that gets a single pod.
+/// Names the Secrets of all services after their stored versions. `one_off` is the service that gets a single pod,
+/// and `suffix` ends the new names.
 pub(crate) async fn name_secrets(
     session: &Session<'_>,
     project: &mut Project,
     one_off: Option<&String>,
+    suffix: &str,
 ) -> Result<(), ApiError> {
-    let versions = Box::pin(SecretVersions::read(session, &project.id.name)).await?;
+    let mut versions = Box::pin(SecretVersions::read(session, &project.id.name)).await?;
+    suffix.clone_into(&mut versions.suffix);
     for service in &mut project.services {
         let is_one_off = one_off == Some(&service.name);
         versions.name(service, is_one_off);

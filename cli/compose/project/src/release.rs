@@ -1,12 +1,14 @@
 //! The history of a project's releases: reading it, adding one, and forgetting the oldest.
 //!
+//! Only the project's one operation changes the history, and `down -v` after it.
+//!
 //! Invariant: a release is recorded, and its claims name it, before any of its pods can see the data.
 
 mod contents;
 pub(crate) mod copy;
-mod observation;
+pub(crate) mod observation;
 mod quota;
-mod store;
+pub(crate) mod store;
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -15,17 +17,14 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_commands::{
-    compose_state::{
-        inventory::{self, WORKLOAD_KINDS},
-        observed_storage::node_summary,
-    },
+    compose_state::inventory::{self, WORKLOAD_KINDS},
     image,
     volume::project::release_copy,
 };
 use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, KEPT_COPY, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
-    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS, SECRETS},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -35,6 +34,7 @@ use quorate_storage::volume_backup;
 use serde_json::json;
 
 pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
+use crate::journal::Journal;
 
 /// The number of releases in the history.
 const HISTORY_LENGTH: usize = 10;
@@ -47,22 +47,21 @@ pub(crate) struct History {
     pub(crate) project: String,
     /// Oldest first, with the archived ones.
     pub(crate) releases: Vec<Release>,
-    user: String,
 }
 
 impl History {
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
-        let summary = node_summary(session).await?;
-        let empty = Self { project: project.to_owned(), releases: Vec::new(), user: summary.user };
-        Ok(Self { releases: empty.stored(session).await?, ..empty })
+        let releases = list(session, &format!("{RECORD_LABEL}={project},{RELEASE}")).await?;
+        Ok(Self { project: project.to_owned(), releases })
     }
 
     pub(crate) fn current(&self) -> Option<&Release> {
         self.releases.last()
     }
 
-    fn current_id(&self) -> Option<&String> {
-        self.current().map(|current| &current.id)
+    /// Returns whether the current release is that of an operation, which an earlier run of it has recorded.
+    pub(crate) fn ends_with_own(&self, journal: &Journal) -> bool {
+        self.current().is_some_and(|current| current.id.ends_with(journal.suffix()))
     }
 
     pub(crate) fn next_number(&self) -> u32 {
@@ -92,16 +91,18 @@ impl History {
         }
     }
 
-    /// Records the next release. `draft` has its source, its outcome so far and its copy of the data.
+    /// Records the next release. `draft` has its source, its outcome so far, and its copy of the data with the
+    /// time at which that was begun.
     pub(crate) async fn add(
         &mut self,
         session: &Session<'_>,
+        journal: &Journal,
         contents: &Contents,
         draft: Release,
     ) -> Result<(), ApiError> {
-        self.ensure_latest(session).await?;
         Box::pin(self.observe_current(session)).await?;
         let number = self.next_number();
+        let is_found = draft.source == Source::Found;
         let random = session.client.request_id().to_string();
         let repeated = match draft.source {
             Source::Rollback { to } | Source::Restore { to } => self.releases.iter().rfind(|it| it.number == to),
@@ -111,10 +112,11 @@ impl History {
         let release = Release {
             commit: repeated.map_or_else(|| draft.commit.clone(), |repeated| repeated.commit.clone()),
             finished_tasks: Some(repeated.and_then(|repeated| repeated.finished_tasks.clone()).unwrap_or_default()),
-            id: format!("{number}-{}", &random[..8]),
+            id: format!("{number}-{}", if is_found { &random[..8] } else { journal.suffix() }),
             number,
-            time: session.clock.wall().as_second(),
-            author: if draft.source == Source::Found { String::new() } else { self.user.clone() },
+            time: if draft.time == 0 { session.clock.wall().as_second() } else { draft.time },
+            author: if is_found { String::new() } else { journal.requester.clone() },
+            claims: Some(contents.claims()),
             images: contents.images(),
             retained_images: contents.retained_images(),
             ..draft
@@ -128,63 +130,37 @@ impl History {
                 Err(error) if error.reason == Reason::Forbidden && release.source.repeats().is_some() => {}
                 written => written?,
             }
-            session.create(&summary).await
+            store::create_once(session, &summary).await
         };
         if let Err(error) = written.await {
             // What a quota has let through would take the place of the project's own Secrets.
             if error.reason == Reason::Forbidden {
-                match store::remove_unused(session, &self.project, &self.releases, &[release]).await {
+                match store::remove_unused(session, &self.project, &self.releases).await {
                     Err(other) if other.reason != Reason::Forbidden => return Err(other),
                     _ => {}
                 }
             }
             return Err(error);
         }
+        journal.notes.borrow_mut().release = Some(release.id.clone());
         self.releases.push(release);
-        // Two commands may have passed the first check together. Whichever sees the other's number gives way.
-        let stored = self.stored(session).await?;
-        if let Some(rival) = stored.iter().find(|it| it.number == number && Some(&it.id) != self.current_id()) {
-            if let Some(withdrawn) = self.releases.pop() {
-                let name = store::name(&self.project, &withdrawn);
-                for kind in [&CONFIGMAPS, &SECRETS] {
-                    session.delete_if_exists(kind, &name, None, Propagation::Background).await?;
-                }
-            }
-            return Err(superseded(rival));
-        }
         Ok(())
     }
 
-    /// Fails if another command has recorded a release since this one has read the history. That release replaces this
-    /// command's, whose further writes would mix the two.
-    pub(crate) async fn ensure_latest(&self, session: &Session<'_>) -> Result<(), ApiError> {
-        let stored = self.stored(session).await?;
-        stored.last().filter(|latest| latest.number >= self.next_number()).map_or(Ok(()), |it| Err(superseded(it)))
-    }
-
-    async fn stored(&self, session: &Session<'_>) -> Result<Vec<Release>, ApiError> {
-        list(session, &format!("{RECORD_LABEL}={},{RELEASE}", self.project)).await
-    }
-
-    /// Records what the cluster shows of the current release before it is replaced: which of its tasks have finished, and
-    /// whether it has served.
-    async fn observe_current(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
-        let Some(current) = self.releases.last_mut() else { return Ok(()) };
+    /// Records what the cluster shows of the current release: which of its tasks have finished, and whether it is good.
+    pub(crate) async fn observe_current(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
+        let Some(current) = self.current() else { return Ok(()) };
         let objects =
             inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&REPLICASETS, &PODS]].concat()).await?;
-        let mut observed = current.clone();
-        observed.finished_tasks = Some(observation::finished_tasks(current.finished_tasks.as_ref(), &objects));
+        let mut contents = None;
         if current.outcome != Outcome::Ready {
-            match store::read(session, &self.project, current).await {
+            contents = match self.contents(session, current).await {
                 // A release that cannot be read must not block the next one.
-                Err(error) if matches!(error.reason, Reason::NotFound | Reason::Invalid) => {}
-                read => {
-                    let now = session.clock.wall().as_second();
-                    observed.outcome = observation::outcome(current, &read?, &objects, now);
-                }
-            }
-            observed.cause.take_if(|_| observed.outcome == Outcome::Ready);
+                Err(error) if matches!(error.reason, Reason::NotFound | Reason::Invalid) => None,
+                read => Some(read?),
+            };
         }
+        let observed = observation::observe(current, contents.as_ref(), &objects, session.clock.wall());
         self.replace_current(session, observed).await
     }
 
@@ -227,6 +203,7 @@ impl History {
         // A repeated `up` has not waited, or has met a later fault, which is not the release's.
         if ended.outcome != Outcome::Ready {
             ended.outcome = outcome;
+            ended.ready_at = (outcome == Outcome::Ready).then(|| session.clock.wall().as_second());
             ended.cause = cause;
         }
         self.replace_current(session, ended).await
@@ -252,7 +229,7 @@ impl History {
             }
         }
         if !has_changed {
-            return Ok(());
+            return store::remove_unused(session, &self.project, &self.releases).await;
         }
         let claims = inventory::list(session, &self.project, &[&PERSISTENTVOLUMECLAIMS]).await?;
         let mut parts = self.releases.iter().flat_map(|release| &release.data_before).flat_map(|copy| &copy.parts);
@@ -279,14 +256,11 @@ impl History {
 
     /// Deletes releases that are no longer in [`Self::releases`], with the contents and images that only they have.
     async fn delete(&self, session: &Session<'_>, releases: &[Release]) -> Result<(), ApiError> {
-        if releases.is_empty() {
-            return Ok(());
-        }
         for release in releases {
             let name = store::name(&self.project, release);
             session.delete_if_exists(&CONFIGMAPS, &name, None, Propagation::Background).await?;
         }
-        store::remove_unused(session, &self.project, &self.releases, releases).await?;
+        store::remove_unused(session, &self.project, &self.releases).await?;
 
         // Another project of the namespace may run the same image.
         let remaining = list(session, RELEASE).await?;
@@ -303,12 +277,6 @@ impl History {
         }
         Ok(())
     }
-}
-
-fn superseded(by: &Release) -> ApiError {
-    let because = format!("{} has begun release {} meanwhile", by.author, by.number);
-    ApiError::new(Reason::Conflict, "failed to deploy the project", because)
-        .hint("`quorate compose history` shows that release; repeat the command to replace it")
 }
 
 /// Returns the indexes from the last good release to the one with the copy of its data. A rollback needs them even

@@ -18,12 +18,31 @@ use crate::{definitions::Definitions, deployed::Selection, prepare, write};
 /// The annotation of a pod with the versions of its inputs. On a renewed copy, it is the version that pods list.
 pub(crate) const INPUTS: &str = "quorate.dev/compose-inputs";
 
+/// The path of [`INPUTS`] in a workload. They are the versions of ConfigMaps and Secrets, the IDs of loaded images, the
+/// addresses of dependencies, and the last forced replacement. A change replaces the pods.
+pub(crate) const TEMPLATE_INPUTS: &[&str] = &["spec", "template", "metadata", "annotations", INPUTS];
+
+/// The path of the host name in a workload.
+pub(crate) const HOST_NAME: &[&str] = &["spec", "template", "spec", "hostname"];
+
 const ONLY_UP: &str = "only `quorate compose up` can renew the copy of these files";
 
 /// Returns the version by which pods refer to a ConfigMap or a Secret. A renewal keeps it, because the containers then
 /// have the new files, and the next `up` need not replace them.
 pub(crate) fn input_version(stored: &Object) -> &str {
     stored.annotation(INPUTS).or_else(|| stored.text(&["metadata", "resourceVersion"])).unwrap_or_default()
+}
+
+/// Removes from a manifest that an operation has written what `desired`, which comes from the file, cannot have.
+pub(crate) fn remove_additions(written: &mut Object, desired: &Object) {
+    written.unset(TEMPLATE_INPUTS);
+    let annotations = &TEMPLATE_INPUTS[..TEMPLATE_INPUTS.len() - 1];
+    if written.strings(annotations).is_empty() {
+        written.unset(annotations);
+    }
+    if desired.text(HOST_NAME).is_none() {
+        written.unset(HOST_NAME);
+    }
 }
 
 /// Rewrites the copies that the selected services mount. No other change of the files takes effect, as in Docker.

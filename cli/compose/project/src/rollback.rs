@@ -4,58 +4,57 @@
 //! opens it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::{self, Read},
+    io::{self, IsTerminal as _, Read},
     time::Duration,
 };
 
-use quorate_args::{
-    compose::{ComposeRollback, DataCopyFlag},
-    volume::OperationWaitArgs,
+use quorate_args::compose::{ComposeRollback, DataCopyFlag};
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::volume::{
+    follow, format,
+    project::{confirm, release_copy},
 };
-use quorate_client::{
-    error::CliError,
-    session::{Filter, Session},
-};
-use quorate_commands::{
-    compose_state::{
-        inventory::{self, WORKLOAD_KINDS, service_of},
-        quota,
-        secret_versions::SecretVersions,
-    },
-    volume::{
-        follow, format,
-        project::{confirm, release_copy},
-    },
-};
-use quorate_compose::{Project, ProjectId};
-use quorate_objects::{
-    compose::release::{CopyKind, CopyPart, DataCopy, Release, Source},
-    kinds::{JOBS, PERSISTENTVOLUMECLAIMS, PODS},
-    object::Object,
-    pod::task,
-};
-use quorate_policy::workload::rollout::AUTO_ROLLBACK;
+use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy, Release, Source};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::OperationStatus,
+    rpc::{
+        project::{OperationKind, ProjectStatus},
+        volume::OperationStatus,
+    },
 };
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
-    admission, build, lifecycle, prepare,
-    readiness::{self, Phase},
-    release::{
-        Contents, History, ReleasedService,
-        copy::{self, Occasion},
-    },
-    up::{self, Rollout, Tasks, UpSettings},
-    write,
+    journal::Journal,
+    lifecycle,
+    release::{Contents, History},
+    request::{Command, OrderType, UNTIL_THE_END},
+    way_back::{self, EarlierRelease, Failure, Recall},
 };
 
 const FAILED: &str = "failed to roll back";
 const HISTORY_HINT: &str = "`quorate compose history` lists the releases";
-const UNTIL_THE_END: OperationWaitArgs = OperationWaitArgs { no_wait: false, timeout: Duration::ZERO };
+
+/// What `rollback` asks the cluster for.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RollbackOrder {
+    /// The ID of the release.
+    release: String,
+    data: Data,
+    data_copy: DataCopyFlag,
+    wait_timeout: Duration,
+}
+
+/// The data on which the release runs.
+#[derive(Debug, Serialize, Deserialize)]
+enum Data {
+    Present,
+    /// That of a copy.
+    Copy(DataCopy),
+    /// That which an earlier rollback has begun to bring back.
+    Begun,
+}
 
 pub(crate) async fn run(
     session: &mut Session<'_>,
@@ -63,74 +62,115 @@ pub(crate) async fn run(
     arguments: &ComposeRollback,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
-    let mut history = History::read(session, project).await?;
-    let target = choose(&history.releases, arguments.release, arguments.data)?.clone();
-    let mut begun = None;
-    if let Some((current, replaced)) = restored_release(&history.releases, target.number).filter(|_| arguments.data) {
+    let command = Command::new(project, OperationKind::Rollback, &json!([arguments.release, arguments.data]));
+    let make = async |session: &mut Session<'_>, status: &ProjectStatus| {
+        make_order(session, project, arguments, status, stdin).await
+    };
+    command.run(session, OrderType::Rollback, arguments.wait_timeout, UNTIL_THE_END, make).await
+}
+
+/// Chooses the release and its data, and asks the user. Returns `None` if they are already back.
+async fn make_order(
+    session: &mut Session<'_>,
+    project: &str,
+    arguments: &ComposeRollback,
+    status: &ProjectStatus,
+    stdin: &mut dyn Read,
+) -> Result<Option<RollbackOrder>, CliError> {
+    let history = History::read(session, project).await?;
+    let target = choose(&history.releases, arguments.release, arguments.data)?;
+    let number = target.number;
+    let ComposeRollback { data_copy, wait_timeout, .. } = *arguments;
+    let order = |data: Data| Some(RollbackOrder { release: target.id.clone(), data, data_copy, wait_timeout });
+    if let Some((current, replaced)) = restored_release(&history.releases, number).filter(|_| arguments.data) {
         if current.is_good() {
-            writeln!(session.console.out, "Release {} is already back, with its data", target.number)?;
-            return Ok(print_undo(session, &history)?);
+            writeln!(session.console.out, "Release {number} is already back, with its data")?;
+            print_undo(session, &history)?;
+            return Ok(None);
         }
-        begun = release_copy::find_restores(session, replaced).await?;
+        // Once a release has been deployed on the data, its restores have succeeded.
+        if current.cause.is_some() || release_copy::find_restores(session, replaced).await?.is_some() {
+            return Ok(order(Data::Begun));
+        }
     }
-    let needs_data = arguments.data && begun.is_none();
-    let data = needs_data.then(|| data_of(&history.releases, &target)).transpose()?;
-    let earlier = Box::pin(EarlierRelease::prepare(session, &history, &target, arguments.wait_timeout)).await?;
+    let data = arguments.data.then(|| data_of(&history.releases, target)).transpose()?;
+    let is_verified = status.facts.verified_releases.contains(&target.id);
+    let differs = !is_verified && Box::pin(way_back::show_difference(session, &history, target)).await?;
+    let Some((time, data)) = data else {
+        if differs && !arguments.yes && io::stdin().is_terminal() {
+            confirm(session, &format!("Return to release {number} with these changes?"), FAILED, stdin)?;
+        }
+        return Ok(order(Data::Present));
+    };
+    let loss = describe_loss(time, &data, session);
+    if arguments.yes {
+        writeln!(session.console.err, "Returning to release {number} and its data. {loss}")?;
+    } else {
+        confirm(
+            session,
+            &format!("{loss} Stop project {project}, and return to release {number} and its data?"),
+            FAILED,
+            stdin,
+        )?;
+    }
+    Ok(order(Data::Copy(data)))
+}
+
+/// Describes what [`run`] would do.
+pub(crate) async fn describe(
+    session: &mut Session<'_>,
+    project: &str,
+    arguments: &ComposeRollback,
+) -> Result<Vec<String>, CliError> {
+    let history = History::read(session, project).await?;
+    let target = choose(&history.releases, arguments.release, arguments.data)?;
+    let mut lines = vec![format!("The project would return to release {}", target.number)];
+    let mut recall = Recall { data_copy: arguments.data_copy, ..Recall::default() };
+    if arguments.data {
+        let (time, data) = data_of(&history.releases, target)?;
+        lines.push(describe_loss(time, &data, session));
+        recall.data_copy = DataCopyFlag::Never;
+    }
+    lines.extend(Box::pin(EarlierRelease::preview(session, &history, target, recall)).await?.describe());
+    Ok(lines)
+}
+
+/// Takes the steps of a rollback.
+pub(crate) async fn perform(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    project: &str,
+    order: RollbackOrder,
+) -> Result<(), CliError> {
+    let mut history = History::read(session, project).await?;
+    let missing = || ApiError::new(Reason::NotFound, FAILED, "the release has left the history").hint(HISTORY_HINT);
+    let target = history.releases.iter().find(|release| release.id == order.release).ok_or_else(missing)?.clone();
+    let (number, source) = (target.number, Source::Rollback { to: target.number });
+    let keeps_data = matches!(order.data, Data::Present);
+    let recall = Recall { data_copy: order.data_copy, wait_timeout: order.wait_timeout, keeps_data };
+    let earlier = Box::pin(EarlierRelease::prepare(session, journal, &history, &target, recall)).await?;
     Box::pin(earlier.check_claims(session)).await?;
-    if let Some(node) = earlier.contents.sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
+    if let Some(node) = earlier.contents().sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
         let consequence = "so the next `up` there deploys them again";
         writeln!(session.console.err, "note: the Compose files on node {node} stay as they are, {consequence}")?;
     }
-    let source = Source::Rollback { to: target.number };
-
-    if let Some(operations) = begun {
-        writeln!(session.console.out, "Continuing the return to release {} and its data", target.number)?;
-        follow::follow(session, operations, UNTIL_THE_END).await.map_err(stays_stopped)?;
-        return Box::pin(finish(session, &mut history, earlier)).await;
-    }
-    let Some((time, data)) = data else {
-        if !earlier.is_current || !history.current().is_some_and(Release::is_good) {
-            let data_before =
-                Box::pin(earlier.copy_data(session, &history, arguments.data_copy, Occasion::WayBack)).await?;
-            history.add(session, &earlier.contents, Release { source, data_before, ..Release::default() }).await?;
+    if keeps_data {
+        let is_back = earlier.is_current && history.current().is_some_and(Release::is_good);
+        if !is_back {
+            Box::pin(earlier.record(session, journal, &mut history, source)).await?;
         }
-        writeln!(session.console.out, "Returning to release {}, with the data as it is now", target.number)?;
-        return Box::pin(earlier.deploy(session, &mut history)).await;
+        writeln!(session.console.out, "Returning to release {number}, with the data as it is now")?;
+        return Box::pin(earlier.deploy(session, journal, &mut history)).await;
+    }
+
+    let replace = async |session: &mut Session<'_>| {
+        Box::pin(earlier.keep_compose_files(session)).await?;
+        Box::pin(replace_data(session, journal, &mut history, earlier.contents(), source, &order.data)).await
     };
-
-    let loss = describe_loss(time, &data, session);
-    if arguments.yes {
-        writeln!(session.console.err, "Returning to release {} and its data. {loss}", target.number)?;
-    } else {
-        let question = format!("{loss} Stop project {project}, and return to release {} and its data?", target.number);
-        confirm(session, &question, FAILED, stdin)?;
-    }
-    // The confirmation may have taken long, and the restore cannot be taken back.
-    history.ensure_latest(session).await?;
-    let replaced = history.current().map_or(0, |current| current.number);
-    // The restore deletes the pods that use the data once it has fetched that. Their replacements wait.
-    let stopped = Box::pin(lifecycle::stop_new_pods(session, project)).await?;
-    match Box::pin(replace_data(session, &mut history, &earlier.contents, source, &data)).await {
-        Ok(()) => {}
-        Err(Failure::Unchanged(error)) => {
-            writeln!(session.console.err, "No data was replaced, so release {replaced} stays")?;
-            if let Err(not_started) =
-                Box::pin(lifecycle::start_again(session, project, &stopped, arguments.wait_timeout)).await
-            {
-                session.warn(&[format!("failed to start the services again: {}", not_started.cause())])?;
-            }
-            return Err(error);
-        }
-        Err(Failure::Uncertain(error)) => return Err(stays_stopped(error)),
-    }
-    Box::pin(finish(session, &mut history, earlier)).await
-}
-
-/// Runs an earlier release on its data, which has been restored.
-async fn finish(session: &mut Session<'_>, history: &mut History, earlier: EarlierRelease) -> Result<(), CliError> {
-    Box::pin(lifecycle::stop_all(session, &history.project)).await?;
-    print_undo(session, history)?;
-    Box::pin(earlier.deploy_on_restored_data(session, history)).await
+    Box::pin(way_back::replace_data(session, journal, project, order.wait_timeout, replace)).await?;
+    Box::pin(lifecycle::stop_all(session, journal, project)).await?;
+    print_undo(session, &history)?;
+    Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await
 }
 
 /// Names the command that undoes the rollback with which the history ends.
@@ -197,31 +237,24 @@ fn describe_loss(time: i64, data: &DataCopy, session: &Session<'_>) -> String {
     }
 }
 
-/// A restore that has not succeeded.
-enum Failure {
-    /// All data is as it was.
-    Unchanged(CliError),
-    /// Some data may be replaced, now or later.
-    Uncertain(CliError),
-}
-
-impl From<ApiError> for Failure {
-    fn from(error: ApiError) -> Self {
-        Self::Uncertain(error.into())
-    }
-}
-
 /// Restores a copy, and records the release that will run on it with the data that it replaces.
 async fn replace_data(
     session: &mut Session<'_>,
+    journal: &Journal,
     history: &mut History,
     contents: &Contents,
     source: Source,
-    data: &DataCopy,
+    data: &Data,
 ) -> Result<(), Failure> {
+    let Data::Copy(data) = data else {
+        writeln!(session.console.out, "Continuing the return to the release and its data").map_err(CliError::from)?;
+        let replaced = history.current().and_then(|current| current.data_before.clone()).unwrap_or_default();
+        let operations = release_copy::find_restores(session, &replaced).await?.unwrap_or_default();
+        return Ok(follow::follow(session, operations, UNTIL_THE_END).await?);
+    };
     let is_single = data.parts.len() == 1;
-    let operations = match release_copy::start_restores(session, data).await {
-        Err(error) if is_single && is_refusal(&error) => return Err(Failure::Unchanged(error.into())),
+    let operations = match release_copy::start_restores(session, data, journal.key()).await {
+        Err(error) if is_single && way_back::is_refusal(&error) => return Err(Failure::Unchanged(error.into())),
         started => started?,
     };
     let replaced = |operation: &OperationStatus| CopyPart {
@@ -229,10 +262,12 @@ async fn replace_data(
         id: operation.id.clone(),
         claims: operation.claims.clone(),
     };
-    let data_before =
-        Some(DataCopy { parts: operations.iter().map(replaced).collect(), left_out: data.left_out.clone() });
-    // The restores end without this command, so the way back is recorded first.
-    history.add(session, contents, Release { source, data_before, ..Release::default() }).await?;
+    // The restores end even if the operation is cancelled, so the way back is recorded first.
+    if !history.ends_with_own(journal) {
+        let data_before =
+            Some(DataCopy { parts: operations.iter().map(replaced).collect(), left_out: data.left_out.clone() });
+        history.add(session, journal, contents, Release { source, data_before, ..Release::default() }).await?;
+    }
     history.mark_claims(session).await?;
 
     match follow::follow(session, operations, UNTIL_THE_END).await {
@@ -241,195 +276,8 @@ async fn replace_data(
             history.discard_current(session).await?;
             Err(Failure::Unchanged(CliError::Api(errors)))
         }
-        restored => restored.map_err(Failure::Uncertain),
+        restored => Ok(restored?),
     }
-}
-
-/// Returns whether an error proves that no operation was recorded.
-const fn is_refusal(error: &ApiError) -> bool {
-    matches!(error.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid | Reason::Forbidden)
-}
-
-/// Adds the state of the services to the errors of a restore.
-pub(crate) fn stays_stopped(mut error: CliError) -> CliError {
-    if let CliError::Api(errors) = &mut error
-        && let Some(last) = errors.last_mut()
-    {
-        let state = "no stopped service starts, because it could damage restored data; repeat the command";
-        last.hint = Some(last.hint.as_ref().map_or_else(|| state.to_owned(), |hint| format!("{hint}; {state}")));
-    }
-    error
-}
-
-/// Returns the services that a return to `release` must not run again. `objects` are the present workloads and pods.
-fn finished_tasks(release: &Release, contents: &Contents, is_current: bool, objects: &[Object]) -> BTreeSet<String> {
-    let has_finished = |service: &&ReleasedService| {
-        let is_job = service.workload["kind"] == *JOBS.kind;
-        let stored = objects.iter().find(|it| it.kind() != PODS.kind && service_of(it) == Some(&service.name));
-        let had_finished = match (&release.finished_tasks, stored) {
-            (Some(recorded), _) => recorded.contains(&service.name),
-            // Without a record, a second run is the greater risk.
-            (None, None) => is_job || service.may_complete(),
-            (None, Some(stored)) => {
-                is_job
-                    || task::has_finished_earlier(stored)
-                    || readiness::state(stored, objects).phase == Phase::Completed
-            }
-        };
-        // The record may be older than a site backup, whose restore leaves out the Jobs that had finished.
-        had_finished || is_current && stored.map_or(is_job, task::has_finished_earlier)
-    };
-    contents.services.iter().filter(has_finished).map(|service| service.name.clone()).collect()
-}
-
-/// An earlier release that the cluster would accept again.
-pub(crate) struct EarlierRelease {
-    pub(crate) contents: Contents,
-    /// Whether the current release has the same services.
-    pub(crate) is_current: bool,
-    current: Option<Contents>,
-    project: Project,
-    settings: UpSettings,
-}
-
-impl EarlierRelease {
-    /// Reads and checks a release, and brings its images to the nodes. It changes no service.
-    pub(crate) async fn prepare(
-        session: &mut Session<'_>,
-        history: &History,
-        release: &Release,
-        wait_timeout: Duration,
-    ) -> Result<Self, CliError> {
-        let contents = history.contents(session, release).await?;
-        let mut earlier = Box::pin(Self::with_contents(session, history, release, contents, wait_timeout)).await?;
-        let objects = inventory::list(session, &history.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
-        let except = finished_tasks(release, &earlier.contents, earlier.is_current, &objects);
-        earlier.settings.tasks = Tasks::Changed { except };
-        Ok(earlier)
-    }
-
-    /// Like [`Self::prepare`], for contents that the caller has read, and may have changed. A task that changes runs.
-    pub(crate) async fn with_contents(
-        session: &mut Session<'_>,
-        history: &History,
-        release: &Release,
-        contents: Contents,
-        wait_timeout: Duration,
-    ) -> Result<Self, CliError> {
-        contents.check_kinds(release.number)?;
-        let current = history.current_contents(session).await?;
-        let name = history.project.clone();
-        let id = ProjectId { engine_name: name.clone(), name, namespace: session.namespace().to_owned() };
-        let mut project = contents.to_project(id, release.number);
-        prepare::name_secrets(session, &mut project, None).await?;
-        Box::pin(name_exact_images(session, &mut project, &contents)).await?;
-        Box::pin(admission::check(session, project.services.iter_mut().collect())).await?;
-        let versions = Box::pin(SecretVersions::read(session, &history.project)).await?;
-        Box::pin(quota::shorten_revisions(session, &history.project, versions.count_new(project.services.iter())))
-            .await?;
-        write::preflight(session, &project, &prepare::selected(&project)).await?;
-
-        let is_current = current.as_ref().is_some_and(|current| current.has_same_services(&contents));
-        let tasks = Tasks::Changed { except: BTreeSet::new() };
-        let settings = UpSettings { waits_for_health: true, tasks, wait_timeout, ..UpSettings::default() };
-        let earlier = Self { contents, is_current, current, project, settings };
-        Box::pin(earlier.rollout().fetch_images(session, earlier.current.as_ref())).await?;
-        Ok(earlier)
-    }
-
-    /// Fails if a claim of the release has been deleted since, for which its pods would wait.
-    async fn check_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
-        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
-        let volumes = self.contents.services.iter().flat_map(|service| service.pod_spec().volumes());
-        let mut names = volumes.filter_map(|volume| volume.claim_name());
-        let Some(missing) = names.find(|name| claims.iter().all(|claim| claim.name() != *name)) else { return Ok(()) };
-        let error = ApiError::new(
-            Reason::Conflict,
-            FAILED,
-            format!("the release mounts pvc/{missing}, which has been deleted"),
-        );
-        Err(error
-            .hint("bring it back with `quorate compose restore`, or run `quorate compose up` with the earlier files"))
-    }
-
-    pub(crate) async fn copy_data(
-        &self,
-        session: &mut Session<'_>,
-        history: &History,
-        flag: DataCopyFlag,
-        occasion: Occasion,
-    ) -> Result<Option<DataCopy>, CliError> {
-        copy::before(session, history, self.current.as_ref(), &self.contents, flag, occasion).await
-    }
-
-    fn rollout(&self) -> Rollout<'_> {
-        static NONE: BTreeMap<String, Object> = BTreeMap::new();
-        Rollout {
-            project: &self.project,
-            contents: &self.contents,
-            settings: &self.settings,
-            named: &[],
-            kept: &NONE,
-            spared: &[],
-        }
-    }
-
-    /// Deploys the release without an automatic rollback, which would start the one that it replaces on this data.
-    pub(crate) async fn deploy_on_restored_data(
-        mut self,
-        session: &mut Session<'_>,
-        history: &mut History,
-    ) -> Result<(), CliError> {
-        for service in &mut self.project.services {
-            if let Some(Value::Object(annotations)) = service.workload.object.pointer_mut("/metadata/annotations") {
-                annotations.remove(AUTO_ROLLBACK);
-            }
-        }
-        Box::pin(self.deploy(session, history)).await
-    }
-
-    /// Deploys the release, with which the history must end.
-    pub(crate) async fn deploy(&self, session: &mut Session<'_>, history: &mut History) -> Result<(), CliError> {
-        history.mark_claims(session).await?;
-        let result = Box::pin(async {
-            let spared: Vec<&str> = self.project.services.iter().flat_map(prepare::container_names).collect();
-            write::prune(session, &self.project, WORKLOAD_KINDS, &spared).await?;
-            self.rollout().run(session, Some(history)).await
-        })
-        .await;
-        Box::pin(up::conclude(session, history, &self.rollout(), result)).await
-    }
-}
-
-/// Replaces each name under which other images have been loaded since with the one that has kept the release's.
-async fn name_exact_images(
-    session: &mut Session<'_>,
-    project: &mut Project,
-    contents: &Contents,
-) -> Result<(), CliError> {
-    let images = contents.services.iter().flat_map(|service| &service.loaded);
-    let names = images.flat_map(|image| [&image.name].into_iter().chain(&image.retained_as)).cloned().collect();
-    let Some(loaded) = build::loaded_images(session, names).await? else { return Ok(()) };
-    for (service, released) in project.services.iter_mut().zip(&contents.services) {
-        for image in released.loaded.iter().filter(|image| !image.name.is_empty()) {
-            if build::loaded_ids(&loaded, &image.name) == image.ids {
-                continue;
-            }
-            let Some(alias) = image.retained_as.as_ref().filter(|alias| !build::loaded_ids(&loaded, alias).is_empty())
-            else {
-                let because =
-                    format!("the image that service {} had as {} is no longer loaded", service.name, image.name);
-                return Err(ApiError::new(Reason::NotFound, FAILED, because)
-                    .hint("load it again under that name")
-                    .into());
-            };
-            let containers = service.workload.object["spec"]["template"]["spec"]["containers"].as_array_mut();
-            for container in containers.into_iter().flatten().filter(|container| container["image"] == image.name) {
-                container["image"] = json!(alias);
-            }
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]
@@ -461,26 +309,6 @@ mod tests {
         let repetition = Release { is_repetition: true, ..release(3, Ready, Some("a")) };
         let releases = [release(1, Ready, None), release(2, Ready, None), repetition];
         assert_eq!([false, true].map(|with_data| choose(&releases, None, with_data).unwrap().number), [1, 2]);
-    }
-
-    #[test]
-    fn return_repeats_no_task_that_had_finished_and_starts_what_was_running() {
-        let service = |name: &str, kind: &str| {
-            let options = json!({"containers": {"seed": {"staysCompleted": name == "seed"}}}).to_string();
-            let template = json!({"metadata": {"annotations": {"quorate.dev/container-options": options}}});
-            json!({"name": name, "workload": {"kind": kind, "spec": {"template": template}}})
-        };
-        let kinds = [("seed", "Deployment"), ("web", "Deployment"), ("worker", "Job"), ("migration", "Job")];
-        let services = kinds.map(|(name, kind)| service(name, kind));
-        let contents: Contents = serde_json::from_value(json!({"services": services})).unwrap();
-        let finished = |recorded: Option<&[&str]>, is_current| {
-            let finished_tasks = recorded.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
-            let release = Release { finished_tasks, ..Release::default() };
-            Vec::from_iter(super::finished_tasks(&release, &contents, is_current, &[]))
-        };
-        assert_eq!(finished(Some(&["migration", "seed"]), false), ["migration", "seed"]);
-        assert_eq!(finished(None, false), ["migration", "seed", "worker"]);
-        assert_eq!(finished(Some(&["seed"]), true), ["migration", "seed", "worker"]);
     }
 
     #[test]

@@ -47,7 +47,8 @@ use self::objects::PodSettings;
 use crate::{
     exec::{self, Streams},
     logs, readiness, replicas,
-    up::{self, UpSettings},
+    settings::UpSettings,
+    up,
 };
 
 const FAILED: &str = "failed to run the command";

@@ -5,10 +5,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::Path,
-    time::Duration,
 };
 
-use quorate_client::{error::CliError, session::Session};
+use quorate_client::{error::CliError, follower::Pace, session::Session};
 use quorate_commands::compose_state::{
     inventory,
     observed_storage::{self, MOUNTS_KEY},
@@ -16,7 +15,7 @@ use quorate_commands::compose_state::{
 };
 use quorate_compose::{
     ClaimOrigin, ClaimRole, Cluster, PIN_CLAIM, PROJECT_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service,
-    dns_label,
+    dns_label, first_version,
 };
 use quorate_objects::kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS};
 use quorate_proto::{
@@ -26,10 +25,7 @@ use quorate_proto::{
 };
 use quorate_storage::persistent_volume::SELECTED_NODE;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
-
-/// The controller binds a claim within milliseconds, and the first `up` of a project waits for it.
-const BIND_POLL_INTERVAL: Duration = Duration::from_millis(50);
+use tokio::time::Instant;
 
 /// Checks that the node of each selected service exists, so that `up` does not wait for it in vain.
 pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<(), CliError> {
@@ -93,6 +89,7 @@ pub(crate) async fn place_claims(session: &Session<'_>, project: &Project, deadl
         let patch = json!({"metadata": {"annotations": {SELECTED_NODE: node}}});
         session.patch(&PERSISTENTVOLUMECLAIMS, name, &patch, false).await?;
     }
+    let pace = Pace::start();
     for (name, node) in &project.storage.placements {
         loop {
             let claim = session.get(&PERSISTENTVOLUMECLAIMS, name, ReadConsistency::Linearizable).await?;
@@ -104,7 +101,7 @@ pub(crate) async fn place_claims(session: &Session<'_>, project: &Project, deadl
                 let error = ApiError::new(Reason::Timeout, what, format!("it is not bound on node {node}"));
                 return Err(error.hint(inventory::explain(session, &claim)));
             }
-            sleep(BIND_POLL_INTERVAL).await;
+            pace.pause().await;
         }
     }
     Ok(())
@@ -184,8 +181,10 @@ fn unmounted_claims<'a>(project: &Project, cluster: &'a Cluster) -> Vec<&'a str>
     let in_file = project.volumes.iter().filter_map(|volume| volume.object["metadata"]["name"].as_str());
     let in_cluster = cluster.services.values().flat_map(|service| &service.claims).map(String::as_str);
     let mounted: BTreeSet<&str> = in_file.chain(in_cluster).chain([PIN_CLAIM, PROJECT_CLAIM]).collect();
+    // The other versions of a mounted directory belong to releases.
+    let mounted: BTreeSet<&str> = mounted.into_iter().map(first_version).collect();
     let own = cluster.claims.iter().filter(|(_, claim)| claim.is_own).map(|(name, _)| name.as_str());
-    own.filter(|name| !mounted.contains(name)).collect()
+    own.filter(|name| !mounted.contains(first_version(name))).collect()
 }
 
 fn summary(service: &Service, cluster: &Cluster, knows_images: bool) -> String {
@@ -202,7 +201,7 @@ fn summary(service: &Service, cluster: &Cluster, knows_images: bool) -> String {
             _ if is_shared => format!("shared volume {}", mount.claim),
             _ if is_replicated => format!("replicated volume {}", mount.claim),
             ClaimOrigin::Bind { directory } => {
-                format!("volume {} (not synchronised with {})", mount.claim, directory.display())
+                format!("volume {} (a copy of {})", mount.claim, directory.display())
             }
             _ => format!("volume {}", mount.claim),
         };

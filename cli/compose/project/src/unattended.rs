@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::compose::{ComposeRollback, DataCopyFlag};
+use quorate_args::compose::ComposeRollback;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
@@ -18,15 +18,24 @@ use quorate_objects::{
     pod::task,
     source::ImageWatch,
 };
-use quorate_proto::error::{ApiError, Reason};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::project::{OperationKind, ProjectStatus},
+};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
     definitions::{self, Definitions},
     images::updates,
+    journal::Journal,
     lifecycle, prepare,
-    release::{Contents, History, copy::Occasion},
-    rollback::{self, EarlierRelease},
-    up::{self, UpSettings},
+    release::{Contents, History},
+    request::{Command, OrderType, UNTIL_THE_END},
+    rollback,
+    settings::{DEFAULT_TIMEOUT, UpSettings},
+    status, up,
+    way_back::EarlierRelease,
 };
 
 pub use crate::images::updates::NewImage;
@@ -84,8 +93,9 @@ pub async fn way_back(session: &Session<'_>, project: &str, commit: Option<&str>
         None => failed.source == Source::ImageUpdate,
     };
     let lacks_copy = failed.data_before.as_ref().is_some_and(|copy| copy.parts.is_empty());
+    let is_verified = status::read(session, project, None).await?.facts.verified_releases.contains(&previous.id);
     // Behind an earlier failure, the last good release's data may be days old.
-    if !is_own || failed.outcome != Outcome::Failed || !previous.is_good() || lacks_copy {
+    if !is_own || failed.outcome != Outcome::Failed || !previous.is_good() || !is_verified || lacks_copy {
         return Ok(None);
     }
     Ok(history.contents(session, failed).await?.returns_on_failure.then_some(previous.number))
@@ -166,24 +176,44 @@ impl WatchedRelease {
         images: &'a BTreeMap<String, String>,
     ) -> LocalBoxFuture<'a, Result<(), CliError>> {
         Box::pin(async move {
-            let Self { mut history, release, contents } = self;
-            let mut next = contents.clone();
-            next.set_images(images);
-            let update =
-                Box::pin(EarlierRelease::with_contents(session, &history, &release, next, up::DEFAULT_TIMEOUT)).await?;
-            if !update.is_current {
-                let data_before =
-                    Box::pin(update.copy_data(session, &history, DataCopyFlag::Auto, Occasion::Update)).await?;
-                let draft = Release { source: Source::ImageUpdate, data_before, ..Release::default() };
-                history.add(session, &update.contents, draft).await?;
-            }
-            Box::pin(update.deploy(session, &mut history)).await?;
-            for reference in images.values() {
-                if let Err(error) = Box::pin(updates::remember(session, &history.project, reference)).await {
-                    session.warn(&[format!("the next `up` may return from {reference}: {}", error.cause())])?;
-                }
-            }
-            Ok(())
+            let project = &self.history.project;
+            let release_digest = self.contents.digest_without_images();
+            let order = ImageOrder { release_digest, images: images.clone() };
+            let command = Command::new(project, OperationKind::Release, &json!(order));
+            let make = async |_: &mut Session<'_>, _: &ProjectStatus| Ok(Some(order.clone()));
+            command.run(session, OrderType::ImageUpdate, DEFAULT_TIMEOUT, UNTIL_THE_END, make).await
         })
     }
+}
+
+/// What an update of images asks the cluster for.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct ImageOrder {
+    /// See [`ImageWatch::release_digest`].
+    release_digest: String,
+    /// By container.
+    images: BTreeMap<String, String>,
+}
+
+/// Takes the steps of an update of images.
+pub(crate) async fn update_images(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    project: &str,
+    ImageOrder { release_digest, images }: ImageOrder,
+) -> Result<(), CliError> {
+    let watch = ImageWatch { release_digest, policies: BTreeMap::new() };
+    let WatchedRelease { mut history, release, mut contents } = WatchedRelease::read(session, project, &watch).await?;
+    contents.set_images(&images);
+    let update = Box::pin(EarlierRelease::with_images(session, journal, &history, &release, contents)).await?;
+    if !update.is_current {
+        Box::pin(update.record(session, journal, &mut history, Source::ImageUpdate)).await?;
+    }
+    Box::pin(update.deploy(session, journal, &mut history)).await?;
+    for reference in images.values() {
+        if let Err(error) = Box::pin(updates::remember(session, project, reference)).await {
+            session.warn(&[format!("the next `up` may return from {reference}: {}", error.cause())])?;
+        }
+    }
+    Ok(())
 }

@@ -36,7 +36,7 @@ use quorate_commands::{
         transfer::{Contents, Upload},
     },
 };
-use quorate_compose::{PROJECT_LABEL, Project, Resource, Service, dns_label};
+use quorate_compose::{Location, PROJECT_LABEL, Project, ProjectId, Resource, Service, dns_label};
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
@@ -57,7 +57,7 @@ use self::{
 use crate::replicas;
 
 /// The least time that a step may take, however little remains of the command's timeout.
-const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const MIN_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The flags of `up` that concern the contents of volumes.
 #[derive(Debug, Clone, Default)]
@@ -68,8 +68,86 @@ pub(crate) struct PopulationSettings {
     pub(crate) renew_anon_volumes: bool,
     /// The service whose workload the caller does not write, and which therefore must keep running.
     pub(crate) one_off: Option<String>,
-    /// Whether this machine's directories and engine are no sources, because the files are those of a release.
-    pub(crate) ignores_this_machine: bool,
+}
+
+/// The machine that populates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    /// The client copies its directories and its engine's volumes, into claims that no pod uses.
+    Client,
+    /// The operation does everything else.
+    Cluster,
+}
+
+/// Returns whether this machine has files for a claim of `services`, and warns of the claims that start without data that
+/// it has. `claims` are those of the namespace.
+pub(crate) async fn has_local_work(
+    session: &mut Session<'_>,
+    project: &Project,
+    services: &[&Service],
+    settings: &PopulationSettings,
+    claims: &[Object],
+) -> Result<bool, CliError> {
+    let mut claims = claims.to_vec();
+    let is_missing =
+        |new: &Object| new.kind() == PERSISTENTVOLUMECLAIMS.kind && claims.iter().all(|it| it.name() != new.name());
+    let defined = project.volumes.iter().filter_map(|volume| Object::from_value(volume.object.clone()).ok());
+    claims.extend(defined.filter(is_missing).collect::<Vec<Object>>());
+    let targets = targets(services, &claims);
+    if targets.is_empty() {
+        return Ok(false);
+    }
+    let pods = session.list(&PODS, &Filter::default()).await?;
+    let engine = observe_engine(project, &targets, &claims, settings).await?;
+    let facts = facts(project, &claims, &pods, engine.as_ref(), settings, Side::Client);
+    let plan = plan::decide(&targets, &facts).map_err(CliError::Api)?.for_client();
+    session.warn(&plan.warnings)?;
+    let mut additions = targets.iter().filter_map(|target| Addition::new(target.mount, &claims));
+    Ok(!plan.populations.is_empty() || additions.any(|addition| addition.local_path().try_exists().unwrap_or(true)))
+}
+
+fn targets<'a>(services: &[&'a Service], claims: &[Object]) -> Vec<Target<'a>> {
+    let of = |service: &'a Service| service.claims.iter().map(move |mount| Target { service: &service.name, mount });
+    services.iter().copied().flat_map(of).filter(|target| !plan::is_in_place(target.claim(), claims)).collect()
+}
+
+async fn observe_engine(
+    project: &Project,
+    targets: &[Target<'_>],
+    claims: &[Object],
+    settings: &PopulationSettings,
+) -> Result<Option<EngineVolumes>, CliError> {
+    if settings.import_volumes || plan::has_interrupted_import(targets, claims) {
+        Ok(Some(EngineVolumes::observe(&project.engine_name).await?))
+    } else if plan::has_new_claim(targets, claims) {
+        Ok(EngineVolumes::observe_if_present(&project.engine_name).await)
+    } else {
+        Ok(None)
+    }
+}
+
+fn facts<'a>(
+    project: &'a Project,
+    claims: &'a [Object],
+    pods: &'a [Object],
+    engine: Option<&'a EngineVolumes>,
+    settings: &'a PopulationSettings,
+    side: Side,
+) -> Facts<'a> {
+    Facts {
+        project: &project.id,
+        claims,
+        pods,
+        engine,
+        import_volumes: settings.import_volumes && side == Side::Client,
+        renew_anon_volumes: settings.renew_anon_volumes,
+        one_off: settings.one_off.as_deref(),
+        directory_exists: match side {
+            // If the directory is inaccessible, the copy reports why.
+            Side::Client => |path: &Path| path.try_exists().unwrap_or(true),
+            Side::Cluster => |_| false,
+        },
+    }
 }
 
 /// Populates the claims of `services`. The time until `deadline` limits each wait, but not a copy that
@@ -79,45 +157,20 @@ pub(crate) async fn run(
     project: &Project,
     services: &[&Service],
     settings: &PopulationSettings,
+    side: Side,
     deadline: Instant,
 ) -> Result<(), CliError> {
-    let mut targets = Vec::new();
-    for service in services {
-        targets.extend(service.claims.iter().map(|mount| Target { service: &service.name, mount }));
-    }
-    if targets.is_empty() {
+    if services.iter().all(|service| service.claims.is_empty()) {
         return Ok(());
     }
     let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
-    targets.retain(|target| !plan::is_in_place(target.claim(), &claims));
+    let targets = targets(services, &claims);
     let pods = session.list(&PODS, &Filter::default()).await?;
-    let engine = if settings.ignores_this_machine {
-        None
-    } else if settings.import_volumes || plan::has_interrupted_import(&targets, &claims) {
-        Some(EngineVolumes::observe(&project.engine_name).await?)
-    } else if plan::has_new_claim(&targets, &claims) {
-        EngineVolumes::observe_if_present(&project.engine_name).await
-    } else {
-        None
-    };
-    let facts = Facts {
-        project: &project.id,
-        claims: &claims,
-        pods: &pods,
-        engine: engine.as_ref(),
-        import_volumes: settings.import_volumes,
-        renew_anon_volumes: settings.renew_anon_volumes,
-        one_off: settings.one_off.as_deref(),
-        // If the directory is inaccessible, the copy reports why.
-        directory_exists: if settings.ignores_this_machine {
-            |_| false
-        } else {
-            |path: &Path| path.try_exists().unwrap_or(true)
-        },
-    };
-    let plan = plan::decide(&targets, &facts).map_err(CliError::Api)?;
-    for warning in &plan.warnings {
-        writeln!(session.console.err, "warning: {warning}")?;
+    let engine = if side == Side::Client { observe_engine(project, &targets, &claims, settings).await? } else { None };
+    let facts = facts(project, &claims, &pods, engine.as_ref(), settings, side);
+    let mut plan = plan::decide(&targets, &facts).map_err(CliError::Api)?;
+    if side == Side::Client {
+        plan = plan.for_client();
     }
     if engine.is_some() {
         for population in &plan.populations {
@@ -138,9 +191,12 @@ pub(crate) async fn run(
     for service in services {
         Box::pin(populator.populate_service(session, service, &plan, &pods)).await?;
     }
-    // This follows all populations, which take any file in a claim for the user's data.
-    for service in services {
-        Box::pin(populator.add_to_claims(session, service, &claims, &pods)).await?;
+    if side == Side::Client {
+        // This follows all populations, which take any file in a claim for the user's data.
+        for service in services {
+            Box::pin(populator.add_to_claims(session, service, &claims, &pods)).await?;
+        }
+        return Ok(());
     }
     let mut written = services.to_vec();
     written.retain(|service| settings.one_off.as_ref() != Some(&service.name));
@@ -154,6 +210,43 @@ struct ClaimProgress {
     /// The populations that have yet to run. Those that follow a copy with files are dropped.
     remaining_populations: usize,
     is_started: bool,
+}
+
+/// Creates a copy pod, lets `work` use it, and removes it.
+pub(crate) async fn with_copy_pod<T>(
+    session: &mut Session<'_>,
+    copier: &CopyPod,
+    location: &Location,
+    step_timeout: Duration,
+    work: impl AsyncFnOnce(&mut Session<'_>) -> Result<T, CliError>,
+) -> Result<T, CliError> {
+    let manifest =
+        compose::to_manifest(&Resource { object: copier.manifest.clone(), location: location.clone() }, "create")?;
+    let remove = async |session: &Session<'_>, pod: &Object| {
+        inventory::delete(session, pod, Propagation::Background).await?;
+        inventory::wait_until_gone(session, pod, Instant::now() + step_timeout).await
+    };
+    // Release 0.2 gives its pod the same name, but not the annotation.
+    if let Some(leftover) = inventory::find(session, &manifest.object).await?.filter(|pod| !pod.is_owned()) {
+        remove(session, &leftover).await?;
+    }
+    let pod = apply::write(session, Registry::builtin(), WriteMode::Create, &manifest, false).await?.object;
+    let result = match copier.wait_until_usable(session, Instant::now() + step_timeout).await {
+        Ok(()) => Box::pin(work(session)).await,
+        Err(error) => Err(error),
+    };
+    let removed = remove(session, &pod).await;
+    let result = result?;
+    removed?;
+    Ok(result)
+}
+
+/// Builds the pod that copies to or from `claims`, which a container of a project's service mounts.
+pub(crate) fn copy_pod(project: &ProjectId, model: PodModel<'_>, claims: &[&str]) -> CopyPod {
+    let name = dns_label(&format!("{}-volume-copy", model.container));
+    let mut copier = CopyPod::new(&project.namespace, name, model, claims);
+    copier.manifest["metadata"]["labels"] = json!({PROJECT_LABEL: project.name});
+    copier
 }
 
 /// The executor of a [`Plan`].
@@ -251,11 +344,10 @@ impl Populator<'_> {
         for (container, populations) in by_container {
             let claims: Vec<&str> = populations.iter().map(|population| population.target.claim()).collect();
             let copier = self.copy_pod(service, container, &claims, is_running);
-            let pod = self.create_copy_pod(session, service, &copier).await?;
-            let populated = Box::pin(self.populate_through(session, &copier, &populations)).await;
-            let removed = self.remove(session, &pod, Propagation::Background).await;
-            populated?;
-            removed?;
+            let timeout = self.step_timeout;
+            let populate =
+                async |session: &mut Session<'_>| self.populate_through(session, &copier, &populations).await;
+            with_copy_pod(session, &copier, &service.workload.location, timeout, populate).await?;
         }
         Ok(())
     }
@@ -264,27 +356,7 @@ impl Populator<'_> {
     /// whether the service's own pods already reserve its resources.
     fn copy_pod(&self, service: &Service, container: &str, claims: &[&str], is_running: bool) -> CopyPod {
         let model = PodModel { spec: &service.workload.object["spec"]["template"]["spec"], container, is_running };
-        let name = dns_label(&format!("{container}-volume-copy"));
-        let mut copier = CopyPod::new(&self.project.id.namespace, name, model, claims);
-        copier.manifest["metadata"]["labels"] = json!({PROJECT_LABEL: self.project.id.name});
-        copier
-    }
-
-    async fn create_copy_pod(
-        &self,
-        session: &Session<'_>,
-        service: &Service,
-        copier: &CopyPod,
-    ) -> Result<Object, ApiError> {
-        let resource = Resource { object: copier.manifest.clone(), location: service.workload.location.clone() };
-        let manifest = compose::to_manifest(&resource, "create")?;
-        // Release 0.2 gives its pod the same name, but not the annotation.
-        if let Some(leftover) = inventory::find(session, &manifest.object).await?
-            && !leftover.is_owned()
-        {
-            self.remove(session, &leftover, Propagation::Background).await?;
-        }
-        Ok(apply::write(session, Registry::builtin(), WriteMode::Create, &manifest, false).await?.object)
+        copy_pod(&self.project.id, model, claims)
     }
 
     /// Copies the newly mounted paths of a service that their claims lack.
@@ -310,11 +382,9 @@ impl Populator<'_> {
         let names: Vec<&str> = additions.iter().map(|addition| addition.mount.claim.as_str()).collect();
         let is_running = pods.iter().any(|pod| service_of(pod) == Some(service.name.as_str()));
         let copier = self.copy_pod(service, &first.mount.container, &names, is_running);
-        let pod = self.create_copy_pod(session, service, &copier).await?;
-        let added = Box::pin(self.add_through(session, &copier, &additions, &mut unfinished)).await;
-        let removed = self.remove(session, &pod, Propagation::Background).await;
-        added?;
-        Ok(removed?)
+        let add =
+            async |session: &mut Session<'_>| self.add_through(session, &copier, &additions, &mut unfinished).await;
+        with_copy_pod(session, &copier, &service.workload.location, self.step_timeout, add).await
     }
 
     async fn add_through(
@@ -324,7 +394,6 @@ impl Populator<'_> {
         additions: &[Addition<'_>],
         unfinished: &mut BTreeSet<String>,
     ) -> Result<(), CliError> {
-        copier.wait_until_usable(session, self.step_deadline()).await?;
         let (client, project) = (session.client.clone(), &self.project.id.name);
         for addition in additions {
             let (claim, key) = (&addition.mount.claim, addition.key());
@@ -354,7 +423,6 @@ impl Populator<'_> {
         copier: &CopyPod,
         populations: &[&Population<'_>],
     ) -> Result<(), CliError> {
-        copier.wait_until_usable(session, self.step_deadline()).await?;
         for population in populations {
             if !self.is_pending(population) {
                 continue;

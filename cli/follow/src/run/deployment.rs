@@ -91,7 +91,7 @@ impl<'a> Run<'a> {
         let mut attempt = self.status().attempt.clone().unwrap_or_default();
         attempt.phase = if result.is_ok() { Phase::Deployed } else { Phase::Failed };
         if let Err(error) = result {
-            if is_transient(&error) {
+            if error.is_interruption() {
                 return Err(error);
             }
             attempt.cause = Some(self.describe(&error));
@@ -121,7 +121,7 @@ impl<'a> Run<'a> {
         self.save().await?;
         let outcome = match unattended::go_back(&mut self.session, project, number, wait_timeout).await {
             Ok(()) => format!("the project is back at release {number} and its data"),
-            Err(error) if is_transient(&error) && !is_last => return Err(error),
+            Err(error) if error.is_interruption() && !is_last => return Err(error),
             Err(error) => format!("the return to release {number} has failed too: {}", self.describe(&error)),
         };
         let status = self.status();
@@ -149,13 +149,6 @@ fn errors(error: &CliError) -> &[ApiError] {
         CliError::Usage(error) => std::slice::from_ref(error),
         _ => &[],
     }
-}
-
-/// Returns whether an error says nothing about what was deployed.
-fn is_transient(error: &CliError) -> bool {
-    errors(error)
-        .iter()
-        .any(|it| matches!(it.reason, Reason::Unavailable | Reason::TooManyRequests | Reason::Unauthorized))
 }
 
 fn shorten(cause: &str) -> String {

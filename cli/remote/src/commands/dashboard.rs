@@ -3,6 +3,7 @@
 //! The command prints a one-time link, and a new one whenever a link has been used. It runs until
 //! it is interrupted, and follows the cluster's membership so that it can fail over.
 
+mod confined;
 mod connector;
 mod pasted_compose;
 mod project;
@@ -20,6 +21,7 @@ use quorate_proto::{
 };
 use tokio::{net::TcpListener, sync::watch};
 
+pub use self::runner::run_confined;
 use self::{connector::TlsConnector, runner::CliRunner};
 use super::kubeconfig::{self, HttpsAccess};
 use crate::browser::open_browser;

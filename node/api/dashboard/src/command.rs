@@ -28,7 +28,7 @@ use quorate_proto::{
         fair_share::Permit,
     },
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::{runtime::Handle, sync::mpsc};
 
@@ -50,7 +50,7 @@ const LARGE_BODY: u64 = 64 << 10;
 const MAX_OUTPUT: usize = 4 << 20;
 
 /// An operation of the CLI. It is typed, so text from a browser never becomes a flag or a file name.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum Command {
     /// `quorate explain why`.
@@ -112,6 +112,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns whether the command interprets files that a user has written.
+    #[must_use]
+    pub const fn reads_files(&self) -> bool {
+        matches!(self, Self::Diff(_) | Self::Apply(_) | Self::Project { action: ProjectAction::Deploy { .. }, .. })
+    }
+
     /// Returns whether the command runs to its end without its client. A restart that ended halfway
     /// would leave services stopped.
     const fn outlives_client(&self) -> bool {
@@ -127,7 +133,7 @@ impl Command {
 }
 
 /// A subcommand of `quorate compose`.  Each returns when its operations have ended.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum ProjectAction {
     /// `ps --all --format json`.
@@ -180,7 +186,7 @@ pub enum ProjectAction {
 }
 
 /// A subcommand of `quorate volume`. Each returns when its operation has ended.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum VolumeAction {
     /// `operations --output json`.
@@ -209,7 +215,7 @@ pub enum VolumeAction {
 }
 
 /// An object of a built-in kind.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Target {
     /// Any name of the kind.
@@ -221,7 +227,7 @@ pub struct Target {
 }
 
 /// Manifests from the editor.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifests {
     /// The YAML or JSON documents, or a Compose file.

@@ -21,10 +21,11 @@ use std::{
 };
 
 use quorate_objects::{
+    compose::project::{OperationRun, Requester},
     identity::token::{Claims, TokenKey},
     object::Object,
     snapshot::Snapshot,
-    source::{Author, Grant},
+    source::Grant,
 };
 use quorate_proto::{
     clock::Clock,
@@ -113,14 +114,22 @@ impl AccessControl {
     /// # Errors
     /// Fails if the author has been revoked, or may no longer change the source.
     pub async fn authenticate_author(&self, grant: &Grant) -> Result<Caller, ApiError> {
-        let credential = match grant.author.clone() {
-            Author::Local { name } => Credential::Local(name),
-            Author::Administrator { name } => Credential::Administrator(name),
-            Author::Registered { name, id } => Credential::Registered { name, id },
-        };
-        let caller = self.authenticate(credential, None).await?;
+        let caller = self.authenticate(grant.author.clone().into(), None).await?;
         self.authorize(&caller.user(), &request_attributes::of_delegation(&grant.delegation)).await?;
         Ok(caller)
+    }
+
+    /// Resolves the requester of an operation on a Compose project to the caller of one request.
+    ///
+    /// # Errors
+    /// Fails if the requester has been revoked, or the run is no longer the project's.
+    pub async fn authenticate_operation(&self, run: &OperationRun) -> Result<Caller, ApiError> {
+        let credential = match self.decide(|snapshot| run.record(snapshot)).await?.requester {
+            Requester::Author(author) => author.into(),
+            Requester::Identity(identity) => Credential::Recorded(Arc::new(identity)),
+        };
+        let user = self.authenticate_user(credential, None).await?;
+        Ok(User { operation: Some(Arc::new(run.clone())), ..user }.into())
     }
 
     /// Returns the identity that a credential proves.
@@ -216,6 +225,9 @@ impl AccessControl {
         let Caller::User(user) = caller else { return Ok(()) };
         // This snapshot is linearizable, so no write follows the revocation of its credential.
         authentication::identify(&user.credential, snapshot, self.clock.wall())?;
+        if let Some(run) = &user.operation {
+            run.record(snapshot)?;
+        }
         if change == ChangeKind::Created {
             user.created.get_or_init(|| object.name().to_owned());
         }

@@ -46,6 +46,7 @@ pub(crate) fn authorize(
         | Request::Status
         | Request::Endpoints
         | Request::NodeSummary
+        | Request::Summary
         | Request::Overview { .. }
         | Request::Usage { .. }
         | Request::Reasons { .. } => Ok(()),
@@ -70,6 +71,7 @@ pub(crate) fn authorize(
         | Request::UsageIn { .. }
         | Request::Volume(_)
         | Request::Delegate(_)
+        | Request::Project(_)
         | Request::Certify { .. } => only_users(caller),
         Request::Store(request) => {
             only_users(caller)?;

@@ -19,6 +19,7 @@ mod node_summary;
 mod pod_location;
 mod pod_review;
 mod problems;
+mod projects;
 mod request_scope;
 mod selection;
 mod shared_revision;
@@ -337,8 +338,11 @@ impl Shared {
                 Request::Logs(logs) => self.logs(from_node, logs, None).await,
                 Request::LogsSince { logs, since } => self.logs(from_node, logs, Some(since)).await,
                 Request::Status => Ok(single_response(Response::Status(self.cluster.status().await?))),
-                Request::NodeSummary => {
+                Request::Summary | Request::NodeSummary => {
                     let snapshot = self.objects.snapshot(ReadConsistency::Stale).await?;
+                    if request == Request::NodeSummary {
+                        node_summary::refuse_earlier_client(&snapshot)?;
+                    }
                     Ok(single_response(node_summary::respond(&snapshot, caller.user().username.clone())?))
                 }
                 Request::Endpoints => Ok(single_response(Response::Endpoints(self.cluster.endpoints()))),
@@ -405,6 +409,7 @@ impl Shared {
                 Request::Cluster(request) => Ok(single_response(self.cluster.administer(request).await?)),
                 Request::Volume(request) => Ok(single_response(Box::pin(self.serve_volumes(&caller, request)).await?)),
                 Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
+                Request::Project(request) => Ok(single_response(Box::pin(self.serve_project(&caller, request)).await?)),
                 Request::Delegate(request) => Ok(single_response(Box::pin(self.delegate(&caller, request)).await?)),
             }
         })

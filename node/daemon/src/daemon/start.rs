@@ -68,6 +68,7 @@ use crate::{
         mdns::MdnsDiscovery,
         mesh::{self, MeshTransport},
     },
+    projects::ChildProcess,
     server::{
         api_service,
         gateway::{Gateway, GatewayHandler},
@@ -373,6 +374,7 @@ async fn prepare(
         replica_machine: (!simulated).then(|| Arc::new(HostMachine::new(&data_dir)) as _),
         #[cfg(feature = "simulation")]
         volume_model: None,
+        operation_host: Arc::new(ChildProcess),
         machine_shutdown: MachineShutdown::default(),
         data_dir: (!simulated).then_some(data_dir),
         verify_incremental: false,

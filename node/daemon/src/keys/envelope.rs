@@ -8,7 +8,7 @@
 //!  "sealed": {"key": DATA KEY ID, "deflated": BOOLEAN, "data": BASE64}}
 //! ```
 //!
-//! The credentials of the backup target are stored in the same way.
+//! The credentials of the backup target and the records of Compose projects are stored in the same way.
 //!
 //! Invariant: a Secret is written only together with a compare on the `Cluster` object, so a node
 //! that has missed a key change cannot write with the wrong key, or with none.
@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use data_encoding::BASE64;
 use quorate_mesh::SealError;
 use quorate_objects::{
-    kinds::{CLUSTERS, SECRETS},
+    kinds::{CLUSTERS, COMPOSEORDERS, COMPOSEPROJECTS, Kind, SECRETS},
     snapshot::Snapshot,
 };
 use quorate_proto::kv::{
@@ -56,9 +56,12 @@ fn parse(document: &Document) -> Option<Sealed<'_>> {
     serde_json::from_slice::<Envelope<'_>>(&document.0).ok().map(|envelope| envelope.sealed)
 }
 
+/// The kinds whose every object is encrypted.
+pub(crate) const CONFIDENTIAL_KINDS: [&Kind; 3] = [&SECRETS, &COMPOSEPROJECTS, &COMPOSEORDERS];
+
 /// Returns whether the store encrypts the object with this key.
 fn is_confidential(key: &Key) -> bool {
-    SECRETS.matches_key(key) || backup_target::is_credentials_key(key)
+    CONFIDENTIAL_KINDS.iter().any(|kind| kind.matches_key(key)) || backup_target::is_credentials_key(key)
 }
 
 /// Returns the ID of the data key of a stored Secret, or `None` if it is in clear text.
@@ -94,9 +97,10 @@ pub(crate) fn seal(key: &Key, document: &Document, id: &str, sealer: &SecretSeal
     let data = data_key.seal(key.as_str(), deflated.as_deref().unwrap_or(&document.0), &**sealer.random());
     let data = BASE64.encode(&data.map_err(|source| SecretError::Sealed { name: "Secret", source })?);
     let sealed = Sealed { key: id, deflated: deflated.is_some(), data: data.into() };
-    let (kind, metadata) = match key.namespace() {
-        Some(namespace) => (&SECRETS, json!({"name": key.name(), "namespace": namespace})),
-        None => (&CLUSTERS, json!({"name": key.name()})),
+    let kind = CONFIDENTIAL_KINDS.into_iter().find(|kind| kind.matches_key(key)).unwrap_or(&CLUSTERS);
+    let metadata = match key.namespace() {
+        Some(namespace) => json!({"name": key.name(), "namespace": namespace}),
+        None => json!({"name": key.name()}),
     };
     let envelope = json!({"apiVersion": kind.api_version(), "kind": kind.kind, "metadata": metadata, "sealed": sealed});
     Ok(Document(envelope.to_string().into()))

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
+use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -78,9 +78,12 @@ async fn reencrypt(leader: &LeaderTasks, snapshot: &Snapshot, wanted: &str) -> R
     }
     let (revision, writes) = offload(|| {
         let credentials = backup_target::credentials_key().map_err(|error| unavailable(&error))?;
-        let (_, mut rows) = leader.store.rows(credentials.as_str()).map_err(|error| unavailable(&error))?;
-        let (revision, secrets) = leader.store.rows(&SECRETS.prefix(None)).map_err(|error| unavailable(&error))?;
-        rows.extend(secrets);
+        let (mut revision, mut rows) = leader.store.rows(credentials.as_str()).map_err(|error| unavailable(&error))?;
+        for kind in envelope::CONFIDENTIAL_KINDS {
+            let (read_at, of_kind) = leader.store.rows(&kind.prefix(None)).map_err(|error| unavailable(&error))?;
+            revision = read_at;
+            rows.extend(of_kind);
+        }
         let mut writes = Vec::new();
         for (key, mut row) in rows.into_iter().filter(|(_, row)| envelope::key_id(&row.document) != Some(wanted)) {
             match envelope::open(&key, &mut row.document, &leader.sealer) {

@@ -1,11 +1,6 @@
 //! One run of a source: its socket, its process, and the report of a failure that the process cannot make itself.
 
-use std::{
-    fs::{self, Permissions},
-    io,
-    os::unix::fs::PermissionsExt as _,
-    time::Duration,
-};
+use std::{io, time::Duration};
 
 use futures_util::StreamExt as _;
 use quorate_apiserver::{Caller, ObjectStore as _};
@@ -15,7 +10,7 @@ use quorate_objects::{
     kinds::CONFIGMAPS,
     source::{self, Grant, Job, ObstacleKind, STATUS_KEY, Settings, State},
 };
-use quorate_process::{Program, ProgramError, one_line};
+use quorate_process::{PrivateSocket, Program};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{query::ReadConsistency, txn::Document},
@@ -23,9 +18,11 @@ use quorate_proto::{
     rpc::{Delegation, Reference, Request, Response},
 };
 use serde_json::json;
-use tokio::net::UnixListener;
 
-use crate::server::{Services, delegated};
+use crate::server::{
+    Services,
+    delegated::{DelegatedApi, Mandate},
+};
 
 /// The hidden command that performs a [`Job`].
 const COMMAND: &str = "run-source";
@@ -51,27 +48,13 @@ pub(super) async fn run(services: &Services, random: &dyn Random, grant: &Grant,
 }
 
 async fn run_process(services: &Services, grant: &Grant, settings: Settings) -> io::Result<()> {
-    // The directory admits only root. The process mounts the socket in its own root before it drops its privileges.
-    let private = Permissions::from_mode(0o700);
-    let directory = tempfile::Builder::new().prefix("quorate-source-").permissions(private).tempdir_in("/run")?;
-    let socket = directory.path().join("api.sock");
-    let listener = UnixListener::bind(&socket)?;
-    fs::set_permissions(&socket, Permissions::from_mode(0o666))?;
-
+    let socket = PrivateSocket::bind()?;
     let Delegation { namespace, source, .. } = grant.delegation.clone();
-    let job = serde_json::to_string(&Job { namespace, name: source, settings, socket })?;
+    let job = serde_json::to_string(&Job { namespace, name: source, settings, socket: socket.path().to_owned() })?;
     let proxies = proxy_environment::inherited();
     let program = Program::new(OWN_EXECUTABLE).arg0("quorate").arg(COMMAND).isolate_env().envs(proxies);
-    tokio::select! {
-        error = delegated::serve(listener, services, grant) => Err(error),
-        exit = program.input(&job).max_output(0).timeout(RUN_LIMIT).run() => match exit {
-            Ok(_) => Ok(()),
-            Err(ProgramError::Failed { stderr, .. }) if !stderr.is_empty() => {
-                Err(io::Error::other(one_line(stderr.trim_start_matches("error: "))))
-            }
-            Err(error) => Err(io::Error::other(error)),
-        },
-    }
+    let api = DelegatedApi { services: services.clone(), mandate: Mandate::Source(grant.clone()) };
+    api.serve_program(&socket, program.input(&job).timeout(RUN_LIMIT)).await
 }
 
 async fn report_stop(

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use quorate_objects::compose::release::KEPT_FILES;
 use quorate_objects::kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use quorate_proto::rpc::volume::{Phase, Progress};
 use quorate_storage::{
@@ -371,6 +372,12 @@ async fn finish_restore(step: &Step) -> Result<StepResult, StepError> {
         let mut place = step.place(volume).await?;
         if let Some(undone) = &step.operation.undoes {
             place.work = place.work.with_recalled(undone)?;
+        }
+        let kept = claim.and_then(|claim| claim.object.annotation(KEPT_FILES));
+        if let Some((in_place, kept)) = volume.in_place.as_ref().zip(kept) {
+            let invalid = |error| StepError::Failed(format!("the annotation {KEPT_FILES} is invalid: {error}"));
+            let files: Vec<String> = serde_json::from_str(kept).map_err(invalid)?;
+            Box::pin(place.layout.carry_over(&place.work, volume_name(volume)?, in_place, &marker, &files)).await?;
         }
         let fate = fate_of_replaced_data(volume, had_data);
         place.install(volume, &marker, fate).await?;

@@ -13,6 +13,7 @@
 mod activity;
 mod error;
 mod group;
+mod private_socket;
 mod program;
 mod run;
 mod search_path;
@@ -21,6 +22,7 @@ mod tests;
 
 pub use self::{
     error::{ProgramError, one_line},
+    private_socket::PrivateSocket,
     program::Program,
     run::Exit,
     search_path::{find_program, is_installed},

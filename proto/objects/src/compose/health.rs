@@ -3,6 +3,8 @@
 //! Kubernetes restarts a container whose startup probe fails, and Docker only calls it unhealthy. The probe of a
 //! service therefore never fails, and the container's age tells when Docker would have given up.
 
+use std::time::Duration;
+
 use quorate_proto::clock::{Timestamp, time_between};
 
 use super::PROJECT_LABEL;
@@ -30,6 +32,20 @@ pub fn unhealthy_containers(pod: &Object, now: Timestamp) -> Vec<&str> {
         status.is_some_and(|status| is_unhealthy(status, unhealthy_after(pod, name), now))
     });
     names
+}
+
+/// Returns the time after which a container of a pod is unhealthy unless it has become ready. It is zero for one that is.
+#[must_use]
+pub fn time_until_unhealthy(pod: &Object, now: Timestamp) -> Option<Duration> {
+    if pod.annotation(UNHEALTHY_AFTER).is_some() && !unhealthy_containers(pod, now).is_empty() {
+        return Some(Duration::ZERO);
+    }
+    let remaining = |status: ContainerStatus<'_>| {
+        let limit = Duration::from_secs(unhealthy_after(pod, status.name()?)?);
+        let started_at = status.state().running()?["startedAt"].as_str()?.parse::<Timestamp>().ok()?;
+        limit.checked_sub(time_between(started_at, now)).filter(|remaining| !remaining.is_zero())
+    };
+    pod.as_pod().status().container_statuses().filter(|status| !status.ready()).filter_map(remaining).min()
 }
 
 fn unhealthy_after(pod: &Object, container: &str) -> Option<u64> {
@@ -74,6 +90,7 @@ mod tests {
             let mut pod = Object::from_value(pod).unwrap();
             let now = Timestamp::from_second(start.as_second() + age).unwrap();
             assert_eq!(unhealthy_containers(&pod, now) == ["db"], expected, "{limits} at {age} s");
+            assert_eq!(time_until_unhealthy(&pod, now) == Some(Duration::ZERO), expected);
             pod.unset(&["metadata", "labels"]);
             assert!(unhealthy_containers(&pod, now).is_empty());
         }

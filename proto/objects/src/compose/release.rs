@@ -16,6 +16,10 @@ pub const RELEASE: &str = "quorate.dev/compose-release";
 /// The annotation of a claim with the ID of its copy from the last good release, which newer copies do not displace.
 pub const KEPT_COPY: &str = "quorate.dev/compose-kept-copy";
 
+/// The annotation of a claim in place with a JSON list of files in its root, which keep their contents through a restore.
+/// A rollback sets it for the project's Compose files.
+pub const KEPT_FILES: &str = "quorate.dev/compose-kept-files";
+
 /// The key of the ConfigMap with the [`Release`] in JSON.
 pub const SUMMARY_KEY: &str = "release";
 
@@ -41,6 +45,10 @@ pub struct Release {
     pub retained_images: Vec<String>,
     /// How it has ended.
     pub outcome: Outcome,
+    /// The time at which all its services were first seen to be ready, as a Unix timestamp.
+    pub ready_at: Option<i64>,
+    /// The claims that its services mount. `None` if release 0.5 has recorded it.
+    pub claims: Option<BTreeSet<String>>,
     /// Why it has failed.
     pub cause: Option<String>,
     /// The project's data from just before it. `None` if it has started no new pod and no task.
@@ -91,14 +99,14 @@ impl Source {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Outcome {
-    /// Its command still runs, or was interrupted.
+    /// Its operation still runs, or was ended early.
     #[default]
     Deploying,
-    /// Its containers have started, and its command has not waited for their health.
+    /// Its containers have started, and have not been seen to be healthy.
     Started,
     /// Its services have become ready.
     Ready,
-    /// A service has not become ready.
+    /// A service has not become ready, or has crashed in its first minute.
     Failed,
 }
 

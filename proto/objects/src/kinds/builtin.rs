@@ -474,6 +474,20 @@ builtin_kinds! {
         namespaced: false, access: Internal,
     }
 
+    /// The status of Compose projects. See [`crate::compose::project`].
+    COMPOSEPROJECTS {
+        group: "quorate.dev", version: "v1", kind: "ComposeProject",
+        plural: "composeprojects", singular: "composeproject", short: [],
+        namespaced: false, access: Internal,
+    }
+
+    /// What the active operation of each Compose project is to do.
+    COMPOSEORDERS {
+        group: "quorate.dev", version: "v1", kind: "ComposeOrder",
+        plural: "composeorders", singular: "composeorder", short: [],
+        namespaced: false, access: Internal,
+    }
+
     /// The copies of replicated volumes. See [`quorate_storage::replicated_volume`].
     REPLICATEDVOLUMES {
         group: "quorate.dev", version: "v1", kind: "ReplicatedVolume",

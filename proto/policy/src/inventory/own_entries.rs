@@ -414,8 +414,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         key: "quorate.dev/compose-release",
         kinds: &[&CONFIGMAPS, &SECRETS],
         location: Location::Label,
-        writer: Writer::Editors,
-        effect: "The release of a project that the object records.",
+        writer: Writer::Other("The operation that makes the release"),
+        effect: "The release of a project that the object records. Such an object can be deleted, but not changed.",
     },
     Entry {
         key: "quorate.dev/compose-release",
@@ -430,6 +430,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         location: Location::Annotation,
         writer: Writer::Editors,
         effect: "The copy with the data of the last good release, which the copies of later releases do not displace.",
+    },
+    Entry {
+        key: "quorate.dev/compose-kept-files",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "During a rollback: the Compose files in the root of a volume in place, which a restore leaves as they are.",
+    },
+    Entry {
+        key: "quorate.dev/compose-directory",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The state of the directory from which the volume was filled, by which `quorate compose up` sees changes.",
     },
     Entry {
         key: "quorate.dev/compose-volume",

@@ -29,8 +29,32 @@ fn crashing_release_names_both_rollbacks_whether_or_not_its_command_has_seen_it(
     assert!(problem(Outcome::Failed, 300, ready_pod("web")).is_none(), "it has recovered");
 }
 
+/// Returns the record of a project whose rollback has stopped the service `web`.
+fn record(stage: &str) -> Object {
+    let operation = json!({"id": "a", "kind": "rollback", "requester": "ann", "requested": NOW - 600, "starts": 1,
+        "progress": {"stage": stage}});
+    let status = json!({"operations": [operation], "facts": {"heldServices": ["web"]}});
+    let project = json!({"namespace": "shop", "project": "shop", "cluster": quorate_proto::ids::ClusterId(1),
+        "requester": {"author": {"type": "local", "name": "root"}}, "command": "", "status": status});
+    let record = json!({"apiVersion": "quorate.dev/v1", "kind": "ComposeProject", "metadata": {"name": "shop.shop"},
+        "spec": {"project": project}});
+    Object::from_value(record).unwrap()
+}
+
 #[test]
-fn release_is_unfinished_once_its_command_cannot_be_running() {
-    assert!(problem(Outcome::Deploying, 300, ready_pod("web")).is_none());
-    assert_eq!(problem(Outcome::Deploying, 1000, ready_pod("web")).unwrap().reason, "ReleaseUnfinished");
+fn release_without_an_operation_is_unfinished() {
+    assert_eq!(problem(Outcome::Deploying, 1, ready_pod("web")).unwrap().reason, "ReleaseUnfinished");
+}
+
+#[test]
+fn service_that_an_operation_keeps_stopped_is_a_problem() {
+    let reasons = |stage: &str, annotations| {
+        let metadata = json!({"namespace": "shop", "labels": {PROJECT_LABEL: "shop"}, "annotations": annotations});
+        let found = problems(&[record(stage), object("deployment", "web", &json!({"metadata": metadata}))]);
+        Vec::from_iter(found.into_iter().map(|it| it.reason).filter(|reason| reason.starts_with("Operation")))
+    };
+    let stopped = || json!({quorate_objects::pod::run_state::STOPPED: "10"});
+    assert_eq!(reasons("working", stopped()), ["OperationSlow"]);
+    assert_eq!(reasons("ended", stopped()), ["OperationFailed"]);
+    assert!(reasons("ended", json!({})).is_empty(), "a user has started it");
 }

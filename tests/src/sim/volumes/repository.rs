@@ -8,7 +8,9 @@ use quorate_proto::{
     clock::Timestamp,
     rpc::volume::{BackedUpVolume, BackupSnapshot, Schedule},
 };
-use quorate_volume::repository::{COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, next_sequence, to_backups};
+use quorate_volume::repository::{
+    BEFORE_RELEASE, COMPLETE, Provenance, Snapshot, SnapshotId, backup_tags, next_sequence, to_backups,
+};
 
 use super::{Contents, ledger::Ledger};
 
@@ -42,6 +44,7 @@ pub(super) struct NewBackup<'a> {
     pub(super) cluster: String,
     pub(super) revision: Option<u64>,
     pub(super) is_scheduled: bool,
+    pub(super) is_before_release: bool,
     pub(super) volume: BackedUpVolume,
     pub(super) contents: Contents,
     /// The time by the node's own clock, as a Unix timestamp.
@@ -97,6 +100,7 @@ impl Repository {
         let provenance = Provenance { cluster: new.cluster, sequence, revision: new.revision };
         let mut tags = backup_tags(new.operation, new.is_scheduled, &provenance, std::slice::from_ref(&new.volume));
         tags.push(COMPLETE.to_owned());
+        tags.extend(new.is_before_release.then(|| BEFORE_RELEASE.to_owned()));
         let snapshot = Snapshot {
             id: SnapshotId::parse(new.id).expect("valid ID"),
             time: Timestamp::from_second(new.time).expect("valid time"),
@@ -129,6 +133,7 @@ impl Repository {
             cluster: "foreign".to_owned(),
             revision: None,
             is_scheduled: true,
+            is_before_release: false,
             volume,
             contents,
             time,
@@ -247,6 +252,7 @@ mod tests {
                 cluster: "own".to_owned(),
                 revision: None,
                 is_scheduled: true,
+                is_before_release: false,
                 volume: BackedUpVolume { claim: "data".to_owned(), directory: "v".to_owned(), ..Default::default() },
                 contents: 1,
                 time: hour * 3600,

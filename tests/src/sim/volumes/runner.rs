@@ -23,7 +23,7 @@ use quorate_storage::{
 use tokio::{sync::watch, time::sleep};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::{NAMESPACE, Volumes, steps::Step};
+use super::{NAMESPACE, Volumes, modelled_volume, steps::Step};
 
 /// The shortest time before the effect of a step, and again between that and its report.
 const MIN_DELAY: Duration = Duration::from_millis(50);
@@ -146,7 +146,7 @@ impl Runner {
     fn must_wait(&self, snapshot: &Snapshot, operation: &Operation) -> bool {
         match operation.phase {
             Phase::Stopping => {
-                let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(NAMESPACE), &operation.volumes[0].claim);
+                let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(NAMESPACE), &modelled_volume(operation).claim);
                 let mut pods = claim.into_iter().flat_map(|claim| snapshot.pods_using_claim(&claim.object));
                 pods.any(|pod| pod.object.as_pod().status().phase() == Some("Running"))
             }

@@ -14,13 +14,13 @@ use quorate_storage::{
     persistent_volume::{bound_claim, source_marker, target_marker},
     volume_backup::{self, selection, verification::Verdict},
     volume_operation::{
-        Action, Operation, OperationVolume, StepOutcome, StepResult,
+        Action, Operation, OperationVolume, Origin, StepOutcome, StepResult,
         create::Hold,
         markers::{clone_marker, restored_marker},
     },
 };
 
-use super::{Contents, Disk, EMPTY, NAMESPACE, State, ledger::Install, repository::NewBackup};
+use super::{Contents, Disk, EMPTY, NAMESPACE, State, ledger::Install, modelled_volume, repository::NewBackup};
 
 /// One in this many copies fails, as on a full disk.
 const COPIES_PER_FAILURE: u64 = 16;
@@ -38,7 +38,7 @@ pub(super) struct Step<'a> {
 
 impl Step<'_> {
     fn volume(&self) -> &str {
-        volume_name(&self.operation.volumes[0])
+        volume_name(modelled_volume(self.operation))
     }
 }
 
@@ -100,6 +100,10 @@ impl State {
             (Action::Restore { .. }, Phase::Finishing) => self.finish_restore(step),
             (Action::Restore { .. }, Phase::Cleaning | Phase::Aborting) => _ = self.disk(host).staged.remove(id),
             (Action::Backup { .. }, Phase::Copying) => return Ok(self.back_up(step)),
+            (Action::Checkpoint, Phase::Copying) => {
+                let contents = self.read(host, step.volume());
+                self.disk(host).checkpoints.entry(id.to_owned()).or_insert(contents);
+            }
             (Action::Backup { is_scheduled: true }, Phase::Pruning) if operation.error.is_none() => self.prune(step),
             (Action::DeleteBackup { force }, Phase::Pruning) => return self.delete_backup(step, *force),
             (Action::SiteBackup { .. }, Phase::Copying) => {
@@ -143,24 +147,28 @@ impl State {
     }
 
     fn stage(&mut self, step: &Step<'_>) -> Result<(), String> {
-        let contents = match &step.operation.undoes {
-            Some(undone) => {
+        let contents = match (&step.operation.undoes, &step.operation.checkpoint) {
+            (None, Some(copy)) => {
+                self.disk(step.host).checkpoints.get(copy).copied().ok_or("the node has no such copy")?
+            }
+            (Some(undone), _) => {
                 self.disk(step.host).replaced.get(undone).copied().ok_or("the node has no replaced data")?
             }
-            None => self.download(step.operation)?,
+            (None, None) => self.download(step.operation)?,
         };
         self.disk(step.host).staged.insert(step.operation.id.clone(), contents);
         Ok(())
     }
 
     fn finish_restore(&mut self, step: &Step<'_>) {
-        let Operation { id, undoes, volumes, .. } = step.operation;
+        let Operation { id, undoes, .. } = step.operation;
         let (volume, marker) = (step.volume(), restored_marker(id));
         if self.disk(step.host).has_marker(volume, &marker) {
             return;
         }
         // A claim that waits for its data may be restored on any node.
-        let claim = step.snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(NAMESPACE), &volumes[0].claim);
+        let claim =
+            step.snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(NAMESPACE), &modelled_volume(step.operation).claim);
         if claim.is_some_and(|claim| !Hold::awaits_data(&claim.object)) {
             self.read(step.host, volume);
         }
@@ -188,7 +196,7 @@ impl State {
 
     fn write_backup(&mut self, step: &Step<'_>) -> String {
         let (operation, name) = (step.operation, step.volume());
-        let own = &operation.volumes[0];
+        let own = modelled_volume(operation);
         let volume = BackedUpVolume {
             used_bytes: None,
             release: None,
@@ -207,6 +215,7 @@ impl State {
             cluster: operation.cluster.to_string(),
             revision: operation.revision,
             is_scheduled: operation.action.is_scheduled(),
+            is_before_release: operation.origin == Origin::Release,
             volume,
             contents: self.read(step.host, name),
             time: step.now + self.disk(step.host).clock_error,

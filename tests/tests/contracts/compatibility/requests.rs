@@ -71,6 +71,15 @@ pub(super) fn requests() -> Vec<(&'static str, Request)> {
             }),
         ),
         ("usage", Request::Usage { forwarded: true }),
+        ("summary", Request::Summary),
+        (
+            "project",
+            Request::Project(quorate_proto::rpc::project::ProjectRequest {
+                namespace: "shop".into(),
+                project: "web".into(),
+                action: quorate_proto::rpc::project::ProjectAction::Cancel { operation: "a".into() },
+            }),
+        ),
         ("usage-in", Request::UsageIn { namespace: "shop".to_owned() }),
         ("reasons", Request::Reasons { object: key("web"), forwarded: true }),
         ("problems", Request::Problems { namespace: Some("shop".into()) }),

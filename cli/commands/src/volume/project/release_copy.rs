@@ -8,6 +8,7 @@ use quorate_client::{error::CliError, session::Session, volumes};
 use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy};
 use quorate_proto::{
     error::{ApiError, Reason},
+    ids::RequestId,
     rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES, OperationStatus, Phase, VolumeRequest},
 };
 use tokio::time::Instant;
@@ -100,7 +101,7 @@ async fn await_end(
     operations: Vec<OperationStatus>,
     limit: Option<Duration>,
 ) -> Result<(), CliError> {
-    let mut follower = OperationFollower::new(Goal::Success, Wait::Until(limit.map(|limit| Instant::now() + limit)));
+    let mut follower = OperationFollower::new(Goal::Commit, Wait::Until(limit.map(|limit| Instant::now() + limit)));
     for operation in operations {
         follower.add(operation);
     }
@@ -114,7 +115,7 @@ fn is_local_copy(operation: &OperationStatus) -> bool {
     operation.action == "Checkpoint"
 }
 
-async fn operations(session: &Session<'_>) -> Result<Vec<OperationStatus>, ApiError> {
+pub(super) async fn operations(session: &Session<'_>) -> Result<Vec<OperationStatus>, ApiError> {
     let request = VolumeRequest::Operations { namespace: Some(session.namespace().to_owned()), id: None };
     volumes::request(&session.client, request, "failed to list the operations").await
 }
@@ -146,7 +147,7 @@ async fn attempt(
     await_end(session, vec![started.clone()], need.limit(was_local)).await?;
     // The record tells the outcome, also of an operation that has ended since the timeout.
     let OperationStatus { id, phase, snapshot, waiting, error, .. } = follow::reread(&session.client, &started).await?;
-    if phase == Phase::Succeeded {
+    if phase == Phase::Succeeded || phase == Phase::Pruning && error.is_none() {
         let kind = if was_local { CopyKind::Checkpoint } else { CopyKind::Backup };
         return Ok(Ok(CopyPart { kind, id: snapshot.unwrap_or(id), claims: group.claims }));
     }
@@ -163,11 +164,15 @@ async fn attempt(
     Ok(Err(Failure { because, was_local }))
 }
 
-/// Starts the restore of each part of a copy.
+/// Starts the restore of each part of a copy, unless an earlier call with the same `key` has.
 ///
 /// # Errors
 /// Fails if one is refused.
-pub async fn start_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Vec<OperationStatus>, ApiError> {
+pub async fn start_restores(
+    session: &Session<'_>,
+    copy: &DataCopy,
+    key: RequestId,
+) -> Result<Vec<OperationStatus>, ApiError> {
     let mut operations = Vec::new();
     for CopyPart { kind, id, claims } in copy.parts.iter().cloned() {
         let intent = match kind {
@@ -176,7 +181,7 @@ pub async fn start_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Ve
             CopyKind::Replaced => Intent::Undo { operation: id, force: false },
         };
         let group = ClaimGroup { namespace: session.namespace().to_owned(), claims };
-        operations.push(start::start(session, &group, &intent).await?);
+        operations.push(start::start_once(session, &group, &intent, key).await?);
     }
     Ok(operations)
 }

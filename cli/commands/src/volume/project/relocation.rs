@@ -3,18 +3,21 @@
 //! The cluster checks the pods that exist. The command also checks the workloads, because a stopped service could not
 //! start after the move.
 
-use quorate_args::compose::ComposeMove;
+use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{error::CliError, session::Session};
-use quorate_objects::object::Object;
+use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{Intent, MAX_VOLUMES, VolumeSummary},
 };
 
-use super::{Project, by_node, node_name};
+use serde::{Deserialize, Serialize};
+
+use super::{Project, by_node, node_name, release_copy};
+use crate::compose_state::inventory;
 use crate::volume::{
     bind_mounts,
-    follow::{Goal, OperationFollower, Wait},
+    follow::{Goal, OperationFollower, Wait, follow},
     restore::name_claims,
     start::{self, ClaimGroup},
 };
@@ -22,12 +25,25 @@ use crate::volume::{
 const OBSTACLE_HINT: &str = "set a host path outside the project to `volume` under `x-quorate.paths`, or remove the device or the \
     constraint; then run `quorate compose up` on the project's node, and move it again";
 
+/// The move of a project.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Relocation {
+    /// The new node.
+    pub node: String,
+    /// Whether pods without a controller may be deleted.
+    pub force: bool,
+    /// Whether it ends once the moves of the volumes are recorded.
+    pub no_wait: bool,
+}
+
 /// Moves the claims of a project in the session's namespace to a node. Its services follow them.
 ///
 /// # Errors
 /// Fails if a part of the project cannot follow, or if a move fails.
-pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &ComposeMove) -> Result<(), CliError> {
+pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Relocation) -> Result<(), CliError> {
     let node = node_name(&arguments.node);
+    let wait = OperationWaitArgs { no_wait: arguments.no_wait, ..OperationWaitArgs::default() };
+    Box::pin(await_earlier_moves(session, name, node, wait)).await?;
     let what = format!("failed to move project {name} to node/{node}");
     let project = Box::pin(Project::load_existing(session, name, &what)).await?;
     let nodes = super::list_nodes(session).await.map_err(|error| match error.reason {
@@ -82,9 +98,9 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
     let parts = sources.values().flat_map(|claims| claims.chunks(MAX_VOLUMES));
     let groups = parts.map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.to_vec() });
     let intent = Intent::Move { node: Some(node.to_owned()), force: arguments.force };
-    let follower = OperationFollower::new(Goal::Success, Wait::start(arguments.wait));
+    let follower = OperationFollower::new(Goal::Success, Wait::start(wait));
     Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;
-    if arguments.wait.no_wait {
+    if arguments.no_wait {
         return Ok(());
     }
     for (source, claims) in source_nodes.iter().zip(sources.values()) {
@@ -95,6 +111,22 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Com
         }
     }
     Ok(writeln!(session.console.out, "Project {name} has moved to node/{node}.")?)
+}
+
+/// Follows the moves of a project's claims to `node` that an interrupted attempt has begun.
+async fn await_earlier_moves(
+    session: &mut Session<'_>,
+    name: &str,
+    node: &str,
+    wait: OperationWaitArgs,
+) -> Result<(), CliError> {
+    let claims = inventory::list(session, name, &[&PERSISTENTVOLUMECLAIMS]).await?;
+    let mut moves = release_copy::operations(session).await?;
+    moves.retain(|it| {
+        let is_own = claims.iter().any(|claim| it.claims.iter().any(|name| name == claim.name()));
+        is_own && it.target_node.as_deref() == Some(node) && !it.phase.is_final() && it.error.is_none()
+    });
+    if moves.is_empty() || wait.no_wait { Ok(()) } else { follow(session, moves, wait).await }
 }
 
 /// Returns what keeps the services on the `sources` from following. One that is placed elsewhere is not affected.

@@ -1,6 +1,6 @@
 //! `quorate compose restore`: replace a project's data, bring it back on another node, or create it again.
 //!
-//! The command keeps no state, so repeating it continues it.
+//! The client chooses the backups, and the project's operation takes the steps. Each of them can be repeated.
 //!
 //! Invariant: nothing is changed before the confirmation, and no object that exists is replaced.
 
@@ -8,18 +8,20 @@ mod plan;
 
 use std::io::Read;
 
-use quorate_args::compose::ComposeRestore;
+use quorate_args::{compose::ComposeRestore, volume::OperationWaitArgs};
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
 use quorate_objects::{kinds::NAMESPACES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
+    ids::RequestId,
     rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
 };
 use quorate_storage::volume_backup::{
     namespace_identity::NAMESPACE_IDENTITY,
     selection::{self, SelectError},
 };
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use self::plan::{Plan, Situation};
 use super::{Project, by_node, node_name};
@@ -42,31 +44,39 @@ struct Sources {
 }
 
 /// The restore of a project in the session's namespace, in the steps between which its release can change.
-pub struct Restoration<'a> {
-    name: &'a str,
-    arguments: &'a ComposeRestore,
-    /// The summary of the errors.
-    what: String,
-    project: Project,
-    sources: Sources,
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Restoration {
+    name: String,
     plan: Plan,
     node: Option<String>,
-    /// The objects that were refused.
-    errors: Vec<ApiError>,
+    force: bool,
+    /// The site backup that has the project's objects, if the cluster lacks them.
+    site_backup: Option<String>,
+    /// The namespace that new claims need otherwise.
+    namespace: Option<Value>,
+    /// The ID of the release that has written the newest of the chosen backups. A release can run on older data, which it
+    /// migrates, but not on newer data.
+    pub release: Option<String>,
+    /// Whether the restored Compose files need not be those of that release.
+    pub has_other_files: bool,
 }
 
-impl<'a> Restoration<'a> {
+fn failed(name: &str) -> String {
+    format!("failed to restore project {name}")
+}
+
+impl Restoration {
     /// Chooses the backups and prints them. A project of which nothing is left comes back on `local_node` by default.
     ///
     /// # Errors
     /// Fails unless it is clear which backup is meant.
     pub async fn plan(
         session: &mut Session<'_>,
-        name: &'a str,
-        arguments: &'a ComposeRestore,
+        name: &str,
+        arguments: &ComposeRestore,
         local_node: Option<&str>,
     ) -> Result<Self, CliError> {
-        let what = format!("failed to restore project {name}");
+        let what = failed(name);
         let project = Box::pin(Project::load(session, name)).await?;
         let nodes = match super::list_nodes(session).await {
             Err(error) if error.reason == Reason::Forbidden => Vec::new(),
@@ -88,49 +98,87 @@ impl<'a> Restoration<'a> {
             what: &what,
         })?;
         print_plan(session, &project, &sources, &plan)?;
-        session.warn(plan.warning_about_files(&sources.volumes).as_slice())?;
         if let Some(target) = nodes.iter().find(|listed| Some(listed.name()) == node) {
             warn_of_obstacles(session, &project, target)?;
         }
-        Ok(Self { name, arguments, what, project, sources, plan, node: node.map(str::to_owned), errors: Vec::new() })
+        let newest = sources.volumes.iter().rfind(|backup| plan.restores.contains_key(&backup.id));
+        let mut releases =
+            newest.iter().flat_map(|backup| &backup.volumes).filter_map(|volume| volume.release.as_ref());
+        let may_lack_namespace = project.workloads.is_empty() && project.claims.is_empty() && !sources.is_tenant;
+        Ok(Self {
+            name: name.to_owned(),
+            node: node.map(str::to_owned),
+            force: arguments.force,
+            site_backup: sources.objects.as_ref().map(|objects| objects.snapshot.clone()),
+            namespace: may_lack_namespace.then(|| namespace_manifest(session.namespace(), newest)),
+            release: releases.find(|release| release.project == name).map(|release| release.id.clone()),
+            has_other_files: plan.has_other_files(&sources.volumes),
+            plan,
+        })
     }
 
-    /// Returns the ID of the release that has written the newest of the chosen backups. A release can run on older data,
-    /// which it migrates, but not on newer data.
+    /// Returns whether the data on a node that is not Ready is given up.
     #[must_use]
-    pub fn release(&self) -> Option<&str> {
-        let newest = self.sources.volumes.iter().rfind(|backup| self.plan.restores.contains_key(&backup.id))?;
-        let mut releases = newest.volumes.iter().filter_map(|volume| volume.release.as_ref());
-        releases.find(|release| release.project == self.name).map(|release| release.id.as_str())
+    pub const fn gives_up_node(&self) -> bool {
+        self.plan.gives_up_node
     }
 
-    /// Asks for a confirmation, and creates the objects that the cluster lacks. Their claims wait for their data.
+    /// Returns whether one operation replaces all the data, so that its failure leaves everything as it was.
+    #[must_use]
+    pub fn is_atomic(&self) -> bool {
+        self.plan.restores.len() + self.plan.separate.len() == 1
+    }
+
+    /// Asks for a confirmation.
     ///
     /// # Errors
-    /// Fails without a confirmation.
-    pub async fn begin(&mut self, session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), CliError> {
-        if !self.arguments.yes {
-            let place = self.node.as_ref().map(|node| format!(" on node/{node}")).unwrap_or_default();
-            let question = format!(
-                "Stop project {}, and replace its volumes, bind mounts and files{place} with these?",
-                self.name
-            );
-            backups::confirm(session, &question, &self.what, stdin)?;
-        }
-        self.errors =
-            Box::pin(create_objects(session, self.name, &self.project, &self.sources, &self.plan, &self.what)).await?;
-        Ok(())
+    /// Fails without one.
+    pub fn confirm(&self, session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), CliError> {
+        let place = self.node.as_ref().map(|node| format!(" on node/{node}")).unwrap_or_default();
+        let question =
+            format!("Stop project {}, and replace its volumes, bind mounts and files{place} with these?", self.name);
+        backups::confirm(session, &question, &failed(&self.name), stdin)
     }
 
-    /// Restores the data, and prints where it is. Returns the errors of the objects and claims that it had to omit.
+    /// Creates the missing objects of the site backup, or else the namespace. Their claims wait for their data. Returns
+    /// the refusals.
+    ///
+    /// # Errors
+    /// Fails if the site backup cannot be read.
+    pub async fn create_objects(&self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
+        if self.site_backup.is_some() {
+            let what = failed(&self.name);
+            let objects = restore_objects(session, Some(&self.name), self.site_backup.clone(), false, &what).await?;
+            writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
+            return Ok(refusals(&objects));
+        }
+        if let Some(manifest) = &self.namespace
+            && session.find(&NAMESPACES, session.namespace()).await?.is_none()
+        {
+            session.create(manifest).await?;
+        }
+        Ok(Vec::new())
+    }
+
+    /// Returns the errors of the claims that have no data and get none.
+    #[must_use]
+    pub fn unrestorable(&self) -> &[ApiError] {
+        &self.plan.unrestorable
+    }
+
+    /// Restores the data, and prints where it is. A repeated call with the same `key` restores nothing twice.
     ///
     /// # Errors
     /// Fails if a restore does.
-    pub async fn restore_data(self, session: &mut Session<'_>) -> Result<Vec<ApiError>, CliError> {
-        let Self { name, arguments, plan, node, mut errors, .. } = self;
+    pub async fn restore_data(
+        &self,
+        session: &mut Session<'_>,
+        wait: OperationWaitArgs,
+        key: RequestId,
+    ) -> Result<(), CliError> {
+        let Self { name, plan, node, force, .. } = self.clone();
         // The separate volumes come first. A service that starts without one may write to it, and those files would stay.
         let separate = plan.separate.into_iter().map(|(claim, backup)| (backup, vec![claim]));
-        let force = arguments.force;
         for (snapshot, claims) in separate.chain(plan.restores.clone()) {
             let intent = match node.clone() {
                 Some(node) => Intent::RestoreOn { snapshot, node, force },
@@ -138,20 +186,19 @@ impl<'a> Restoration<'a> {
             };
             let mut undoable = claims.clone();
             undoable.retain(|claim| plan.replaced.contains(claim));
-            Box::pin(replace(session, &claims, &intent, &undoable, arguments.wait)).await?;
+            Box::pin(replace(session, &claims, &intent, &undoable, wait, key)).await?;
         }
-        errors.extend(plan.unrestorable);
-        if arguments.wait.no_wait || !errors.is_empty() {
-            return Ok(errors);
+        if wait.no_wait || !plan.unrestorable.is_empty() {
+            return Ok(());
         }
         let restored: Vec<String> = plan.restores.into_values().flatten().collect();
         let is_undoable = restored.iter().all(|claim| plan.replaced.contains(claim));
-        let project = Box::pin(Project::load(session, name)).await?;
+        let project = Box::pin(Project::load(session, &name)).await?;
         let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));
         for (node, claims) in by_node(volumes) {
             project.print_places(session, &claims, node.unwrap_or(format::NONE), is_undoable)?;
         }
-        Ok(errors)
+        Ok(())
     }
 
     /// Says that a project is restored, and what follows. `runs` tells whether its services start by themselves.
@@ -265,29 +312,11 @@ fn warn_of_obstacles(session: &mut Session<'_>, project: &Project, target: &Obje
     Ok(session.warn(&warnings)?)
 }
 
-/// Creates the missing objects of the site backup, or else the namespace that new claims need. Returns the refusals.
-async fn create_objects(
-    session: &mut Session<'_>,
-    name: &str,
-    project: &Project,
-    sources: &Sources,
-    plan: &Plan,
-    what: &str,
-) -> Result<Vec<ApiError>, CliError> {
-    if let Some(planned) = &sources.objects {
-        let objects = restore_objects(session, Some(name), Some(planned.snapshot.clone()), false, what).await?;
-        writeln!(session.console.out, "Objects created: {}", objects.created.len())?;
-        return Ok(refusals(&objects));
+/// Returns a namespace with the identity that it has in a backup.
+fn namespace_manifest(name: &str, backup: Option<&BackupSnapshot>) -> Value {
+    let mut metadata = json!({"name": name});
+    if let Some(identity) = backup.and_then(|backup| backup.namespace_identity.as_ref()) {
+        metadata["annotations"] = json!({NAMESPACE_IDENTITY: identity});
     }
-    let namespace = session.namespace();
-    let may_be_missing = project.workloads.is_empty() && project.claims.is_empty() && !sources.is_tenant;
-    if may_be_missing && session.find(&NAMESPACES, namespace).await?.is_none() {
-        let mut metadata = json!({"name": namespace});
-        let restored = sources.volumes.iter().rfind(|backup| plan.restores.contains_key(&backup.id));
-        if let Some(identity) = restored.and_then(|backup| backup.namespace_identity.as_ref()) {
-            metadata["annotations"] = json!({NAMESPACE_IDENTITY: identity});
-        }
-        session.create(&json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata})).await?;
-    }
-    Ok(Vec::new())
+    json!({"apiVersion": "v1", "kind": NAMESPACES.kind, "metadata": metadata})
 }

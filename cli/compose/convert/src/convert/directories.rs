@@ -557,7 +557,7 @@ fn warn_about_place(context: &mut Context<'_>, usage: &Usage<'_>, local: Local, 
             let warning = "this bind mount becomes a volume, which only `quorate compose up` fills from this machine";
             context.manifest_warnings.push(node.report(warning));
         }
-        // On another machine, the summary of `up` says that a claim is filled once.
+        // On another machine, a claim follows its directory.
         Place::Claim { name, .. } if site.local_node.is_some() => {
             let warning = node.report(format!("`{given}` remains {place}, so the files here are not used"));
             context.warn(warning.hint(format!("to use them, save the data and delete persistentvolumeclaim/{name}")));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::HEXLOWER;
-use quorate_commands::compose_state::inventory::{ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
+use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
 use quorate_compose::{
     Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service, ServiceStorage,
     Sources, UpdateOrder, written_claims,
@@ -11,7 +11,6 @@ use quorate_compose::{
 use quorate_objects::{
     accessors::PodSpec,
     host_paths::written_paths,
-    kinds::Kind,
     object::Object,
     pod::{
         container_options::{self, PodOptions},
@@ -19,7 +18,6 @@ use quorate_objects::{
     },
     source::UpdatePolicy,
 };
-use quorate_proto::error::{ApiError, Reason};
 use quorate_schema::patch::LAST_APPLIED;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -102,22 +100,6 @@ impl Contents {
         Self { services: workloads.into_iter().filter_map(describe).collect(), ..Self::default() }
     }
 
-    /// Fails if an object is of a kind that no Compose service has. Any editor of the namespace can write a release,
-    /// while an administrator may be the one who deploys it.
-    pub(crate) fn check_kinds(&self, number: u32) -> Result<(), ApiError> {
-        let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS].concat();
-        let is_allowed = |object: &&Value| {
-            let [api_version, kind] = ["apiVersion", "kind"].map(|key| object[key].as_str().unwrap_or_default());
-            Kind::from_type_meta(api_version, kind).is_some_and(|kind| kinds.contains(&kind))
-        };
-        let mut objects = self.services.iter().flat_map(|service| service.resources.iter().chain([&service.workload]));
-        let Some(other) = objects.find(|object| !is_allowed(object)) else { return Ok(()) };
-        let because =
-            format!("it has an object of kind {:.64}, which no Compose file creates", other["kind"].to_string());
-        let error = ApiError::new(Reason::Invalid, format!("failed to deploy release {number}"), because);
-        Err(error.hint("its Secret has been edited; run `quorate compose up` with the files"))
-    }
-
     pub(crate) fn service(&self, name: &str) -> Option<&ReleasedService> {
         self.services.iter().find(|service| service.name == name)
     }
@@ -166,13 +148,20 @@ impl Contents {
         HEXLOWER.encode(digest(&SHA256, json!([objects, self.returns_on_failure]).to_string().as_bytes()).as_ref())
     }
 
+    /// Returns the claims that the services list.
+    pub(crate) fn claims(&self) -> BTreeSet<String> {
+        let volumes = self.services.iter().flat_map(|service| service.pod_spec().volumes());
+        volumes.filter_map(|volume| volume.claim_name()).map(str::to_owned).collect()
+    }
+
     pub(super) fn retained_images(&self) -> Vec<String> {
         let loaded = self.services.iter().flat_map(|service| &service.loaded);
         Vec::from_iter(loaded.filter_map(|image| image.retained_as.clone()).collect::<BTreeSet<_>>())
     }
 
     /// Returns the project that has these services, and no volumes to create.
-    pub(crate) fn to_project(&self, id: ProjectId, number: u32) -> Project {
+    pub(crate) fn to_project(&self, name: &str, namespace: &str, number: u32) -> Project {
+        let id = ProjectId { name: name.to_owned(), engine_name: name.to_owned(), namespace: namespace.to_owned() };
         let location = Location { file: format!("release {number}").into(), line: 1 };
         let resource = |object: &Value| Resource { object: object.clone(), location: location.clone() };
         let service = |released: &ReleasedService| Service {
@@ -272,24 +261,4 @@ fn manifest_of(stored: &Object) -> Option<Value> {
         }
     }
     Some(manifest)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn release_can_have_only_the_kinds_of_a_compose_service() {
-        let check = |api_version: &str, kind: &str| {
-            let service = ReleasedService {
-                resources: vec![json!({"apiVersion": api_version, "kind": kind})],
-                workload: json!({"apiVersion": "apps/v1", "kind": "Deployment"}),
-                ..ReleasedService::default()
-            };
-            Contents { services: vec![service], ..Contents::default() }.check_kinds(1)
-        };
-        check("v1", "Secret").unwrap();
-        check("rbac.authorization.k8s.io/v1", "RoleBinding").unwrap_err();
-        check("example.com/v1", "Service").unwrap_err();
-    }
 }

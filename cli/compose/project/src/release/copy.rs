@@ -5,10 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_args::compose::DataCopyFlag;
-use quorate_client::{
-    error::CliError,
-    session::{Filter, Session},
-};
+use quorate_client::{error::CliError, session::Session};
 use quorate_commands::volume::project::release_copy::{self, Need};
 use quorate_compose::written_claims;
 use quorate_objects::{
@@ -17,7 +14,6 @@ use quorate_objects::{
         release::{CopyKind, DataCopy},
     },
     host_paths::written_paths,
-    kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
 };
 use quorate_storage::{
@@ -25,7 +21,7 @@ use quorate_storage::{
     volume_backup::{Interval, ScheduleSettings, restores::UNDO_DAYS},
 };
 
-use super::{Contents, History};
+use super::Contents;
 
 /// The reason for a release, which decides about its copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,50 +34,73 @@ pub(crate) enum Occasion {
     WayBack,
 }
 
-/// Copies the project's data if the change from the current release to `next` calls for it.
-pub(crate) async fn before(
-    session: &mut Session<'_>,
-    history: &History,
-    current: Option<&Contents>,
-    next: &Contents,
-    flag: DataCopyFlag,
-    occasion: Occasion,
-) -> Result<Option<DataCopy>, CliError> {
-    if flag != DataCopyFlag::Always && occasion != Occasion::Rerun && !starts_new_pods(current, next) {
-        return Ok(None);
-    }
-    let mut claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
-    // Another project's release would go on running while its data is replaced.
-    claims.retain(|claim| claim.label(PROJECT_LABEL).is_none_or(|owner| owner == history.project));
-    let written = data_claims(&claims, current.into_iter().chain([next]));
-    if written.is_empty() {
-        return Ok(None);
-    }
-    let mut wanted: BTreeSet<String> = written.difference(&next.uncopied).cloned().collect();
-    // A claim that opts out of backups must not reach the target this way either.
-    for claim in claims.iter().filter(|claim| ScheduleSettings::read(claim).every == Some(Interval::Never)) {
-        wanted.remove(claim.name());
-    }
-    // A separate volume may be large, and a rollback must not replace what other programs have written there.
-    let mut separate = BTreeMap::new();
-    for claim in &claims {
-        if let Some(path) = in_place::separate_path(claim) {
-            wanted.remove(claim.name());
-            separate.insert(claim.name(), path);
+/// The change from one release of a project to the next.
+#[derive(Clone, Copy)]
+pub(crate) struct Transition<'a> {
+    pub(crate) project: &'a str,
+    pub(crate) current: Option<&'a Contents>,
+    pub(crate) next: &'a Contents,
+    pub(crate) occasion: Occasion,
+    pub(crate) flag: DataCopyFlag,
+}
+
+/// The copy of a project's data that precedes a release.
+#[derive(Debug)]
+pub(crate) struct CopyPlan {
+    /// The claims that are copied.
+    wanted: BTreeSet<String>,
+    /// All claims with data, each with its name in messages.
+    written: BTreeMap<String, String>,
+    need: Need,
+}
+
+impl CopyPlan {
+    /// Returns `None` if the change puts no data at risk. `claims` are those of the namespace.
+    pub(crate) fn new(transition: Transition<'_>, claims: &[Object]) -> Option<Self> {
+        let Transition { project, current, next, occasion, flag } = transition;
+        if flag != DataCopyFlag::Always && occasion != Occasion::Rerun && !starts_new_pods(current, next) {
+            return None;
         }
-    }
-    let mut copy = DataCopy::default();
-    if flag != DataCopyFlag::Never && !wanted.is_empty() {
+        // Another project's release would go on running while its data is replaced.
+        let is_own = |claim: &&Object| claim.label(PROJECT_LABEL).is_none_or(|owner| owner == project);
+        let claims: Vec<Object> = claims.iter().filter(is_own).cloned().collect();
+        let names = data_claims(&claims, current.into_iter().chain([next]));
+        let (mut wanted, mut written) = (BTreeSet::new(), BTreeMap::new());
+        for claim in claims.iter().filter(|claim| names.contains(claim.name())) {
+            // A separate volume may be large, and a rollback must not replace what other programs have written there.
+            let separate = in_place::separate_path(claim);
+            // A claim that opts out of backups must not reach the target this way either.
+            let opts_out =
+                next.uncopied.contains(claim.name()) || ScheduleSettings::read(claim).every == Some(Interval::Never);
+            if separate.is_none() && !opts_out && flag != DataCopyFlag::Never {
+                wanted.insert(claim.name().to_owned());
+            }
+            written.insert(claim.name().to_owned(), separate.unwrap_or_else(|| claim.name().to_owned()));
+        }
         let need = match (flag, occasion) {
             (DataCopyFlag::Always, _) => Need::Backup,
             (_, Occasion::WayBack) => Need::Optional,
             (_, Occasion::Update | Occasion::Rerun) => Need::AnyCopy,
         };
-        copy.parts = Box::pin(release_copy::take(session, &wanted, need)).await?;
+        (!written.is_empty()).then_some(Self { wanted, written, need })
     }
-    let is_copied = |claim: &&String| copy.parts.iter().any(|part| part.claims.contains(claim));
-    let left_out = written.iter().filter(|claim| !is_copied(claim));
-    copy.left_out = left_out.map(|claim| separate.get(claim.as_str()).unwrap_or(claim).clone()).collect();
+
+    /// Describes the step, unless it copies nothing.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let claims = Vec::from_iter(self.wanted.iter().cloned()).join(", ");
+        (!claims.is_empty()).then(|| format!("the data of {claims} would be copied first"))
+    }
+}
+
+/// Makes the copy that a plan has, if it has one.
+pub(crate) async fn take(session: &mut Session<'_>, plan: Option<&CopyPlan>) -> Result<Option<DataCopy>, CliError> {
+    let Some(CopyPlan { wanted, written, need }) = plan else { return Ok(None) };
+    let mut copy = DataCopy::default();
+    if !wanted.is_empty() {
+        copy.parts = Box::pin(release_copy::take(session, wanted, *need)).await?;
+    }
+    let left_out = written.iter().filter(|(claim, _)| copy.parts.iter().all(|part| !part.claims.contains(claim)));
+    copy.left_out = left_out.map(|(_, name)| name.clone()).collect();
     let keeping = if copy.parts.iter().any(|part| part.kind != CopyKind::Backup) {
         format!(", kept for {UNDO_DAYS} days while there is room")
     } else {

@@ -6,11 +6,18 @@ use std::collections::BTreeSet;
 
 use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
 use quorate_objects::{
-    compose::release::{Outcome, Release},
+    compose::{
+        ONE_OFF_LABEL,
+        release::{Outcome, Release},
+        time_until_unhealthy,
+    },
+    kinds::PODS,
     object::Object,
     pod::task,
 };
 use quorate_policy::workload::rollout::{REVISION, ROLLED_BACK, ROLLED_OUT};
+use quorate_problems::pod::describe_exit;
+use quorate_proto::clock::Timestamp;
 use quorate_schema::patch::LAST_APPLIED;
 use serde_json::Value;
 
@@ -20,17 +27,81 @@ use crate::readiness::{self, Phase};
 /// The age in seconds up to which a release that has never been ready has failed. An older one has been in use.
 const PROBATION: i64 = 3600;
 
-/// Returns the outcome of a release. `objects` are the project's workloads, ReplicaSets and pods.
-pub(super) fn outcome(release: &Release, contents: &Contents, objects: &[Object], now: i64) -> Outcome {
-    if contents.services.iter().all(|service| has_served(service, objects)) {
-        return Outcome::Ready;
+/// The seconds after its readiness in which a crash still fails a release.
+const FIRST_MINUTE: i64 = 60;
+
+/// The exit codes of a container that was told to stop, was killed, or has lost its node's power.
+const INTERRUPTIONS: [i64; 3] = [137, 143, 255];
+
+/// Returns a release with what its project's workloads, ReplicaSets and pods show of it. One that is ready needs no
+/// `contents`.
+pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &[Object], now: Timestamp) -> Release {
+    let finished_tasks = Some(finished_tasks(release.finished_tasks.as_ref(), objects));
+    let observed = Release { finished_tasks, ..release.clone() };
+    let failed = |cause: String| Release { outcome: Outcome::Failed, cause: Some(cause), ..observed.clone() };
+    if let Some(ready_at) = release.ready_at {
+        let crash = early_crash(release, ready_at, objects).filter(|_| release.outcome == Outcome::Ready);
+        return crash.map_or(observed.clone(), failed);
     }
-    let has_crashed = |service: &ReleasedService| {
-        let mut pods = readiness::pods(objects, Some(&service.name));
-        !has_served(service, objects) && pods.any(|pod| pod.as_pod().keeps_exiting())
+    let Some(contents) = contents else { return observed };
+    let mut pending = contents.services.iter().filter(|service| !has_served(service, objects)).peekable();
+    if pending.peek().is_none() {
+        return Release { outcome: Outcome::Ready, ready_at: Some(now.as_second()), cause: None, ..observed };
+    }
+    let failure = pending.find_map(|service| failure(service, objects, now));
+    failure.filter(|_| is_on_probation(release, now.as_second())).map_or(observed.clone(), failed)
+}
+
+/// Returns whether nothing that the cluster can still observe changes the outcome of a release.
+pub(crate) fn is_settled(release: &Release, now: i64) -> bool {
+    let has_been_ready = release.ready_at.is_some() || release.outcome == Outcome::Ready;
+    has_been_ready && !is_on_probation(release, now)
+}
+
+/// Returns whether a release counts as good, and a failure of one of its services would end that.
+pub(crate) fn is_on_probation(release: &Release, now: i64) -> bool {
+    // The last look may come a little after the minute.
+    let is_new = |ready_at: i64| now.abs_diff(ready_at) <= (FIRST_MINUTE + 15).unsigned_abs();
+    match release.outcome {
+        Outcome::Started => now.saturating_sub(release.time) < PROBATION,
+        Outcome::Ready => release.ready_at.is_some_and(is_new),
+        Outcome::Deploying | Outcome::Failed => false,
+    }
+}
+
+/// Describes how a service that has never been ready has failed, if it has.
+fn failure(service: &ReleasedService, objects: &[Object], now: Timestamp) -> Option<String> {
+    let name = &service.name;
+    let pods = readiness::pods(objects, Some(name));
+    let cause = if pods.clone().any(|pod| pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some()) {
+        "keeps exiting"
+    } else if pods.clone().any(|pod| time_until_unhealthy(pod, now).is_some_and(|time| time.is_zero())) {
+        "is unhealthy"
+    } else if workloads(objects).any(|it| service_of(it) == Some(name) && it.is_true(ROLLED_BACK)) {
+        "has returned to its previous version"
+    } else {
+        return None;
     };
-    let is_on_probation = release.outcome == Outcome::Started && now.saturating_sub(release.time) < PROBATION;
-    if is_on_probation && contents.services.iter().any(has_crashed) { Outcome::Failed } else { release.outcome }
+    Some(format!("service {name} {cause}"))
+}
+
+/// Describes a crash of a pod that a release has started, in the minute after `ready_at`.
+fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<String> {
+    let seconds = |text: Option<&str>| Some(text?.parse::<Timestamp>().ok()?.as_second());
+    let is_own = |pod: &&Object| {
+        let is_new = seconds(pod.text(&["metadata", "creationTimestamp"])).is_some_and(|time| time >= release.time);
+        pod.kind() == PODS.kind && is_new && !pod.is_terminating() && pod.label(ONE_OFF_LABEL).is_none()
+    };
+    let mut statuses = objects.iter().filter(is_own).flat_map(|pod| pod.as_pod().status().container_statuses());
+    statuses.find_map(|status| {
+        let exit = status.last_state().terminated()?;
+        let age = seconds(exit.as_json()["finishedAt"].as_str())? - ready_at;
+        let is_error = exit.reason() == Some("Error") && !INTERRUPTIONS.contains(&exit.exit_code()?);
+        let has_crashed = is_error || exit.reason() == Some("OOMKilled");
+        (has_crashed && (1..=FIRST_MINUTE).contains(&age)).then(|| {
+            format!("in its first minute, container {} {}", status.name().unwrap_or_default(), describe_exit(exit))
+        })
+    })
 }
 
 /// Returns whether a service has been ready with its definition, even if it no longer is.
@@ -87,10 +158,29 @@ mod tests {
             let set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
                 "metadata": {"name": "web-1", "ownerReferences": [owner], "annotations": {ROLLED_OUT: rolled_out}}});
             let objects = [deployment, set].map(|value| Object::from_value(value).unwrap());
-            outcome(&Release::default(), &contents, &objects, 0)
+            observe(&Release::default(), Some(&contents), &objects, Timestamp::UNIX_EPOCH).outcome
         };
         assert_eq!(observed("web:2", "2"), Outcome::Ready);
         assert_eq!(observed("web:2", "1"), Outcome::Deploying);
         assert_eq!(observed("web:1", "2"), Outcome::Deploying);
+    }
+
+    #[test]
+    fn only_a_crash_in_the_first_minute_fails_a_ready_release() {
+        let ready = Release { outcome: Outcome::Ready, ready_at: Some(100), time: 90, ..Release::default() };
+        let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
+        let observed = |release: &Release, created: i64, exited: i64, code: i64| {
+            let exit = json!({"reason": "Error", "exitCode": code, "finishedAt": time(exited).to_string()});
+            let pod = json!({"apiVersion": "v1", "kind": "Pod",
+                "metadata": {"name": "web", "creationTimestamp": time(created).to_string()},
+                "status": {"containerStatuses": [{"name": "web", "lastState": {"terminated": exit}}]}});
+            observe(release, Some(&Contents::default()), &[Object::from_value(pod).unwrap()], time(170))
+        };
+        let failed = observed(&ready, 95, 130, 1);
+        assert_eq!(failed.outcome, Outcome::Failed);
+        assert_eq!(observed(&failed, 95, 99, 1).outcome, Outcome::Failed, "it has served, and stays failed");
+        for (created, exited, code) in [(95, 99, 1), (95, 161, 1), (80, 130, 1), (95, 130, 143)] {
+            assert_eq!(observed(&ready, created, exited, code).outcome, Outcome::Ready, "{created} {exited} {code}");
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The Secrets with the contents of releases.
+//! The Secrets with the contents of releases, and with the long lines of orders.
 //!
 //! The contents are JSON with one value on each line. A release's own Secret has the short lines, and names a chunk for
 //! each long one, such as a file. A chunk is a Secret that is named by its digest, so releases share it.
@@ -9,7 +9,7 @@ use data_encoding::{BASE64, HEXLOWER};
 use quorate_client::session::{Filter, Session};
 use quorate_compose::{RECORD_LABEL, dns_label};
 use quorate_objects::{
-    compose::release::{self, RELEASE, Release},
+    compose::release::{RELEASE, Release},
     kinds::SECRETS,
     object::Object,
     secret::secret_value,
@@ -19,7 +19,7 @@ use quorate_proto::{
     rpc::Propagation,
 };
 use ring::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::contents::Contents;
@@ -33,6 +33,12 @@ const LONG_LINE: usize = 16 << 10;
 /// Maximum size of a chunk, and of the text in a release's own Secret. Escaped and encoded, that stays below 1 MiB.
 const MAX_PART: usize = 256 << 10;
 
+/// Maximum size of an order that needs no chunk. Escaped, that stays below the limit of an order.
+const MAX_WHOLE_ORDER: usize = 480 << 10;
+
+const RELEASE_PREFIX: &str = "compose-release-";
+const CHUNK_PREFIX: &str = "compose-chunk-";
+
 /// A piece of the contents. It is a stored format.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -44,7 +50,17 @@ enum Part {
 
 /// Returns the name of a release's ConfigMap and of its Secret.
 pub(super) fn name(project: &str, release: &Release) -> String {
-    dns_label(&format!("compose-release-{project}-{}", release.id))
+    dns_label(&format!("{RELEASE_PREFIX}{project}-{}", release.id))
+}
+
+/// Returns whether a release could need this name for one of its objects.
+pub(crate) fn is_reserved_name(name: &str) -> bool {
+    name.starts_with(RELEASE_PREFIX) || name.starts_with(CHUNK_PREFIX)
+}
+
+/// Returns the end of the name of a chunk with these contents.
+fn chunk_digest(contents: &[u8]) -> String {
+    format!("{:.32}", HEXLOWER.encode(digest(&SHA256, contents).as_ref()))
 }
 
 /// Returns one of them without its data. They lack the project's label, so pruning and `down` keep them.
@@ -78,8 +94,7 @@ fn split(project: &str, text: &str) -> (Vec<Part>, BTreeMap<String, String>) {
             parts.push(Part::Text(piece));
             continue;
         }
-        let name =
-            format!("compose-chunk-{project}-{:.32}", HEXLOWER.encode(digest(&SHA256, piece.as_bytes()).as_ref()));
+        let name = format!("{CHUNK_PREFIX}{project}-{}", chunk_digest(piece.as_bytes()));
         parts.push(Part::Chunk(name.clone()));
         chunks.insert(name, piece);
     }
@@ -95,54 +110,87 @@ pub(super) async fn write(
     let (parts, chunks) = split(project, &format!("{:#}", json!(contents)));
     let mut secret = manifest(session, "Secret", project, release);
     secret["data"] = json!({KEY: BASE64.encode(json!(parts).to_string().as_bytes())});
-    // It comes first, so that no other command takes its chunks for unused.
-    session.create(&secret).await?;
-    secret["metadata"]["labels"] = json!({RECORD_LABEL: project});
+    // It comes first, so that its chunks never count as unused.
+    create_once(session, &secret).await?;
+    write_chunks(session, project, chunks).await
+}
+
+/// Creates an object, unless an interrupted run of the same operation has.
+pub(super) async fn create_once(session: &Session<'_>, manifest: &Value) -> Result<(), ApiError> {
+    match session.create(manifest).await {
+        Err(error) if error.reason != Reason::AlreadyExists => Err(error),
+        _ => Ok(()),
+    }
+}
+
+async fn write_chunks(session: &Session<'_>, project: &str, chunks: BTreeMap<String, String>) -> Result<(), ApiError> {
     for (name, text) in chunks {
         if session.find(&SECRETS, &name).await?.is_none() {
-            secret["metadata"]["name"] = json!(name);
-            secret["data"] = json!({KEY: BASE64.encode(text.as_bytes())});
-            session.create(&secret).await?;
+            let metadata = json!({"name": name, "namespace": session.namespace(), "labels": {RECORD_LABEL: project}});
+            let data = json!({KEY: BASE64.encode(text.as_bytes())});
+            create_once(session, &json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}))
+                .await?;
         }
     }
     Ok(())
 }
 
+/// Returns the text that stands for an order in a request. A large one names chunks, which this writes.
+pub(crate) async fn pack_order(session: &Session<'_>, project: &str, order: &Value) -> Result<String, ApiError> {
+    let whole = order.to_string();
+    if whole.len() <= MAX_WHOLE_ORDER {
+        return Ok(json!([Part::Text(whole)]).to_string());
+    }
+    let (parts, chunks) = split(project, &format!("{order:#}"));
+    write_chunks(session, project, chunks).await?;
+    Ok(json!(parts).to_string())
+}
+
+/// Undoes [`pack_order`].
+pub(crate) async fn unpack_order(session: &Session<'_>, packed: &str) -> Result<Value, ApiError> {
+    join(session, packed.as_bytes(), "failed to read the order").await
+}
+
 pub(super) async fn read(session: &Session<'_>, project: &str, release: &Release) -> Result<Contents, ApiError> {
     let what = format!("failed to read release {}", release.number);
-    let invalid = |error: serde_json::Error| ApiError::new(Reason::Invalid, what.clone(), error.to_string());
-    let fetch = async |name: &str| {
-        let missing = || ApiError::new(Reason::NotFound, what.clone(), format!("secret/{name} has been deleted"));
-        session.find(&SECRETS, name).await?.ok_or_else(missing)
-    };
+    join(session, &fetch(session, &name(project, release), &what).await?, &what).await
+}
+
+/// Decodes the JSON that a list of parts stands for.
+async fn join<T: DeserializeOwned>(session: &Session<'_>, parts: &[u8], what: &str) -> Result<T, ApiError> {
+    let invalid = |error: serde_json::Error| ApiError::new(Reason::Invalid, what, error.to_string());
     let mut text = Vec::new();
-    for part in parts(&fetch(&name(project, release)).await?).map_err(invalid)? {
+    for part in serde_json::from_slice::<Vec<Part>>(parts).map_err(invalid)? {
         match part {
             Part::Text(piece) => text.extend(piece.into_bytes()),
-            Part::Chunk(name) => text.extend(secret_value(&fetch(&name).await?, KEY).unwrap_or_default()),
+            Part::Chunk(name) => {
+                let chunk = fetch(session, &name, what).await?;
+                if !name.ends_with(&chunk_digest(&chunk)) {
+                    return Err(ApiError::new(Reason::Invalid, what, format!("secret/{name} has been changed")));
+                }
+                text.extend(chunk);
+            }
         }
     }
     serde_json::from_slice(&text).map_err(invalid)
+}
+
+async fn fetch(session: &Session<'_>, name: &str, what: &str) -> Result<Vec<u8>, ApiError> {
+    let missing = || ApiError::new(Reason::NotFound, what, format!("secret/{name} has been deleted"));
+    Ok(secret_value(&session.find(&SECRETS, name).await?.ok_or_else(missing)?, KEY).unwrap_or_default())
 }
 
 fn parts(secret: &Object) -> serde_json::Result<Vec<Part>> {
     serde_json::from_slice(&secret_value(secret, KEY).unwrap_or_default())
 }
 
-/// Deletes the Secrets of the `deleted` releases, those that interrupted commands have left, and the unused chunks.
-pub(super) async fn remove_unused(
-    session: &Session<'_>,
-    project: &str,
-    kept: &[Release],
-    deleted: &[Release],
-) -> Result<(), ApiError> {
+/// Deletes the Secrets that none of the `kept` releases needs: those of other releases, and their chunks and those of orders.
+pub(super) async fn remove_unused(session: &Session<'_>, project: &str, kept: &[Release]) -> Result<(), ApiError> {
     let secrets = session.list(&SECRETS, &Filter::labelled(format!("{RECORD_LABEL}={project}"))).await?;
-    let newest = kept.iter().chain(deleted).map(|release| release.number).max();
     let mut used = BTreeSet::new();
     for secret in &secrets {
         let Some(id) = secret.label(RELEASE) else { continue };
-        // Another command may be writing a later one.
-        if kept.iter().any(|release| release.id == id) || release::number_of(id) > newest {
+        if kept.iter().any(|release| release.id == id) {
             used.insert(secret.name().to_owned());
             // Nothing can read the chunks of a Secret that is invalid.
             let chunks = parts(secret).into_iter().flatten();

@@ -145,6 +145,18 @@ pub(super) struct Plan<'a> {
     pub(super) populations: Vec<Population<'a>>,
 }
 
+impl Plan<'_> {
+    /// Reduces the plan to the claims whose files come from the client. It then stops nothing.
+    pub(super) fn for_client(mut self) -> Self {
+        self.populations.retain(|population| matches!(population.source, Source::Directory(_) | Source::Engine(_)));
+        let is_populated = |target: &Target<'_>| self.populations.iter().any(|it| it.target.claim() == target.claim());
+        self.replaced_claims.retain(is_populated);
+        self.stopped_services.clear();
+        self.abandoned_populations.clear();
+        self
+    }
+}
+
 /// The inputs of a plan, other than the project's mounts.
 pub(super) struct Facts<'a> {
     pub(super) project: &'a ProjectId,

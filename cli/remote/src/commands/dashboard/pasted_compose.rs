@@ -1,4 +1,4 @@
-//! A Compose file that is pasted into the dashboard's editor, and converted inside the daemon.
+//! A Compose file that is pasted into the dashboard's editor, and converted on a node.
 //!
 //! Invariant: the conversion sees none of the daemon's files and variables.
 

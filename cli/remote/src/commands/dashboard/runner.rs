@@ -1,8 +1,10 @@
-//! The dashboard's commands, which run inside the daemon with the CLI's own code.
+//! The dashboard's commands, which run with the CLI's own code: inside the daemon, or in a [confined] process if they
+//! interpret a user's files.
 //!
 //! Invariant: a command reads no file, and retains no memory after it ends.
 
 use std::{
+    cell::RefCell,
     io::{self, Write},
     sync::Arc,
     time::Duration,
@@ -33,7 +35,10 @@ use quorate_manifest::manifest::{self, ManifestObject};
 use quorate_objects::kinds::Registry;
 use quorate_proto::error::{ApiError, Reason};
 
-use super::{pasted_compose, project};
+use super::{
+    confined::{self, Forwarder, Message},
+    pasted_compose, project,
+};
 use crate::commands::{explain, notify};
 
 /// Time for which each request is retried.
@@ -63,20 +68,31 @@ impl CommandRunner for CliRunner {
         out: &mut dyn Write,
         err: &mut dyn Write,
     ) -> Vec<ApiError> {
-        let mut session = Session {
-            client: Client::new(Arc::new(InProcessTransport(handler)), Arc::new(SystemRandom), REQUEST_TIMEOUT),
-            named_namespace: None,
-            default_namespace: "default".to_owned(),
-            clock: Arc::new(SystemClock::start()),
-            console: Console { out: &mut Escaping::new(out), err: &mut Escaping::new(err) },
-        };
-        match Box::pin(execute(&mut session, command)).await {
-            Ok(()) => Vec::new(),
-            Err(CliError::Api(errors)) => errors,
-            Err(CliError::Usage(error)) => vec![error],
-            Err(error) => vec![ApiError::new(Reason::Internal, "failed to run the command", error.cause())],
+        if command.reads_files() {
+            return Box::pin(confined::run(&command, &handler, out, err)).await;
         }
+        let client = Client::new(Arc::new(InProcessTransport(handler)), Arc::new(SystemRandom), REQUEST_TIMEOUT);
+        run_with(command, client, out, err).await
     }
+}
+
+/// Runs a command in the process that a daemon has started for it, and reports to the daemon on `output`.
+pub async fn run_confined(command: Command, client: Client, output: &mut dyn Write) -> Result<(), CliError> {
+    let output = RefCell::new(output);
+    let (mut out, mut err) = (Forwarder::new(&output, Message::Out), Forwarder::new(&output, Message::Err));
+    let errors = run_with(command, client, &mut out, &mut err).await;
+    Ok(Message::Errors(errors).send(&output)?)
+}
+
+async fn run_with(command: Command, client: Client, out: &mut dyn Write, err: &mut dyn Write) -> Vec<ApiError> {
+    let mut session = Session {
+        client,
+        named_namespace: None,
+        default_namespace: "default".to_owned(),
+        clock: Arc::new(SystemClock::start()),
+        console: Console { out: &mut Escaping::new(out), err: &mut Escaping::new(err) },
+    };
+    Box::pin(execute(&mut session, command)).await.err().map(CliError::into_errors).unwrap_or_default()
 }
 
 async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliError> {

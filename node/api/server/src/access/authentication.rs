@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use quorate_objects::{
+    compose::project::Identity,
     identity::{
         self, SERVICE_ACCOUNTS, UNAUTHENTICATED,
         token::{Binding, BoundObject, Claims, TokenKey},
@@ -89,6 +90,7 @@ pub(super) fn username(credential: &Credential) -> &str {
         Credential::Local(name) | Credential::Administrator(name) | Credential::Registered { name, .. } => name,
         Credential::Token(claims) => &claims.subject,
         Credential::IdToken(token) => &token.username,
+        Credential::Recorded(identity) => &identity.username,
     }
 }
 
@@ -115,6 +117,10 @@ pub(super) fn identify(credential: &Credential, snapshot: &Snapshot, wall: Times
         }
         Credential::Token(claims) => service_account(claims, snapshot, wall),
         Credential::IdToken(token) => id_tokens::identify(token, snapshot),
+        Credential::Recorded(identity) => {
+            let Identity { username, uid, groups, extra } = Identity::clone(identity);
+            Ok(UserInfo { username, uid, groups, extra })
+        }
     }
 }
 

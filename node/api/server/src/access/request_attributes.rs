@@ -6,7 +6,7 @@
 //! has attributes.
 
 use quorate_objects::{
-    kinds::{Kind, NAMESPACES, NODES, PODS, Registry, SECRETS},
+    kinds::{DEPLOYMENTS, Kind, NAMESPACES, NODES, PODS, Registry, SECRETS},
     meta::selector::FieldSelector,
     source,
 };
@@ -18,6 +18,7 @@ use quorate_proto::{
         cluster::ClusterRequest,
         image::{ImageAction, ImageRequest},
         kv::KvRequest,
+        project::{ProjectAction, ProjectRequest},
         streaming::{Connect, StreamKind},
         upgrade::UpgradeRequest,
         user::UserRequest,
@@ -41,6 +42,7 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
         // Every user may list the members, which the CLI does for every command, and renew the certificate that the user presents.
         Request::Endpoints
         | Request::NodeSummary
+        | Request::Summary
         | Request::Status
         | Request::Certify { .. }
         | Request::Heartbeat { .. }
@@ -152,6 +154,13 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             ImageRequest::InNamespace { namespace, .. } => on_object("create", &PODS, "", namespace, ""),
         },
         Request::Volume(request) => volume_attributes::attributes(request),
+        Request::Project(ProjectRequest { namespace, action, .. }) => match action {
+            // The handler accepts it only from the operation, which must be able to report that its user has lost a role.
+            ProjectAction::Report(_) => return Ok(None),
+            ProjectAction::Status { command: None, .. } => on_object("list", &PODS, "", namespace, ""),
+            // Each step is authorized too. The digest of a command depends on its passwords, so viewers cannot test one.
+            _ => on_object("patch", &DEPLOYMENTS, "", namespace, ""),
+        },
         Request::Delegate(delegation) => of_delegation(delegation),
         Request::User(request) => match request {
             UserRequest::Add(user) => own("create", "users").on("", &user.name),

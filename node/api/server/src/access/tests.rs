@@ -168,9 +168,9 @@ pub(crate) const USERS: [(&str, &str, Option<&str>); 5] = [
 #[tokio::test]
 async fn every_quic_request_needs_the_listed_role() {
     let table = [
-        ("any", "Endpoints Status Certify NodeSummary Problems"),
+        ("any", "Endpoints Status Certify NodeSummary Summary Problems"),
         ("view", "Get List Watch WatchFrom Logs LogsSince Overview Usage UsageIn Reasons Image Volume NodeLoss"),
-        ("edit", "Apply Create Replace Patch Delete Evict Scale Connect Delegate"),
+        ("edit", "Apply Create Replace Patch Delete Evict Scale Connect Delegate Project"),
         ("cluster-admin", "CreateToken ListTokens RevokeToken Leave Backup Store Write User Cluster"),
         // No user may send these over QUIC.
         ("node", "Heartbeat Report SelfTest"),

@@ -65,6 +65,8 @@ pub(crate) fn requests() -> Vec<Request> {
         | Request::User(_)
         | Request::Cluster(_)
         | Request::Delegate(_)
+        | Request::Summary
+        | Request::Project(_)
         | Request::Certify { .. } => (),
     };
     let request = RequestId(1);
@@ -139,6 +141,12 @@ pub(crate) fn requests() -> Vec<Request> {
             uid: "a".into(),
             generation: 1,
         }),
+        Request::Summary,
+        Request::Project(quorate_proto::rpc::project::ProjectRequest {
+            namespace: "default".into(),
+            project: "shop".into(),
+            action: quorate_proto::rpc::project::ProjectAction::Cancel { operation: "a".into() },
+        }),
     ];
     all.iter().for_each(named);
     all
@@ -171,12 +179,12 @@ fn every_request_is_authorized_for_users_and_nodes() {
         allowed(&user()),
         "Get List Watch WatchFrom Endpoints NodeSummary SelfTest Apply Create Replace Patch Delete Evict Scale Logs \
          LogsSince Status CreateToken ListTokens RevokeToken Overview Leave Backup Store Connect Usage UsageIn Reasons \
-         Image Certify Write User Cluster Problems Volume NodeLoss Delegate"
+         Image Certify Write User Cluster Problems Volume NodeLoss Delegate Summary Project"
     );
     assert_eq!(
         allowed(&caller(1)),
         "Get List Watch WatchFrom Endpoints NodeSummary Logs LogsSince Status Heartbeat Report Overview Usage Reasons \
-         Image"
+         Image Summary"
     );
     let forwarded = authorize(&caller(1), &connect(Some("anna")), &world.snapshot, CLUSTER);
     assert_eq!(forwarded, Ok(()), "a node may forward a user's connection");

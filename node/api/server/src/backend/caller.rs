@@ -9,7 +9,11 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use quorate_objects::identity::{AUTHENTICATED, MASTERS, token::Claims};
+use quorate_objects::{
+    compose::project::{Identity, OperationRun},
+    identity::{AUTHENTICATED, MASTERS, token::Claims},
+    source::Author,
+};
 use quorate_proto::ids::NodeId;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +49,8 @@ pub struct User {
     pub(crate) authorized: Option<Attributes>,
     /// The name of the created object, which a create request does not have in its path.
     pub(crate) created: OnceLock<String>,
+    /// The operation on a Compose project that makes the request for the user.
+    pub(crate) operation: Option<Arc<OperationRun>>,
 }
 
 /// A user's name and groups. Serializes as the `UserInfo` of `authentication.k8s.io/v1`.
@@ -84,6 +90,18 @@ pub enum Credential {
     Token(Arc<Claims>),
     /// An ID token of the cluster's identity provider.
     IdToken(Arc<IdToken>),
+    /// The identity that a token had proved when its user asked for an operation on a Compose project.
+    Recorded(Arc<Identity>),
+}
+
+impl From<Author> for Credential {
+    fn from(author: Author) -> Self {
+        match author {
+            Author::Local { name } => Self::Local(name),
+            Author::Administrator { name } => Self::Administrator(name),
+            Author::Registered { name, id } => Self::Registered { name, id },
+        }
+    }
 }
 
 /// The API group of Quorate's own resources.
@@ -142,6 +160,14 @@ impl Caller {
         }
     }
 
+    /// Returns the operation on a Compose project that makes the request.
+    pub(crate) fn operation(&self) -> Option<&OperationRun> {
+        match self {
+            Self::User(user) => user.operation.as_deref(),
+            Self::Node { .. } => None,
+        }
+    }
+
     /// Returns the attributes with which a user's request was authorized.
     pub(crate) fn authorized(&self) -> Option<&Attributes> {
         match self {
@@ -166,6 +192,7 @@ impl User {
             source,
             authorized: None,
             created: OnceLock::new(),
+            operation: None,
         }
     }
 }

@@ -24,7 +24,12 @@ const FAILED: &str = "failed to act on the user's behalf";
 impl Shared {
     /// Handles an authorized request.
     pub(super) async fn delegate(&self, caller: &Caller, delegation: Delegation) -> Result<Response, ApiError> {
-        let grant = Grant { delegation, author: author(caller)? };
+        let author = author(caller).ok_or_else(|| {
+            let because =
+                "the user has no certificate, and an identity provider does not report that it disables a user";
+            ApiError::new(Reason::Invalid, FAILED, because).hint("use a context from `quorate user add`")
+        })?;
+        let grant = Grant { delegation, author };
         if self.cluster.status().await?.simulated {
             return Err(ApiError::new(Reason::Invalid, FAILED, "a simulated cluster runs no programs"));
         }
@@ -34,20 +39,16 @@ impl Shared {
 }
 
 /// Returns the caller as an author, if the cluster would learn that the caller has been revoked.
-fn author(caller: &Caller) -> Result<Author, ApiError> {
+pub(super) fn author(caller: &Caller) -> Option<Author> {
     let credential = match caller {
         Caller::User(user) if user.impersonator.is_none() => user.credential.clone(),
         _ => Credential::Anonymous,
     };
     match credential {
-        Credential::Local(name) => Ok(Author::Local { name }),
-        Credential::Administrator(name) => Ok(Author::Administrator { name }),
-        Credential::Registered { name, id } => Ok(Author::Registered { name, id }),
-        Credential::Anonymous | Credential::Token(_) | Credential::IdToken(_) => {
-            let because =
-                "the user has no certificate, and an identity provider does not report that it disables a user";
-            Err(ApiError::new(Reason::Invalid, FAILED, because).hint("use a context from `quorate user add`"))
-        }
+        Credential::Local(name) => Some(Author::Local { name }),
+        Credential::Administrator(name) => Some(Author::Administrator { name }),
+        Credential::Registered { name, id } => Some(Author::Registered { name, id }),
+        Credential::Anonymous | Credential::Token(_) | Credential::IdToken(_) | Credential::Recorded(_) => None,
     }
 }
 

@@ -11,13 +11,28 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
+    release::Release,
     rpc::{Response, nodes::NodeSummary},
 };
+
+/// Stops the CLI of release 0.5 before it deploys a project by itself. It takes other reasons for the answer of an
+/// older node, and goes on.
+pub(super) fn refuse_earlier_client(snapshot: &Snapshot) -> Result<(), ApiError> {
+    if !feature_gate::is_open(snapshot, Capability::ProjectOperations)? {
+        return Ok(());
+    }
+    let because =
+        "the cluster now performs the operations on Compose projects, and this client is too old to ask for one";
+    let error = ApiError::new(Reason::Conflict, "failed to run the command", because);
+    Err(error.hint(format!("install release {} of the client, or run the command on a node", Release::CURRENT)))
+}
 
 pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, ApiError> {
     let supports_separate_volumes = feature_gate::is_open(snapshot, Capability::SeparateVolumes)?;
     let has_confining_options = feature_gate::is_open(snapshot, Capability::ConfiningOptions)?;
-    let summary = NodeSummary { user, has_confining_options, supports_separate_volumes, ..summarize(snapshot) };
+    let owns_projects = feature_gate::is_open(snapshot, Capability::ProjectOperations)?;
+    let summary =
+        NodeSummary { user, has_confining_options, supports_separate_volumes, owns_projects, ..summarize(snapshot) };
     let encoded = serde_json::to_vec(&summary).map_err(|error| {
         ApiError::new(Reason::Internal, "failed to encode the summary of the nodes", error.to_string())
     })?;

@@ -16,6 +16,7 @@ use quorate_proto::{
         cluster::ClusterRequest,
         image::{ImageAction, ImageRequest},
         kv::KvRequest,
+        project::{ProjectAction, ProjectRequest},
         user::UserRequest,
         volume::VolumeRequest,
     },
@@ -106,6 +107,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | ImageAction::ResolveOn { .. }
             | ImageAction::CountLayers(_) => None,
         },
+        Request::Project(ProjectRequest { action: ProjectAction::Start(start), .. }) => Some(&mut start.request),
         Request::Write(write) => Some(&mut write.request),
         Request::User(UserRequest::Add(user)) => Some(&mut user.request),
         // The server proposes these under IDs of its own.
@@ -134,6 +136,8 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
         | Request::Heartbeat { .. }
         | Request::Endpoints
         | Request::NodeSummary
+        | Request::Summary
+        | Request::Project(_)
         | Request::Overview { .. }
         | Request::Backup { .. }
         | Request::Connect(_)

@@ -98,7 +98,7 @@ impl Shared {
             Credential::Administrator(name) => (name, None),
             Credential::Registered { name, id } => (name, Some(id.clone())),
             Credential::Local(name) => (name, self.local_credential_id(name).await?),
-            Credential::Anonymous | Credential::Token(_) | Credential::IdToken(_) => {
+            Credential::Anonymous | Credential::Token(_) | Credential::IdToken(_) | Credential::Recorded(_) => {
                 return Err(unauthorized("only a client certificate can be renewed"));
             }
         };

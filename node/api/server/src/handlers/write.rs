@@ -23,6 +23,7 @@ use crate::{
     handlers::{
         Shared,
         idempotency::{self, MAX_WRITE_ATTEMPTS},
+        projects,
     },
     pipeline::WritePlan,
 };
@@ -73,6 +74,9 @@ impl Shared {
             let snapshot = self.with_unpacked_definition(snapshot);
             let registry = self.registry();
             let mut plan = self.plan_admitted(caller, write, &snapshot, origin).await?;
+            if !matches!(plan.change, ChangeKind::Deleted | ChangeKind::Unchanged) {
+                projects::protect_releases(caller, &plan.object, &snapshot)?;
+            }
             if write.dry_run || plan.txn.writes.is_empty() {
                 return Ok(WriteResult::new(plan.change, plan.object, plan.previous_revision, plan.warnings));
             }

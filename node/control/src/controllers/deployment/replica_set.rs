@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use quorate_objects::{
-    compose::SERVICE_LABEL,
+    compose::{SERVICE_LABEL, time_until_unhealthy},
     kinds::PODS,
     object::Object,
     pod::{
@@ -38,7 +38,7 @@ pub(super) struct SetState<'a> {
     pub(super) alive: usize,
     /// Number of unfinished pods on unreachable nodes.
     pub(super) lost: usize,
-    /// Whether a pod keeps exiting. It is checked only for a Compose service that has not been rolled out.
+    /// Whether a pod keeps exiting or is unhealthy. It is checked only for a Compose service that has not been rolled out.
     pub(super) is_crashing: bool,
 }
 
@@ -81,8 +81,15 @@ impl<'a> SetState<'a> {
         let lost = alive.clone().filter(|pod| pod.object.as_pod().is_lost()).count();
         let (ready, alive) = (count(&|pod| pod.object.as_pod().is_ready()), alive.count());
         let is_on_trial = object.labels().contains_key(SERVICE_LABEL) && object.annotation(ROLLED_OUT).is_none();
-        let has_crashed = |pod: &Object| pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some();
-        let is_crashing = is_on_trial && active.iter().any(|pod| has_crashed(&pod.object));
+        let mut is_crashing = false;
+        for pod in active.iter().filter(|_| is_on_trial).map(|pod| &pod.object) {
+            is_crashing |= pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some();
+            match time_until_unhealthy(pod, context.wall) {
+                Some(wait) if wait.is_zero() => is_crashing = true,
+                Some(wait) => decision.wake_at(context.now + wait),
+                None => {}
+            }
+        }
         Self { before: set, after: Cow::Borrowed(object), size, ready, alive, lost, is_crashing }
     }
 

@@ -1,7 +1,7 @@
 //! Automatic rollback of Deployments.
 //!
 //! Applies to a Deployment that opts in and whose rollout exceeds its progress deadline. That of a
-//! Compose service also fails when a pod keeps exiting, because its site may be down meanwhile. The pod
+//! Compose service also fails when a pod keeps exiting or is unhealthy, because its site may be down meanwhile. The pod
 //! template and the failure condition are left unchanged. The ReplicaSet of the newest fully rolled
 //! out revision runs until the template changes.
 //!
@@ -54,7 +54,7 @@ pub(super) fn update_condition(
     };
     let [failed, good] = [&**deployment, &good.before.object].map(|object| revision(object).unwrap_or_default());
     let is_late = condition_field(deployment, "Progressing", "reason") == Some(DEADLINE_EXCEEDED);
-    let cause = if is_late { "exceeded its progress deadline" } else { "kept exiting" };
+    let cause = if is_late { "exceeded its progress deadline" } else { "kept exiting or was unhealthy" };
     // The rollback itself makes the Deployment late, so only the first message has the cause.
     let message = condition_field(deployment, ROLLED_BACK, "message").map_or_else(
         || format!("Revision {failed} {cause}: rolled back to revision {good} until the pod template changes."),

@@ -64,8 +64,11 @@ pub(super) fn commit(change: &mut Change<'_>, result: &StepResult) -> Result<(),
     let (now, objects) = (change.now(), change.objects);
     // Daily releases would keep the schedule from ever being due, and their backups are kept for a shorter time.
     let counts_for_schedule = change.operation.origin != Origin::Release;
+    // Otherwise the next scheduled backup deletes the surplus, and no release waits for that.
+    let mut prunes = change.operation.action.is_scheduled();
     for claim in change.claims() {
         let next = change.edit(claim);
+        prunes |= !counts_for_schedule && volume_backup::schedule_of(objects, next).is_none();
         if counts_for_schedule {
             volume_backup::record_success(next, now);
         }
@@ -78,7 +81,7 @@ pub(super) fn commit(change: &mut Change<'_>, result: &StepResult) -> Result<(),
             change.operation.error = Some(format!("the backup is written, but may not restore: {damage}"));
         }
     }
-    change.enter(if change.operation.action.is_scheduled() { Phase::Pruning } else { Phase::Succeeded });
+    change.enter(if prunes { Phase::Pruning } else { Phase::Succeeded });
     let mut message = format!("Wrote backup {:.8}", change.operation.snapshot.as_deref().unwrap_or_default());
     let metadata = change.operation.volumes.iter().filter_map(|volume| volume.metadata.as_ref());
     let omitted: usize = metadata.map(|metadata| metadata.omitted).sum();

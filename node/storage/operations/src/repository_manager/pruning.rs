@@ -8,7 +8,7 @@ use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, record::Record, snapshot::S
 use quorate_proto::rpc::volume::Phase;
 use quorate_storage::{
     volume_backup::{self, selection},
-    volume_operation::{Action, Operation, StepResult},
+    volume_operation::{Action, Operation, Origin, StepResult},
 };
 use quorate_volume::repository::{self, Repository, RepositoryError, SnapshotId};
 use tokio::{sync::watch, time::timeout};
@@ -164,7 +164,7 @@ async fn apply_retention(
     let snapshot = step.snapshot();
     let mut doomed = abandoned(&snapshot, cluster, &listed);
     // Only a backup that has succeeded, and has not failed its test restore, makes older ones expire.
-    if operation.action.is_scheduled() && operation.error.is_none() {
+    if (operation.action.is_scheduled() || operation.origin == Origin::Release) && operation.error.is_none() {
         let mut backups = repository::to_backups(&listed, cluster);
         // In a restored site, a backup that names no cluster is the former one's.
         backups.retain(|backup| backup.cluster.is_some() || target.settings.restored_from.is_none());

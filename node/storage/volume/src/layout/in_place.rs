@@ -101,6 +101,38 @@ impl Layout {
         write(&self.made.join(name), "").await
     }
 
+    /// Copies the present `files` in the root of a volume in place over those of its staged copy, so that they outlast its
+    /// installation. Once that has marked the volume, the root has the staged ones.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be copied.
+    pub async fn carry_over(
+        &self,
+        work: &WorkDir,
+        name: &str,
+        place: &InPlace,
+        marker: &str,
+        files: &[String],
+    ) -> Result<(), VolumeError> {
+        if place.files.is_some() || self.marker(name).await?.as_deref() == Some(marker) {
+            return Ok(());
+        }
+        // A longer path could lead through a link that a container has made.
+        for file in files.iter().filter(|file| Path::new(file).file_name() == Some(OsStr::new(file))) {
+            let present = Path::new(&place.directory).join(file);
+            if inspect(&present).await?.is_some_and(|found| !found.is_dir()) {
+                let staged = work.staged(name)?.join(file);
+                files::remove(&staged).await?;
+                work.program("cp", &["--archive", "--no-target-directory", "--"])
+                    .arg(present)
+                    .arg(staged)
+                    .run()
+                    .await?;
+            }
+        }
+        files::sync(work.path()).await
+    }
+
     /// Makes the files that a volume in place has its data, instead of the copy that `marker` stands for. Returns `false`
     /// if it has at most directories, or if the installation of that copy has begun.
     ///

@@ -14,6 +14,7 @@ use quorate_storage::{
     volume_backup::selection::{self, SelectError, SiteMoment, WantedClaim},
     volume_operation::create::Hold,
 };
+use serde::{Deserialize, Serialize};
 
 use super::{Project, Sources};
 use crate::volume::{backups::selection_error, restore::has_data};
@@ -37,7 +38,7 @@ pub(super) struct Situation<'a> {
     pub(super) what: &'a str,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Plan {
     /// The claims to restore, by the ID of their backup.
     pub(super) restores: BTreeMap<String, Vec<String>>,
@@ -48,6 +49,8 @@ pub(super) struct Plan {
     /// The claims that have no data and get none.
     pub(super) unrestorable: Vec<ApiError>,
     pub(super) warnings: Vec<String>,
+    /// Whether the data on a node that is not Ready is given up.
+    pub(super) gives_up_node: bool,
 }
 
 impl Plan {
@@ -97,23 +100,19 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Returns a warning if the restored Compose files need not be those of the release that has written the restored data.
+    /// Returns whether the restored Compose files need not be those of the release that has written the restored data.
     /// `backups` is oldest first.
-    pub(super) fn warning_about_files(&self, backups: &[BackupSnapshot]) -> Option<String> {
+    pub(super) fn has_other_files(&self, backups: &[BackupSnapshot]) -> bool {
         let has_files = |backup: &&BackupSnapshot| {
             self.restores.get(&backup.id).is_some_and(|it| it.iter().any(|name| name == PROJECT_CLAIM))
         };
-        let of_files = backups.iter().find(has_files)?;
-        let of_data = backups.iter().rfind(|backup| self.restores.contains_key(&backup.id))?;
+        let of_data = backups.iter().rfind(|backup| self.restores.contains_key(&backup.id));
+        let Some((of_files, of_data)) = backups.iter().find(has_files).zip(of_data) else { return false };
         let release =
             |backup: &BackupSnapshot| backup.volumes.iter().find_map(|it| Some(it.release.as_ref()?.id.clone()));
         // The `up` that has made a copy had already read the next release's files.
         let are_of_next = of_files.is_before_release && !self.replaced.contains(PROJECT_CLAIM);
-        (are_of_next || release(of_files) != release(of_data)).then(|| {
-            "the restored Compose files may differ from the release that will run on this data; before the next `up`, see \
-             what it would change with `quorate compose up --dry-run`"
-                .to_owned()
-        })
+        are_of_next || release(of_files) != release(of_data)
     }
 
     /// Records what becomes of the data that a claim has, unless the restore must not give it up.
@@ -133,6 +132,7 @@ impl Plan {
                 return Ok(());
             }
             (false, Some(_)) => {
+                self.gives_up_node = true;
                 self.warnings
                     .push(format!("the copy of pvc/{claim} on node/{current} is given up, even if it returns"));
                 return Ok(());
@@ -317,8 +317,8 @@ mod tests {
     fn files_from_the_copy_before_a_release_come_with_a_warning() {
         let copy = BackupSnapshot { id: "b".to_owned(), is_before_release: true, ..BackupSnapshot::default() };
         let lost = plan(&[(PROJECT_CLAIM, "n1"), ("db", "n1")], Some("n2")).unwrap();
-        assert!(lost.warning_about_files(std::slice::from_ref(&copy)).is_some());
-        assert_eq!(lost.warning_about_files(&[BackupSnapshot { is_before_release: false, ..copy }]), None);
+        assert!(lost.has_other_files(std::slice::from_ref(&copy)));
+        assert!(!lost.has_other_files(&[BackupSnapshot { is_before_release: false, ..copy }]));
     }
 
     #[test]

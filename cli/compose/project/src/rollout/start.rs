@@ -1,6 +1,6 @@
 //! The start of services in the order of `depends_on`.
 //!
-//! As in Docker Compose, the client enforces the order: it writes a service's workload only when the
+//! As in Docker Compose, the order is not part of the services: the operation writes a workload only when its
 //! conditions hold.
 
 use std::{
@@ -8,11 +8,12 @@ use std::{
     time::Duration,
 };
 
-use quorate_client::{error::CliError, output::progress::Progress, session::Session};
-use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, WORKLOAD_KINDS};
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::compose_state::inventory::{self, Changes, POLL_INTERVAL, WORKLOAD_KINDS, service_of};
+use quorate_commands::resource::compose;
 use quorate_compose::{Condition, Dependency, Service};
 use quorate_objects::{
-    kinds::{JOBS, PODS, SERVICES},
+    kinds::{JOBS, Kind, PODS, SERVICES},
     object::Object,
     pod::task,
 };
@@ -20,16 +21,19 @@ use quorate_policy::workload::rollout::{AUTO_ROLLBACK, ROLLED_BACK};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
-    rpc::{Logs, Request, Response},
+    rpc::{Logs, Request, Response, project::Stage},
 };
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::workload::{self, Rerun, Update};
 use crate::{
+    handover::{Handover, Moment},
+    journal::Journal,
     lifecycle,
+    plan::Target,
     readiness::{self, HealthWaiter, Obstacle, Phase, State},
-    release::History,
+    write,
 };
 
 /// Time for which a Job must run to count as ready, so that an immediate failure is reported. Other
@@ -42,6 +46,12 @@ const START_ERROR_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time after which a service whose pods are refused has failed. A refusal may be from before this
 /// command, and the controller retries at least every 30 s.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(35);
+
+/// Time for which new containers must run before `up -d` returns. One that exits at once runs for a moment too.
+const MIN_UPTIME: Duration = Duration::from_millis(100);
+
+/// Time without a write after which an operation gives way to a later one. Two quick ones thus both succeed.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The number of lines that are shown of a container that has failed.
 const LAST_LINES: u32 = 10;
@@ -60,6 +70,7 @@ pub(super) enum Action {
 pub(super) struct Step<'a> {
     pub(super) service: &'a Service,
     pub(super) action: Action,
+    pub(super) handover: Option<Handover>,
 }
 
 /// The progress of one service.
@@ -178,13 +189,26 @@ impl<'a> Tracker<'a> {
     async fn begin(
         &mut self,
         session: &mut Session<'_>,
+        journal: &Journal,
         objects: &[Object],
         deadline: Instant,
     ) -> Result<(), CliError> {
         self.has_begun = true;
-        match &self.step.action {
+        let name = self.name();
+        match &mut self.step.action {
             Action::Write(update) => {
+                let earlier_run =
+                    journal.notes.borrow().finished_runs.as_ref().and_then(|runs| runs.get(name).cloned());
+                let run = workload::finished_run(name, objects);
+                if matches!(update.rerun, Rerun::Always | Rerun::IfChanged) && run.is_some() && run != earlier_run {
+                    update.rerun = Rerun::Done;
+                }
+                if let Some(handover) = self.step.handover.take_if(|handover| handover.moment == Moment::Start) {
+                    Box::pin(hand_over(session, &handover, deadline)).await?;
+                }
                 let written = Box::pin(workload::apply(session, self.step.service, update, objects, deadline)).await?;
+                journal.notes.borrow_mut().handovers.extend(self.step.handover.take());
+                journal.facts.borrow_mut().held_services.remove(name);
                 if written.workload.is_none() {
                     self.state.phase = Phase::Completed;
                 }
@@ -214,15 +238,6 @@ impl<'a> Tracker<'a> {
             }
             _ => Ok(false),
         }
-    }
-
-    /// Returns whether the service was ready among the `objects` from before its write, and that has changed nothing.
-    fn is_settled(&self, objects: &[Object]) -> bool {
-        let Some(workload) = &self.workload else { return false };
-        let version = ["metadata", "resourceVersion"];
-        let is_same =
-            |stored: &&Object| stored.uid() == workload.uid() && stored.text(&version) == workload.text(&version);
-        objects.iter().find(is_same).is_some_and(|stored| readiness::state(stored, objects).phase == Phase::Ready)
     }
 
     /// Limits the time that the service's terminating pods from before the write have left.
@@ -320,23 +335,45 @@ fn without_earlier_timeout(stored: &Object, written: &Object) -> Option<Object> 
     Some(retried)
 }
 
-/// Takes each step when its dependencies allow it, and waits until all services satisfy `goal`.
-/// `stop_seconds` limits the time that replaced pods get to stop.
+/// Takes each step when its dependencies allow it, and waits until all services are ready or have started.
 pub(super) async fn run(
     session: &mut Session<'_>,
-    project: &str,
+    journal: &Journal,
+    target: &Target,
     steps: Vec<Step<'_>>,
-    goal: Condition,
-    stop_seconds: Option<u32>,
-    history: Option<&History>,
     deadline: Instant,
 ) -> Result<(), CliError> {
-    let progress = Progress::items("Starting services", steps.len());
+    let changes = Changes::default();
+    let watches = changes.watch(session, &target.project.id.name, &watched_kinds());
+    tokio::select! {
+        biased;
+        result = Box::pin(take_steps(session, journal, target, steps, &changes, deadline)) => result,
+        never = watches => match never {},
+    }
+}
+
+/// Returns the kinds that tell the state of a service.
+pub(super) fn watched_kinds() -> Vec<&'static Kind> {
+    [WORKLOAD_KINDS, &[&PODS, &SERVICES]].concat()
+}
+
+async fn take_steps(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    Target { project, settings, .. }: &Target,
+    steps: Vec<Step<'_>>,
+    changes: &Changes,
+    deadline: Instant,
+) -> Result<(), CliError> {
+    let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
+    // The plan of an interrupted run is outdated.
+    journal.notes.borrow_mut().handovers.clear();
+    let (mut last_write, mut last_start) = (Instant::now(), None);
     loop {
-        let objects = inventory::list(session, project, &[WORKLOAD_KINDS, &[&PODS, &SERVICES]].concat()).await?;
-        ensure_latest(session, history).await?;
-        let mut is_outdated = false;
+        let objects = inventory::list(session, &project.id.name, &watched_kinds()).await?;
+        Box::pin(note_finished_runs(journal, &trackers, &objects)).await?;
+        let mut is_outdated = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
         for tracker in &trackers {
             is_outdated |= tracker.run_heirs(session, &objects).await?;
         }
@@ -348,15 +385,22 @@ pub(super) async fn run(
             let state = tracker.observe(&objects, Instant::now());
             let state = tracker.check_health(state, &objects, waiter, session.clock.wall());
             report(session, tracker.name(), &state, &tracker.state)?;
+            if state.phase == Phase::Started && tracker.state.phase == Phase::Starting {
+                last_start = Some(Instant::now());
+            }
             tracker.state = state;
-            if let Some(seconds) = stop_seconds {
+            if let Some(seconds) = settings.stop_seconds {
                 tracker.hurry_earlier_pods(session, &objects, seconds).await?;
             }
         }
 
         let pending: Vec<&Tracker<'_>> = trackers.iter().filter(|it| !is_done(it, &trackers, goal)).collect();
         if pending.is_empty() {
-            return Ok(());
+            let is_young = trackers.iter().any(|tracker| tracker.state.phase == Phase::Started);
+            let remaining = last_start.filter(|_| is_young).and_then(|start| MIN_UPTIME.checked_sub(start.elapsed()));
+            let Some(remaining) = remaining.filter(|remaining| !remaining.is_zero()) else { return Ok(()) };
+            changes.wait(remaining).await;
+            continue;
         }
         let mut causes: Vec<&Tracker<'_>> = Vec::new();
         // A failure ends the command only when it would leave no unrelated service unstarted.
@@ -377,28 +421,65 @@ pub(super) async fn run(
             }
             return Err(CliError::Api(errors));
         }
-        progress.set_remaining(pending.len());
-        progress.set_message(&pending.iter().map(|tracker| tracker.name()).collect::<Vec<_>>().join(", "));
 
         let startable: Vec<bool> = trackers.iter().map(|tracker| may_begin(tracker, &trackers)).collect();
-        let mut has_only_settled = startable.contains(&true);
-        for (tracker, is_startable) in trackers.iter_mut().zip(startable) {
-            if is_startable {
-                tracker.begin(session, &objects, deadline).await?;
-                has_only_settled &= tracker.is_settled(&objects);
-            }
+        for (tracker, _) in trackers.iter_mut().zip(&startable).filter(|(_, is_startable)| **is_startable) {
+            tracker.begin(session, journal, &objects, deadline).await?;
+            last_write = Instant::now();
         }
-        // A new container gets the whole interval, because one that exits at once is ready for a moment.
-        if !has_only_settled {
-            sleep(POLL_INTERVAL).await;
+        journal.notes.borrow_mut().has_written_all = trackers.iter().all(|tracker| tracker.has_begun);
+        if last_write.elapsed() >= PATIENCE {
+            journal.progress.borrow_mut().stage = Stage::AwaitingReadiness;
+            journal.save().await?;
+        }
+        if !startable.contains(&true) {
+            changes.wait(POLL_INTERVAL).await;
         }
     }
 }
 
-/// Fails if a deployment has been replaced by a later release. One without a `history` is no release.
-pub(super) async fn ensure_latest(session: &Session<'_>, history: Option<&History>) -> Result<(), ApiError> {
-    let Some(history) = history else { return Ok(()) };
-    history.ensure_latest(session).await
+/// Stores which tasks have finished before the operation writes one, so that it runs each once even if it is interrupted.
+async fn note_finished_runs(journal: &Journal, trackers: &[Tracker<'_>], objects: &[Object]) -> Result<(), ApiError> {
+    if journal.notes.borrow().finished_runs.is_some() {
+        return Ok(());
+    }
+    let run_of =
+        |tracker: &Tracker<'_>| Some((tracker.name().to_owned(), workload::finished_run(tracker.name(), objects)?));
+    journal.notes.borrow_mut().finished_runs = Some(trackers.iter().filter_map(run_of).collect());
+    journal.save().await
+}
+
+/// Completes the handovers of the services that are ready among `objects`. Returns whether there was one.
+pub(super) async fn hand_over_to_ready(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    objects: &[Object],
+    deadline: Instant,
+) -> Result<bool, CliError> {
+    let is_ready = |handover: &Handover| {
+        let workloads = objects.iter().filter(|it| WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()));
+        let mut own = workloads.filter(|workload| service_of(workload) == Some(&handover.service));
+        own.any(|workload| readiness::state(workload, objects).phase.satisfies(Condition::Healthy))
+    };
+    let due: Vec<Handover> = journal.notes.borrow().handovers.iter().filter(|it| is_ready(it)).cloned().collect();
+    for handover in &due {
+        Box::pin(hand_over(session, handover, deadline)).await?;
+        journal.notes.borrow_mut().handovers.retain(|other| other.service != handover.service);
+    }
+    Ok(!due.is_empty())
+}
+
+async fn hand_over(session: &mut Session<'_>, handover: &Handover, deadline: Instant) -> Result<(), CliError> {
+    for resource in &handover.writes {
+        write::object(session, &compose::to_manifest(resource, "apply")?, deadline).await?;
+    }
+    let mut removals: Vec<Object> = handover.removals().collect();
+    // Two processes must never open the same data.
+    if handover.moment == Moment::Start {
+        let is_workload = |object: &mut Object| WORKLOAD_KINDS.iter().any(|kind| kind.kind == object.kind());
+        write::remove_workloads(session, &Vec::from_iter(removals.extract_if(.., is_workload)), deadline).await?;
+    }
+    inventory::delete_all(session, &removals).await
 }
 
 fn health_waiter(tracker: &Tracker<'_>, all: &[Tracker<'_>], goal: Condition) -> HealthWaiter {
@@ -516,7 +597,8 @@ services:
         let metadata = json!({"name": "old", "uid": "2", "deletionTimestamp": "2026-01-01T00:00:00Z"});
         let terminating = Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata})).unwrap();
         let project = project();
-        let mut tracker = Tracker::new(Step { service: &project.services[0], action: Action::AwaitDependencies });
+        let mut tracker =
+            Tracker::new(Step { service: &project.services[0], action: Action::AwaitDependencies, handover: None });
         tracker.workload = Some(deployment.clone());
         let objects = [deployment, terminating];
 
@@ -533,7 +615,7 @@ services:
         let project = project();
         let mut trackers = Vec::new();
         for service in &project.services {
-            let mut tracker = Tracker::new(Step { service, action: Action::AwaitDependencies });
+            let mut tracker = Tracker::new(Step { service, action: Action::AwaitDependencies, handover: None });
             tracker.has_begun = service.dependencies.is_empty();
             if service.name == "app" {
                 tracker.state.phase = Phase::Failed;

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::{compose_state::inventory, resource::compose};
+use quorate_commands::{
+    compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
+    resource::compose,
+};
 use quorate_compose::Service;
 use quorate_objects::{
     kinds::JOBS,
@@ -13,28 +16,27 @@ use quorate_objects::{
 use quorate_policy::workload::rollout::{RESTART_ON_CONFIG_CHANGE, ROLLED_BACK};
 use quorate_proto::rpc::Propagation;
 use quorate_schema::patch::LAST_APPLIED;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::{lifecycle, readiness, renew, write};
-
-/// The path of the pod annotation that lists the inputs from outside the template: versions of
-/// ConfigMaps and Secrets, IDs of loaded images, addresses of dependencies, and the last forced
-/// replacement. A change replaces the pods.
-const INPUTS: &[&str] = &["spec", "template", "metadata", "annotations", renew::INPUTS];
-
-const HOST_NAME: &[&str] = &["spec", "template", "spec", "hostname"];
+use crate::{
+    lifecycle, readiness,
+    renew::{HOST_NAME, TEMPLATE_INPUTS},
+    write,
+};
 
 /// The prefix of the input that records a forced replacement.
 const RECREATED: &str = "recreated@";
 
 /// The changes to a workload that do not come from the file.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Update {
     /// The versions of its ConfigMaps and Secrets, and the IDs of its loaded images.
     pub(super) inputs: Vec<String>,
     /// Whether its pods are replaced even if nothing has changed.
     pub(super) recreates: bool,
+    /// Tells the operation from others, so that it replaces the pods once even if it is interrupted.
+    pub(super) operation: String,
     /// Whether its containers wait for `start`.
     pub(super) stays_stopped: bool,
     pub(super) rerun: Rerun,
@@ -49,6 +51,8 @@ pub(super) enum Rerun {
     Never,
     /// Like [`Self::Never`], for one that has finished under an earlier release, whatever its present state.
     FinishedEarlier,
+    /// Like [`Self::IfChanged`], for one that this operation has run before an interruption. Its result counts.
+    Done,
 }
 
 /// A workload after its write.
@@ -82,11 +86,14 @@ pub(super) async fn apply(
         inputs.extend(pods.filter_map(|pod| pod.as_pod().status().pod_ip()).map(str::to_owned));
     }
     // After a rollback by the cluster, only a new template is tried.
-    let recreation = |stored: &Object| recreation_input(stored, update.recreates || stored.is_true(ROLLED_BACK));
+    let recreation = |stored: &Object| {
+        let recreates = update.recreates || stored.is_true(ROLLED_BACK);
+        recreation_input(stored, recreates.then_some(update.operation.as_str()))
+    };
     inputs.extend(stored.and_then(recreation));
     inputs.sort();
     if !inputs.is_empty() {
-        manifest.object.set(INPUTS, inputs.join(" "));
+        manifest.object.set(TEMPLATE_INPUTS, inputs.join(" "));
     }
 
     let pods = readiness::pods(objects, Some(&service.name));
@@ -104,15 +111,24 @@ pub(super) async fn apply(
 
     if update.stays_stopped {
         manifest.object.set(&["metadata", "annotations", run_state::STOPPED], "0");
+        let workload = write::object(session, &manifest, deadline).await?;
+        Box::pin(lifecycle::remove_earlier_pods(session, &workload, &Vec::from_iter(pods))).await?;
+        if stored.is_some() {
+            writeln!(session.console.err, "note: {0} stays stopped until `quorate compose start {0}`", service.name)?;
+        }
+        return Ok(Written::FINISHED);
     }
     let is_finished = stored.is_some_and(|stored| has_finished_as(stored, pods.clone(), &manifest.object));
+    if update.rerun == Rerun::Done && is_finished {
+        return Ok(Written { workload: stored.cloned(), earlier_pods: BTreeSet::new() });
+    }
     // A write would create a Job again, and end a stop.
     let cannot_be_written = stored.is_some_and(|it| it.kind() == JOBS.kind || task::has_finished_earlier(it));
     if update.rerun != Rerun::Always && is_finished && cannot_be_written {
         return Ok(Written::FINISHED);
     }
     let must_not_run = match update.rerun {
-        Rerun::Always | Rerun::IfChanged => false,
+        Rerun::Always | Rerun::IfChanged | Rerun::Done => false,
         Rerun::Never => stored.is_some_and(|stored| task::is_finished_workload(stored, pods.clone())),
         Rerun::FinishedEarlier => true,
     };
@@ -156,23 +172,22 @@ pub(super) async fn apply(
     Ok(Written { workload: Some(workload), earlier_pods: BTreeSet::new() })
 }
 
+/// Describes the run with which a service's task has finished. Each further run has another description.
+pub(super) fn finished_run(service: &str, objects: &[Object]) -> Option<String> {
+    let workload = objects
+        .iter()
+        .find(|it| service_of(it) == Some(service) && WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()))?;
+    let pods = readiness::pods(objects, Some(service));
+    let exits = pods.clone().flat_map(task::finished_containers).filter_map(|status| status.state().terminated());
+    let times: Vec<&Value> = exits.map(|exit| &exit.as_json()["finishedAt"]).collect();
+    task::is_finished_workload(workload, pods).then(|| json!([workload.uid(), times]).to_string())
+}
+
 /// Returns whether a workload with these pods has finished with the template of `desired`.
 fn has_finished_as<'a>(stored: &Object, pods: impl Iterator<Item = &'a Object>, desired: &Object) -> bool {
     let applied = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
     let is_same = applied.is_some_and(|applied| applied.pointer("/spec/template") == desired.as_workload().template());
     is_same && task::is_finished_workload(stored, pods)
-}
-
-/// Removes from a manifest that [`apply`] has written what `desired`, which comes from the file, cannot have.
-pub(crate) fn remove_additions(written: &mut Object, desired: &Object) {
-    written.unset(INPUTS);
-    let annotations = &INPUTS[..INPUTS.len() - 1];
-    if written.strings(annotations).is_empty() {
-        written.unset(annotations);
-    }
-    if desired.text(HOST_NAME).is_none() {
-        written.unset(HOST_NAME);
-    }
 }
 
 /// Returns the host name of a single pod whose service sets none. Programs such as RabbitMQ keep their data
@@ -194,19 +209,13 @@ fn default_host_name<'a>(
 
 /// Returns the input that records the last forced replacement. It is carried over, because dropping it
 /// would replace the pods once more.
-fn recreation_input(stored: &Object, recreates: bool) -> Option<String> {
-    let last = stored.text(INPUTS).unwrap_or_default().split(' ').find(|input| input.starts_with(RECREATED));
-    if !recreates {
-        return last.map(str::to_owned);
-    }
-    let version = stored.text(&["metadata", "resourceVersion"]).unwrap_or_default();
-    Some(format!("{RECREATED}{version}"))
+fn recreation_input(stored: &Object, recreating_operation: Option<&str>) -> Option<String> {
+    let last = stored.text(TEMPLATE_INPUTS).unwrap_or_default().split(' ').find(|input| input.starts_with(RECREATED));
+    recreating_operation.map(|operation| format!("{RECREATED}{operation}")).or_else(|| last.map(str::to_owned))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -228,13 +237,13 @@ mod tests {
 
     #[test]
     fn forced_replacement_happens_once() {
-        let metadata = json!({"name": "web", "resourceVersion": "42"});
+        let metadata = json!({"name": "web"});
         let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata});
         let mut stored = Object::from_value(deployment).unwrap();
-        assert_eq!(recreation_input(&stored, false), None);
+        assert_eq!(recreation_input(&stored, None), None);
 
-        stored.set(INPUTS, "configmap/a@3 recreated@7 sha256:0a");
-        assert_eq!(recreation_input(&stored, false).as_deref(), Some("recreated@7"));
-        assert_eq!(recreation_input(&stored, true).as_deref(), Some("recreated@42"));
+        stored.set(TEMPLATE_INPUTS, "configmap/a@3 recreated@7 sha256:0a");
+        assert_eq!(recreation_input(&stored, None).as_deref(), Some("recreated@7"));
+        assert_eq!(recreation_input(&stored, Some("42")).as_deref(), Some("recreated@42"));
     }
 }

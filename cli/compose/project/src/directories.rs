@@ -1,0 +1,312 @@
+//! The directories that a client has shipped to the cluster in claims, and that follow their source.
+//!
+//! A changed directory gets a new claim, so the old version keeps its files until the new one is ready, and a rollback
+//! finds them. The claim's annotation has the digests of what was shipped.
+//!
+//! Invariant: a claim to which a container has written gives way to another only if the user has asked for that.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::{
+    compose_state::{
+        inventory::{self, WORKLOAD_KINDS},
+        observed_storage::{self, MOUNTS_KEY},
+        record,
+    },
+    volume_copy::{
+        copy_pod::PodModel,
+        tree_digests::{self, TreeDigests},
+    },
+};
+use quorate_compose::{ClaimMount, ClaimOrigin, Cluster, Location, Project, ProjectId, Service, first_version};
+use quorate_objects::{
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
+    object::Object,
+};
+use quorate_proto::{
+    clock::Timestamp,
+    error::{ApiError, Reason},
+    rpc::Propagation,
+};
+use quorate_storage::in_place::HOST_PATH;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::{
+    release::History,
+    settings::{Tasks, UpSettings},
+    volume_population::{MIN_STEP_TIMEOUT, copy_pod, with_copy_pod},
+};
+
+/// The annotation of a claim with its [`Shipment`].
+const SHIPMENT: &str = "quorate.dev/compose-directory";
+
+/// The state of the directory from which a claim was filled. It is a stored format.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Shipment {
+    /// See [`tree_digests::stamp`].
+    stamp: String,
+    /// See [`TreeDigests`].
+    exact: String,
+    contents: String,
+    /// The user's answer to a conflict.
+    winner: Option<Winner>,
+}
+
+/// The side whose files count if both have changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Winner {
+    Cluster,
+    Source,
+}
+
+impl Shipment {
+    /// Release 0.5 has recorded none.
+    fn of(claim: &Object) -> Option<Self> {
+        serde_json::from_str(claim.annotation(SHIPMENT)?).ok()
+    }
+
+    pub(crate) async fn store(&self, session: &Session<'_>, claim: &str) -> Result<(), ApiError> {
+        let patch = json!({"metadata": {"annotations": {SHIPMENT: json!(self).to_string()}}});
+        session.patch(&PERSISTENTVOLUMECLAIMS, claim, &patch, false).await.map(drop)
+    }
+}
+
+/// A directory of this machine that a service mounts through a claim.
+pub(crate) struct Directory<'a> {
+    service: &'a Service,
+    mount: &'a ClaimMount,
+    pub(crate) path: &'a Path,
+}
+
+/// What `up` does about a directory.
+pub(crate) struct Decision {
+    /// The claim that the services mount now.
+    pub(crate) claim: String,
+    /// Whether a new claim takes its place.
+    pub(crate) is_replaced: bool,
+    /// The annotation of the claim that the services will mount.
+    pub(crate) shipment: Shipment,
+}
+
+/// Returns the directories of `services`, one for each claim.
+pub(crate) fn of<'a>(services: &[&'a Service]) -> Vec<Directory<'a>> {
+    let mut found: Vec<Directory<'a>> = Vec::new();
+    for service in services.iter().copied() {
+        for mount in &service.claims {
+            let ClaimOrigin::Bind { directory } = &mount.origin else { continue };
+            if directory.is_dir() && found.iter().all(|other| other.mount.claim != mount.claim) {
+                found.push(Directory { service, mount, path: directory });
+            }
+        }
+    }
+    found
+}
+
+impl Directory<'_> {
+    /// Returns what tells a repeated command from one that follows an edit.
+    pub(crate) fn stamp(&self) -> Option<String> {
+        tree_digests::stamp(self.path).ok()
+    }
+
+    fn winner(&self, settings: &UpSettings) -> Option<Winner> {
+        let own = self.path.canonicalize().ok()?;
+        let is_among = |paths: &[PathBuf]| paths.iter().any(|path| path.canonicalize().is_ok_and(|path| path == own));
+        let kept = is_among(&settings.kept_directories).then_some(Winner::Cluster);
+        kept.or_else(|| is_among(&settings.replaced_directories).then_some(Winner::Source))
+    }
+
+    /// Returns the state of the directory and its digests, unless it has not changed since `known`.
+    fn read_if_changed(&self, known: Option<&Shipment>) -> io::Result<Option<(Shipment, TreeDigests)>> {
+        let stamp = tree_digests::stamp(self.path)?;
+        if known.is_some_and(|known| known.stamp == stamp) {
+            return Ok(None);
+        }
+        let local = tree_digests::of_directory(self.path)?;
+        Ok(Some((
+            Shipment { stamp, exact: local.exact.clone(), contents: local.contents.clone(), winner: None },
+            local,
+        )))
+    }
+
+    /// Returns whether the directory differs from what was last shipped.
+    pub(crate) fn has_changed(&self, claims: &[Object]) -> bool {
+        let known = claims.iter().find(|claim| claim.name() == self.mount.claim).and_then(Shipment::of);
+        known.filter(|known| known.winner != Some(Winner::Cluster)).is_some_and(
+            |known| matches!(self.read_if_changed(Some(&known)), Ok(Some((now, _))) if now.exact != known.exact),
+        )
+    }
+}
+
+/// Fails if a flag names a path that is none of the directories.
+pub(crate) fn check_flags(directories: &[Directory<'_>], settings: &UpSettings) -> Result<(), CliError> {
+    let is_known = |path: &&PathBuf| {
+        path.canonicalize()
+            .is_ok_and(|path| directories.iter().any(|it| it.path.canonicalize().is_ok_and(|own| own == path)))
+    };
+    let Some(other) = settings.kept_directories.iter().chain(&settings.replaced_directories).find(|it| !is_known(it))
+    else {
+        return Ok(());
+    };
+    let because = format!("no selected service has a copy of {} in a volume", other.display());
+    Err(CliError::usage("failed to choose a directory's files", because, "give the path as the conflict has named it"))
+}
+
+/// Decides about one directory. Returns `None` if nothing changes. `claims` are those of the namespace, and `updated` the
+/// services that the command writes.
+pub(crate) async fn decide(
+    session: &mut Session<'_>,
+    project: &Project,
+    directory: &Directory<'_>,
+    (cluster, claims): (&Cluster, &[Object]),
+    (updated, settings): (&[&Service], &UpSettings),
+) -> Result<Option<Decision>, CliError> {
+    let (name, path) = (&directory.mount.claim, directory.path.display());
+    let stored = claims.iter().find(|claim| claim.name() == name && claim.as_claim().bound_volume().is_some());
+    let known = stored.and_then(Shipment::of);
+    let answer = directory.winner(settings);
+    let winner = answer.or(known.as_ref().and_then(|known| known.winner));
+    let decision = |is_replaced, shipment| {
+        Some(Decision { claim: name.clone(), is_replaced, shipment: Shipment { winner, ..shipment } })
+    };
+    if stored.is_some_and(|claim| claim.annotation(HOST_PATH).is_some()) {
+        return Ok(None);
+    }
+    if stored.is_some() && winner == Some(Winner::Cluster) {
+        return Ok(answer.and_then(|_| decision(false, known.unwrap_or_default())));
+    }
+    let (shipment, local) = match directory.read_if_changed(known.as_ref().filter(|_| answer.is_none())) {
+        Ok(Some(changed)) => changed,
+        Ok(None) => return Ok(None),
+        Err(error) => {
+            session.warn(&[format!("changes to {path} are not shipped: {error}")])?;
+            return Ok(None);
+        }
+    };
+    let Some(stored) = stored else { return Ok(decision(false, shipment)) };
+    if known.as_ref().is_some_and(|known| known.exact == shipment.exact) && answer.is_none() {
+        return Ok(decision(false, shipment));
+    }
+    // A checkout without its build output must not empty the site.
+    if local.last_modified.is_none() && answer.is_none() {
+        return Ok(None);
+    }
+    let is_updated = |service: &String| updated.iter().any(|it| it.name == *service);
+    let mut users = cluster.services.iter().filter(|(_, service)| service.claims.contains(name));
+    let replaces_pods = settings.is_release() && !settings.keeps_running && matches!(settings.tasks, Tasks::All);
+    if !replaces_pods || cluster.record.is_none() || !users.all(|(service, _)| is_updated(service)) {
+        session.warn(&[format!("changes to {path} wait for an `up` of all services that mount it")])?;
+        return Ok(None);
+    }
+    if winner == Some(Winner::Source) {
+        return Ok(decision(true, shipment));
+    }
+
+    let (spec, location) = (&directory.service.workload.object["spec"]["template"]["spec"], &directory.mount.location);
+    let remote = Box::pin(read_claim(session, &project.id, spec, &directory.mount.container, name, location)).await;
+    let Some(known) = known else {
+        // Only the times tell which side has changed. A live database may also be impossible to read as a whole.
+        let created =
+            stored.creation_timestamp().and_then(|time| time.parse::<Timestamp>().ok()).map(Timestamp::as_second);
+        let is_unwritten = remote.as_ref().is_ok_and(|remote| remote.last_modified <= created);
+        let differs = !remote.is_ok_and(|remote| remote.contents == local.contents);
+        if differs && !is_unwritten && local.last_modified > created {
+            session
+                .warn(&[format!("volume {name} keeps its data; `--replace-directory {path}` ships the local files")])?;
+        }
+        return Ok(decision(differs && is_unwritten, shipment));
+    };
+    if [&known.contents, &local.contents].contains(&&remote?.contents) {
+        return Ok(decision(true, shipment));
+    }
+    let because = format!("{location}: it has changed here, and a container has written to its copy in volume {name}");
+    let hint = format!(
+        "`up --keep-directory {path}` keeps what the cluster has, and `up --replace-directory {path}` ships the local \
+         files without what containers have written; either choice is remembered"
+    );
+    Err(ApiError::new(Reason::Conflict, format!("failed to ship {path}"), because).hint(hint).into())
+}
+
+/// Returns the digests of a claim that a container of a pod with this `spec` mounts.
+async fn read_claim(
+    session: &mut Session<'_>,
+    project: &ProjectId,
+    spec: &Value,
+    container: &str,
+    claim: &str,
+    location: &Location,
+) -> Result<TreeDigests, CliError> {
+    let copier = copy_pod(project, PodModel { spec, container, is_running: true }, &[claim]);
+    let read = async |session: &mut Session<'_>| Ok(copier.volume(claim).digests(&session.client).await?);
+    with_copy_pod(session, &copier, location, MIN_STEP_TIMEOUT, read).await
+}
+
+/// Lets an earlier release mount the present version of each directory to which a container has written.
+pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Project) -> Result<(), CliError> {
+    let id = project.id.clone();
+    let workloads = inventory::list(session, &id.name, WORKLOAD_KINDS).await?;
+    let mut seen = BTreeSet::new();
+    for workload in &workloads {
+        let spec = workload.at(&["spec", "template", "spec"]).unwrap_or(&Value::Null);
+        for present in quorate_compose::written_claims(spec).into_iter().filter(|claim| seen.insert(*claim)) {
+            let is_other_version = |name: &&mut Value| {
+                name.as_str().is_some_and(|name| name != present && first_version(name) == first_version(present))
+            };
+            let volumes = project
+                .services
+                .iter_mut()
+                .filter_map(|it| it.workload.object.pointer_mut("/spec/template/spec/volumes"));
+            let volumes = volumes.filter_map(Value::as_array_mut).flatten();
+            let names = volumes.filter_map(|volume| volume.pointer_mut("/persistentVolumeClaim/claimName"));
+            let earlier: Vec<&mut Value> = names.filter(is_other_version).collect();
+            if earlier.is_empty() {
+                continue;
+            }
+            let known = session.find(&PERSISTENTVOLUMECLAIMS, present).await?.as_ref().and_then(Shipment::of);
+            let container = spec["containers"][0]["name"].as_str().unwrap_or_default();
+            let location = Location { file: "the present release".into(), line: 1 };
+            let remote = Box::pin(read_claim(session, &id, spec, container, present, &location)).await;
+            if known.zip(remote.ok()).is_none_or(|(known, remote)| known.contents != remote.contents) {
+                session
+                    .warn(&[format!("volume {present} stays mounted, because a container may have written to it")])?;
+                earlier.into_iter().for_each(|name| *name = json!(present));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Records which version of each directory is mounted, and deletes those that no release of the history has.
+pub(crate) async fn settle(session: &Session<'_>, history: &History) -> Result<(), ApiError> {
+    let project = &history.project;
+    let claims = inventory::list(session, project, &[&PERSISTENTVOLUMECLAIMS]).await?;
+    if claims.iter().all(|claim| first_version(claim.name()) == claim.name()) {
+        return Ok(());
+    }
+    let cluster = observed_storage::storage(session, project).await?;
+    if let Some(mounts) = &cluster.record {
+        record::write(session, project, MOUNTS_KEY, mounts).await?;
+    }
+    let mounted: Vec<&String> = cluster.services.values().flat_map(|service| &service.claims).collect();
+    let pods = inventory::list(session, project, &[&PODS]).await?;
+    for name in claims.iter().map(Object::name) {
+        let is_superseded = mounted.iter().any(|other| first_version(other) == first_version(name));
+        let is_released = history.releases.iter().any(|release| match &release.claims {
+            Some(claims) => claims.contains(name),
+            None => first_version(name) == name,
+        });
+        let is_used = mounted.iter().any(|it| *it == name)
+            || pods.iter().any(|pod| pod.as_pod().named_claims().any(|it| it == name));
+        if is_superseded && !is_released && !is_used {
+            session.delete_if_exists(&PERSISTENTVOLUMECLAIMS, name, None, Propagation::Background).await?;
+        }
+    }
+    Ok(())
+}

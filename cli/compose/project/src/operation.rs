@@ -1,0 +1,111 @@
+//! One run of an operation on a project, as the leader starts it with the rights of the user who has asked.
+//!
+//! A run takes the steps of its order from the beginning. Each step is skipped or harmless if an interrupted run has taken
+//! it. Once the operation has its result, short runs observe whether its release is good.
+//!
+//! Invariant: the steps read no file and no variable of the machine that runs them.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::LocalBoxFuture;
+use quorate_client::{
+    client::Client,
+    error::CliError,
+    output::{Console, Escaping},
+    session::Session,
+};
+use quorate_commands::volume::project::move_project;
+use quorate_objects::compose::project::OperationJob;
+use quorate_proto::{
+    clock::Clock,
+    error::{ApiError, Reason},
+    rpc::project::Stage,
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::{data, journal::Journal, release::store, request::OrderType, rollback, rollout, unattended, up};
+
+/// The time for which each request of a run is retried. It outlasts an election.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Maximum number of errors that an operation stores.
+const MAX_ERRORS: usize = 50;
+
+/// Performs a job. The errors of its steps become the operation's result.
+///
+/// # Errors
+/// Fails if the run was interrupted, so that another one must follow.
+pub fn perform(
+    job: OperationJob,
+    client: Client,
+    clock: Arc<dyn Clock>,
+) -> LocalBoxFuture<'static, Result<(), CliError>> {
+    Box::pin(async move {
+        let (run, order) = (job.run.clone(), job.order.clone());
+        let journal = Journal::open(job, client.clone())?;
+        let (mut out, mut err) = (Escaping::new(journal.stream(false)), Escaping::new(journal.stream(true)));
+        let mut session = Session {
+            client,
+            named_namespace: Some(run.namespace.clone()),
+            default_namespace: run.namespace,
+            clock,
+            console: Console { out: &mut out, err: &mut err },
+        };
+        tokio::select! {
+            biased;
+            result = Box::pin(advance(&mut session, &journal, &run.project, order)) => result,
+            Err(error) = journal.save_output() => Err(error.into()),
+        }
+    })
+}
+
+/// Takes the operation to its next stage, and stores that.
+async fn advance(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    project: &str,
+    order: Option<String>,
+) -> Result<(), CliError> {
+    let mut errors = None;
+    if let Some(order) = order {
+        errors = match Box::pin(take_steps(session, journal, project, &order)).await {
+            Err(error) if error.is_interruption() => return Err(error),
+            result => Some(result.err().map(CliError::into_errors).unwrap_or_default()),
+        };
+    }
+    let stage = match Box::pin(rollout::observe(session, journal, project)).await {
+        Ok(stage) => stage,
+        // The steps have their result, and must not be taken again for the sake of an observation.
+        Err(error) if error.is_interruption() && errors.is_some() => Stage::Observing,
+        Err(error) if error.is_interruption() => return Err(error),
+        Err(error) => {
+            session.warn(&[format!("failed to observe the release: {}", error.cause())])?;
+            Stage::Ended
+        }
+    };
+    if let Some(mut errors) = errors {
+        errors.truncate(MAX_ERRORS);
+        journal.progress.borrow_mut().errors = errors;
+    }
+    journal.progress.borrow_mut().stage = stage;
+    Ok(journal.save().await?)
+}
+
+async fn take_steps(session: &mut Session<'_>, journal: &Journal, project: &str, packed: &str) -> Result<(), CliError> {
+    let (order_type, order): (OrderType, Value) = decode(store::unpack_order(session, packed).await?)?;
+    match order_type {
+        OrderType::Up => Box::pin(up::perform(session, journal, project, decode(order)?)).await.map(drop),
+        OrderType::Rollback => Box::pin(rollback::perform(session, journal, project, decode(order)?)).await,
+        OrderType::ImageUpdate => Box::pin(unattended::update_images(session, journal, project, decode(order)?)).await,
+        OrderType::Restore => Box::pin(data::perform_restore(session, journal, project, decode(order)?)).await,
+        OrderType::Move => Box::pin(move_project(session, project, &decode(order)?)).await,
+    }
+}
+
+fn decode<T: DeserializeOwned>(order: Value) -> Result<T, ApiError> {
+    serde_json::from_value(order).map_err(|error| {
+        let error = ApiError::new(Reason::Invalid, "failed to read the order", error.to_string());
+        error.hint(quorate_client::client::VERSION_SKEW_HINT)
+    })
+}

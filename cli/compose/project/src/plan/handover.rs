@@ -1,0 +1,126 @@
+//! The choice of the changes that become a service's [`Handover`] (pure).
+
+use std::collections::BTreeSet;
+
+use quorate_commands::compose_state::inventory::{ROUTING_KINDS, WORKLOAD_KINDS, service_of};
+use quorate_compose::{Service, written_claims};
+use quorate_objects::{
+    accessors::PodSpec,
+    host_paths::written_paths,
+    json_list::items,
+    kinds::{INGRESSES, SERVICES},
+    object::Object,
+};
+use quorate_policy::workload::rollout::AUTO_ROLLBACK;
+use serde_json::{Value, json};
+
+use super::{Change, Effect, Observed, ServicePlan};
+use crate::{
+    handover::{Handover, Moment},
+    readiness,
+};
+
+/// The number of ports above which a Service changes at once. An operation stores its handovers with every report.
+const MAX_PORTS: usize = 100;
+
+/// Returns the handover of a service. Its writes are taken out of `plan`, and its deletions out of `obsolete`.
+pub(super) fn plan(
+    service: &Service,
+    plan: &mut ServicePlan,
+    updated: &[&Service],
+    observed: &Observed,
+    obsolete: &mut Vec<Object>,
+) -> Option<Handover> {
+    let starts_first = service.update_order.stops_first_because.is_none();
+    let former = (plan.workload.effect == Effect::Create).then(|| former_name(service, obsolete)).flatten();
+    let serving = former.as_deref().unwrap_or(&service.name);
+    let is_serving = readiness::pods(&observed.objects, Some(serving)).any(|pod| pod.as_pod().is_ready());
+    if !is_serving && former.is_none() {
+        return None;
+    }
+    let returns = former.is_none() && plan.workload.manifest.object.annotation(AUTO_ROLLBACK) == Some("true");
+    let moment = if is_serving && (starts_first || returns) { Moment::Readiness } else { Moment::Start };
+
+    // A port that moves to another service is needed there at once.
+    let others = updated.iter().filter(|other| other.name != service.name).flat_map(|other| &other.resources);
+    let taken: BTreeSet<String> = others.flat_map(|resource| published_ports(&resource.object)).collect();
+    let mut writes = Vec::new();
+    for (change, resource) in plan.resources.iter_mut().zip(&service.resources) {
+        let is_route = change.manifest.object.kind() == INGRESSES.kind;
+        let is_deferred = match change.effect {
+            Effect::Create => former.is_some() && (is_route || !published_ports(&resource.object).is_empty()),
+            Effect::Update if is_route => true,
+            Effect::Update => {
+                writes.extend(keep_earlier_ports(change, &taken).then(|| resource.clone()));
+                false
+            }
+            Effect::Repair | Effect::None => false,
+        };
+        if is_deferred && items(&resource.object["spec"]["ports"]).len() <= MAX_PORTS {
+            writes.push(resource.clone());
+            change.effect = Effect::None;
+        }
+    }
+    let is_still_used = |stored: &mut Object| {
+        let is_route = ROUTING_KINDS.iter().any(|kind| kind.kind == stored.kind());
+        let is_taken = !published_ports(&stored.clone().into_value()).is_disjoint(&taken);
+        service_of(stored) == Some(serving) && (is_route || former.is_some()) && !is_taken
+    };
+    let stub = |it: Object| json!({"apiVersion": it.api_version(), "kind": it.kind(), "metadata": {"name": it.name()}});
+    let removals: Vec<Value> = obsolete.extract_if(.., is_still_used).map(stub).collect();
+    let is_empty = writes.is_empty() && removals.is_empty();
+    (!is_empty).then(|| Handover { service: service.name.clone(), moment, writes, removals })
+}
+
+/// Returns the obsolete service whose place a new one takes, because it has one of its domains, its ports or its volumes.
+fn former_name(service: &Service, obsolete: &[Object]) -> Option<String> {
+    let own: BTreeSet<String> =
+        service.resources.iter().chain([&service.workload]).flat_map(|it| places(&it.object)).collect();
+    let is_removed = |name: &&str| {
+        obsolete
+            .iter()
+            .any(|it| service_of(it) == Some(name) && WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()))
+    };
+    let sharing = obsolete.iter().filter(|stored| !places(&Object::clone(stored).into_value()).is_disjoint(&own));
+    sharing.filter_map(service_of).find(is_removed).map(str::to_owned)
+}
+
+/// Returns what only one service at a time should have of an object: its domains, published ports and written volumes.
+fn places(object: &Value) -> BTreeSet<String> {
+    let pod = &object["spec"]["template"]["spec"];
+    let hosts = items(&object["spec"]["rules"]).iter().filter_map(|rule| rule["host"].as_str());
+    let mut places = published_ports(object);
+    places.extend(hosts.map(|host| format!("host {host}")));
+    places.extend(written_claims(pod).into_iter().map(|claim| format!("claim {claim}")));
+    places.extend(written_paths(PodSpec::new(pod)).iter().map(|written| format!("path {}", written.path.display())));
+    places
+}
+
+fn published_ports(object: &Value) -> BTreeSet<String> {
+    let is_published = object["kind"] == *SERVICES.kind && object["spec"]["type"] == "LoadBalancer";
+    items(&object["spec"]["ports"]).iter().filter(|_| is_published).map(port_name).collect()
+}
+
+fn port_name(port: &Value) -> String {
+    format!("port {}/{}", port["port"], port["protocol"].as_str().unwrap_or("TCP"))
+}
+
+/// Makes the write of a Service only add ports, except for those that are `taken`. Returns whether that has changed it.
+fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>) -> bool {
+    const PORTS: &[&str] = &["spec", "ports"];
+    let Some(stored) = change.stored.as_ref().filter(|stored| stored.kind() == SERVICES.kind) else { return false };
+    let desired = change.manifest.object.items(PORTS);
+    let is_published = stored.as_service().is_load_balancer();
+    let mut earlier = stored.items(PORTS).to_vec();
+    earlier.retain(|port| !is_published || !taken.contains(&port_name(port)));
+    let stays = |port: &Value| {
+        desired.iter().any(|it| port_name(it) == port_name(port) && it["targetPort"] == port["targetPort"])
+    };
+    if earlier.iter().all(stays) || earlier.len() + desired.len() > MAX_PORTS {
+        return false;
+    }
+    let is_new = |port: &&Value| earlier.iter().all(|it| port_name(it) != port_name(port));
+    let added: Vec<Value> = desired.iter().filter(is_new).cloned().collect();
+    change.manifest.object.set(PORTS, [earlier, added].concat());
+    true
+}

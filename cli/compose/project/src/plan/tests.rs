@@ -1,0 +1,103 @@
+//! Tests of the plans between two versions of a project.
+
+use quorate_commands::resource::compose::LocalFiles;
+use quorate_compose::{Options, SERVICE_LABEL};
+use serde_json::json;
+
+use super::*;
+use crate::handover::Moment;
+use crate::release::ReleasedService;
+
+fn target(services: &str) -> Target {
+    let directory = tempfile::tempdir().unwrap();
+    let text = format!("{{name: shop, services: {{{services}}}, volumes: {{data: {{}}}}}}");
+    let options = Options {
+        files: vec!["-".into()],
+        stdin: text.into(),
+        working_directory: directory.path().to_owned(),
+        ..Options::default()
+    };
+    let project = quorate_compose::convert(&options, &LocalFiles).unwrap();
+    let services = project.services.iter().map(|service| ReleasedService::new(service, Vec::new())).collect();
+    Target {
+        project,
+        contents: Contents { services, ..Contents::default() },
+        current: None,
+        settings: UpSettings::default(),
+        named: Vec::new(),
+        kept: BTreeMap::new(),
+        spared: BTreeSet::new(),
+    }
+}
+
+/// Returns the cluster on which these services have been deployed, and serve.
+fn serving(services: &str) -> Observed {
+    let project = target(services).project;
+    let mut objects = Vec::new();
+    for resource in project.resources().skip(1) {
+        let mut object = compose::to_manifest(resource, "apply").unwrap().object;
+        let applied = object.clone().into_value().to_string();
+        object.set(&["metadata", "annotations", LAST_APPLIED], applied);
+        objects.push(object);
+    }
+    for service in &project.services {
+        let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+        let metadata = json!({"name": service.name, "labels": {SERVICE_LABEL: service.name}});
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status});
+        objects.push(Object::from_value(pod).unwrap());
+    }
+    Observed { objects, ..Observed::default() }
+}
+
+fn plan(from: &str, to: &str) -> Plan {
+    Plan::new(&target(to), &serving(from), Occasion::Update).unwrap()
+}
+
+fn routed(name: &str, port: u16) -> String {
+    format!("{name}: {{image: 'web:{port}', restart: always, x-quorate: {{domain: shop.test, port: {port}}}}}")
+}
+
+#[test]
+fn unchanged_project_needs_no_write_besides_its_workloads() {
+    let plan = plan(&routed("web", 80), &routed("web", 80));
+    assert_eq!(plan.describe(), Vec::<String>::new());
+    assert!(plan.services[0].resources.iter().all(|change| change.effect == Effect::None));
+}
+
+#[test]
+fn old_version_keeps_its_route_and_its_port_until_the_new_one_is_ready() {
+    let plan = plan(&routed("web", 80), &routed("web", 8080));
+    let service = plan.changes().find(|change| change.manifest.object.kind() == "Service").unwrap();
+    let ports = service.manifest.object.items(&["spec", "ports"]).iter().map(|port| port["port"].clone());
+    assert_eq!(Vec::from_iter(ports), [80, 8080]);
+    assert!(plan.changes().all(|change| change.manifest.object.kind() != "Ingress"));
+    let lines = plan.describe().join("\n");
+    assert!(lines.contains("ingress") && lines.contains("service/web would be written once web is ready"), "{lines}");
+}
+
+#[test]
+fn port_that_moves_to_another_service_does_not_wait() {
+    let services = |first: &str, second: &str| {
+        format!(
+            "a: {{image: a, restart: always, ports: [{first}]}}, b: {{image: b, restart: always, ports: [{second}]}}"
+        )
+    };
+    let plan = plan(&services("'80:80', '81:81'", ""), &services("'81:81'", "'80:80'"));
+    let published = plan.changes().find(|change| change.manifest.object.name() == "a-published").unwrap();
+    assert_eq!(published.manifest.object.items(&["spec", "ports"]).len(), 1);
+}
+
+#[test]
+fn renamed_service_has_the_order_of_an_updated_one() {
+    let routed = plan(&routed("web", 80), &routed("app", 80));
+    assert!(routed.obsolete_workloads.is_empty() && routed.obsolete_routes.is_empty() && routed.leftovers.is_empty());
+    assert!(routed.describe().iter().any(|line| line.ends_with("/web would be deleted once app is ready")));
+
+    let with_data = |name: &str| format!("{name}: {{image: db, restart: always, volumes: ['data:/data']}}");
+    let with_data = plan(&with_data("db"), &with_data("postgres"));
+    assert!(with_data.obsolete_workloads.is_empty());
+    assert_eq!(with_data.services[0].handover.as_ref().unwrap().moment, Moment::Start);
+
+    let unrelated = plan("old: {image: a, restart: always}", "new: {image: b, restart: always}");
+    assert_eq!(unrelated.obsolete_workloads[0].name(), "old");
+}

@@ -1,0 +1,99 @@
+//! The outcome of a release: as its operation ends, and as the cluster sees it afterwards.
+
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::compose_state::inventory;
+use quorate_objects::compose::release::Outcome;
+use quorate_proto::rpc::project::Stage;
+use tokio::time::Instant;
+
+use super::start;
+use crate::{
+    directories, image_watch,
+    journal::Journal,
+    plan::Target,
+    release::{History, observation},
+    settings::DEFAULT_TIMEOUT,
+};
+
+/// The seconds between two looks at a release whose outcome can change while its workloads do not.
+const CHECK_INTERVAL: u32 = 10;
+
+/// Records the result of the current release's deployment, and passes it on.
+pub(crate) async fn conclude(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    history: &mut History,
+    Target { contents, settings, .. }: &Target,
+    result: Result<(), CliError>,
+) -> Result<(), CliError> {
+    let (outcome, cause) = match &result {
+        Ok(()) if settings.waits_for_health => (Outcome::Ready, None),
+        Ok(()) => (Outcome::Started, None),
+        Err(error) if error.is_interruption() => return result,
+        // The cause may quote a container's output, which a viewer may read as well.
+        Err(error) => (Outcome::Failed, Some(format!("{:.500}", summary(error)))),
+    };
+    journal.notes.borrow_mut().release = history.current().map(|current| current.id.clone());
+    let recorded = async {
+        history.end(session, outcome, cause).await?;
+        history.forget_oldest(session).await?;
+        directories::settle(session, history).await
+    };
+    if let Err(error) = Box::pin(recorded).await {
+        session.warn(&[format!("failed to update the project's history: {}", error.because)])?;
+    }
+    let Some((current, earlier)) = history.releases.split_last() else { return result };
+    if let Err(error) = Box::pin(image_watch::update(session, &history.project, contents, current)).await {
+        session.warn(&[format!("`x-quorate.update` has no effect: {}", error.cause())])?;
+    }
+    if result.is_ok() {
+        let state = if settings.waits_for_health { "is ready" } else { "has started" };
+        writeln!(session.console.out, "Release {} {state}", current.number)?;
+    } else if let Some(good) = earlier.iter().rfind(|release| release.is_good()).filter(|_| !current.is_good()) {
+        let has_copy = current.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty());
+        let with_data = if has_copy { ", and `rollback --data` also to the data from before this one" } else { "" };
+        writeln!(
+            session.console.err,
+            "note: `quorate compose rollback` returns to release {}{with_data}",
+            good.number
+        )?;
+    }
+    result
+}
+
+fn summary(error: &CliError) -> String {
+    match error {
+        CliError::Api(errors) if !errors.is_empty() => format!("{}: {}", errors[0].what, errors[0].because),
+        other => other.cause(),
+    }
+}
+
+/// Completes the handovers of the services that have become ready, and records whether the operation's release is good.
+/// Returns the stage in which that leaves the operation.
+pub(crate) async fn observe(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Stage, CliError> {
+    if !journal.notes.borrow().handovers.is_empty() {
+        let objects = inventory::list(session, project, &start::watched_kinds()).await?;
+        // After `down`, nothing will become ready.
+        journal.notes.borrow_mut().handovers.retain(|_| !objects.is_empty());
+        Box::pin(start::hand_over_to_ready(session, journal, &objects, Instant::now() + DEFAULT_TIMEOUT)).await?;
+    }
+    let notes = journal.notes.borrow().clone();
+    let mut is_open = !notes.handovers.is_empty();
+    let mut needs_checks = false;
+    if let Some(id) = notes.release {
+        let mut history = History::read(session, project).await?;
+        let mut verified = std::mem::take(&mut journal.facts.borrow_mut().verified_releases);
+        verified.extend((notes.has_written_all && !notes.inherits_unverified && !is_open).then(|| id.clone()));
+        verified.retain(|id| history.releases.iter().any(|release| release.id == *id));
+        journal.facts.borrow_mut().verified_releases = verified;
+
+        let now = session.clock.wall().as_second();
+        if history.current().is_some_and(|current| current.id == id && !observation::is_settled(current, now)) {
+            Box::pin(history.observe_current(session)).await?;
+            is_open |= history.current().is_some_and(|current| !observation::is_settled(current, now));
+            needs_checks = history.current().is_some_and(|current| observation::is_on_probation(current, now));
+        }
+    }
+    journal.progress.borrow_mut().check_interval = needs_checks.then_some(CHECK_INTERVAL);
+    Ok(if is_open { Stage::Observing } else { Stage::Ended })
+}
