@@ -48,8 +48,13 @@ async fn write(
     let name = source::object_name(source);
     let metadata = json!({"name": name, "namespace": session.namespace(), "labels": {LABEL: "true"}});
     let manifest = json!({"apiVersion": "v1", "kind": kind.kind, "metadata": metadata, "data": data});
-    match session.patch(kind, &name, &manifest, false).await {
-        Err(error) if error.reason == Reason::NotFound => Ok((ChangeKind::Created, session.create(&manifest).await?)),
+    merge(session, kind, &manifest).await
+}
+
+/// Merges a manifest into its object, and creates that if necessary.
+pub async fn merge(session: &Session<'_>, kind: &Kind, manifest: &Value) -> Result<(ChangeKind, Object), ApiError> {
+    match session.patch(kind, manifest["metadata"]["name"].as_str().unwrap_or_default(), manifest, false).await {
+        Err(error) if error.reason == Reason::NotFound => Ok((ChangeKind::Created, session.create(manifest).await?)),
         patched => patched.map(|written| (written.change, written.object)),
     }
 }

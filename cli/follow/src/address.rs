@@ -54,7 +54,7 @@ impl FromStr for Address {
         let address = if text.contains("://") { parse_url(text)? } else { parse_scp_form(text)? };
         let is_host = is_word(&address.host, ".-_") || address.host.parse::<IpAddr>().is_ok();
         // Deploy tokens and cloud accounts have user names with these characters.
-        let is_user = address.user.as_deref().is_none_or(|user| is_word(user, ".-_+"));
+        let is_user = address.user.as_deref().is_none_or(|user| is_word(user, ".-_+@"));
         if is_host && is_user { Ok(address) } else { Err(AddressError::Syntax) }
     }
 }
@@ -69,7 +69,7 @@ fn parse_url(text: &str) -> Result<Address, AddressError> {
         "ssh" => (Transport::Ssh, 22),
         _ => return Err(AddressError::Syntax),
     };
-    let user = Some(url.username().to_owned()).filter(|user| !user.is_empty());
+    let user = Some(url.username().replace("%40", "@")).filter(|user| !user.is_empty());
     if transport == Transport::Https {
         url.set_username("").map_err(|()| AddressError::Syntax)?;
     }
@@ -144,6 +144,8 @@ mod tests {
             assert_eq!((address.known_name().as_str(), address.name().as_str()), (known_name, name), "{text}");
         }
         assert_eq!("https://ann@a.test/b".parse::<Address>().unwrap().url, "https://a.test/b");
+        let with_mail: Address = "https://ann%40example.com@a.test/b".parse().unwrap();
+        assert_eq!(with_mail.user.as_deref(), Some("ann@example.com"));
         assert_eq!(normalize_path("./deploy\\shop/").as_deref(), Ok("deploy/shop"));
     }
 

@@ -5,7 +5,7 @@ use std::{io::Read, time::Duration};
 use futures_util::future::LocalBoxFuture;
 use quorate_args::{
     StatusOutput,
-    follow::{Follow, FollowCommand, SourceName},
+    follow::{Follow, FollowCommand, SourceName, SourceSettings},
 };
 use quorate_client::{
     error::CliError,
@@ -19,10 +19,11 @@ use quorate_objects::{
     kinds::CONFIGMAPS,
     object::Object,
     source::{
-        self, IMAGES_SUFFIX, LOG_KEY, ORIGIN_KEY, ObstacleKind, PAUSED_KEY, Phase, REQUEST_KEY, State, short_commit,
+        self, Attempt, CHECK_PREFIX, DIRECTORIES_KEY, DirectoryChoices, IMAGES_SUFFIX, LAST_PAUSE_KEY, LOG_KEY,
+        ORIGIN_KEY, ObstacleKind, PAUSED_KEY, Phase, REQUEST_KEY, State, short_commit,
     },
 };
-use quorate_problems::source::UNAUTHORIZED;
+use quorate_problems::source::{UNAUTHORIZED, WAITING};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -31,7 +32,10 @@ use quorate_proto::{
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::{age_key, setup};
+use crate::{
+    age_key,
+    setup::{self, StoredSource},
+};
 
 /// The time after which a request without an answer is checked against the problems, whose list lags by seconds.
 const PROBLEMS_DELAY: Duration = Duration::from_secs(10);
@@ -50,9 +54,17 @@ pub fn run<'a>(
         match &arguments.command {
             None => Box::pin(follow(session, &arguments, stdin)).await,
             Some(FollowCommand::List { output }) => list(session, *output).await,
-            Some(FollowCommand::Run { source, no_wait }) => {
+            Some(FollowCommand::Set(arguments)) => {
+                select(session, &arguments.source).await?;
+                let source = Box::pin(setup::change(session, arguments, stdin)).await?;
+                // A new author or a new window must not undo a rollback.
+                Box::pin(run_stored(session, &source, CHECK_PREFIX, &arguments.settings)).await
+            }
+            Some(FollowCommand::Run { source, keep_directory, replace_directory, no_wait }) => {
                 select(session, source).await?;
-                let request = request_run(session, &source.name).await?;
+                let directories =
+                    DirectoryChoices { kept: keep_directory.clone(), replaced: replace_directory.clone() };
+                let request = request_run(session, &source.name, "", &directories).await?;
                 match no_wait {
                     true => Ok(writeln!(session.console.out, "Source {} runs now", source.name)?),
                     false => Box::pin(wait(session, &source.name, &request)).await,
@@ -60,7 +72,8 @@ pub fn run<'a>(
             }
             Some(FollowCommand::Pause(source)) => {
                 select(session, source).await?;
-                sources::set(session, &source.name, json!({PAUSED_KEY: "true"})).await?;
+                let id = session.client.request_id().to_string();
+                sources::set(session, &source.name, json!({PAUSED_KEY: "true", LAST_PAUSE_KEY: id})).await?;
                 Ok(writeln!(session.console.out, "Source {} is paused", source.name)?)
             }
             Some(FollowCommand::Resume(source)) => {
@@ -79,13 +92,23 @@ pub fn run<'a>(
 }
 
 async fn follow(session: &mut Session<'_>, arguments: &Follow, stdin: &mut dyn Read) -> Result<(), CliError> {
-    let source = Box::pin(setup::run(session, arguments, stdin)).await?;
+    let source = Box::pin(setup::replace(session, arguments, stdin)).await?;
     // A script that repeats the command must not undo a rollback.
-    if arguments.no_wait && !source.has_changed {
+    if arguments.settings.no_wait && !source.has_changed {
         return Ok(());
     }
-    let request = request_run(session, &source.name).await?;
-    if arguments.no_wait || source.awaits_deploy_key {
+    Box::pin(run_stored(session, &source, "", &arguments.settings)).await
+}
+
+/// Runs a source that has just been stored. `prefix` selects the kind of the request.
+async fn run_stored(
+    session: &mut Session<'_>,
+    source: &StoredSource,
+    prefix: &str,
+    flags: &SourceSettings,
+) -> Result<(), CliError> {
+    let request = request_run(session, &source.name, prefix, &DirectoryChoices::default()).await?;
+    if flags.no_wait || source.awaits_deploy_key {
         return Ok(());
     }
     Box::pin(wait(session, &source.name, &request)).await
@@ -136,9 +159,16 @@ async fn print_key(session: &mut Session<'_>, name: &str) -> Result<(), CliError
     Ok(())
 }
 
-async fn request_run(session: &Session<'_>, name: &str) -> Result<String, ApiError> {
-    let request = session.client.request_id().to_string();
-    sources::set(session, name, json!({REQUEST_KEY: request, LOG_KEY: null})).await?;
+async fn request_run(
+    session: &Session<'_>,
+    name: &str,
+    prefix: &str,
+    directories: &DirectoryChoices,
+) -> Result<String, ApiError> {
+    let request = format!("{prefix}{}", session.client.request_id());
+    let directories = serde_json::to_string(directories)
+        .map_err(|error| ApiError::new(Reason::Invalid, "failed to name the directory", error.to_string()))?;
+    sources::set(session, name, json!({REQUEST_KEY: request, DIRECTORIES_KEY: directories, LOG_KEY: null})).await?;
     Ok(request)
 }
 
@@ -159,7 +189,7 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
         if started.elapsed() > PROBLEMS_DELAY
             && !state.status.is_unfinished()
             && let Ok(list) = problems::fetch(&session.client, Some(session.namespace().to_owned())).await
-            && let Some(Problem { cause, hint, .. }) = find_unauthorized(&list.problems, &config_map).cloned()
+            && let Some(Problem { cause, hint, .. }) = find_standstill(&list.problems, &config_map).cloned()
         {
             return Err(ApiError { hint, ..ApiError::new(Reason::Conflict, "failed to run the source", cause) });
         }
@@ -169,15 +199,19 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
     let (config_map, state) = follower.follow(poll).await.map_err(|error| error.into_error("the source"))?;
     drop(progress);
 
-    let failed = state.status.attempt.filter(|attempt| attempt.phase == Phase::Failed);
+    let mut warnings = state.status.attempt.as_ref().map(|attempt| attempt.warnings.clone()).unwrap_or_default();
+    // The failure of a commit that the request has not deployed is not its result.
+    let is_own =
+        |attempt: &Attempt| !request.starts_with(CHECK_PREFIX) || attempt.request == request && attempt.starts > 0;
+    let failed = state.status.attempt.filter(|attempt| attempt.phase == Phase::Failed && is_own(attempt));
     let has_failed = failed.is_some() || state.status.obstacle.is_some();
     let log = config_map.text(&["data", LOG_KEY]).unwrap_or_default().trim_end();
+    warnings.retain(|warning| !log.contains(warning));
+    session.warn(&warnings)?;
     output::lines(log, if has_failed { session.console.err } else { session.console.out })?;
     if let Some(obstacle) = state.status.obstacle {
-        let hint = format!(
-            "it keeps trying; correct the command's flags, or `quorate follow remove {name} -n {}` ends that",
-            session.namespace()
-        );
+        let source = format!("{name} -n {}", session.namespace());
+        let hint = format!("it keeps trying; `quorate follow set {source}` corrects a flag, and `remove` ends it");
         return Err(ApiError::new(Reason::Conflict, format!("failed to run source {name}"), obstacle.cause)
             .hint(hint)
             .into());
@@ -198,9 +232,10 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
     }
 }
 
-fn find_unauthorized<'a>(problems: &'a [Problem], config_map: &Object) -> Option<&'a Problem> {
+/// Returns the problem for which the leader does not run a source at all.
+fn find_standstill<'a>(problems: &'a [Problem], config_map: &Object) -> Option<&'a Problem> {
     problems.iter().find(|Problem { object, reason, .. }| {
-        reason == UNAUTHORIZED
+        [UNAUTHORIZED, WAITING].contains(&reason.as_str())
             && object.name == config_map.name()
             && object.namespace.as_deref() == config_map.namespace()
     })
@@ -214,11 +249,11 @@ async fn list(session: &mut Session<'_>, format: StatusOutput) -> Result<(), Cli
         listed => listed?,
     };
     let problems = problems::fetch(&session.client, session.named_namespace.clone()).await?.problems;
-    let (mut rows, mut documents) = (Vec::new(), Vec::new());
+    let (mut rows, mut documents, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     for config_map in &all {
         let Some(name) = source::name_of(config_map.name()) else { continue };
         let state = sources::state(config_map)?;
-        let summary = match find_unauthorized(&problems, config_map) {
+        let summary = match find_standstill(&problems, config_map) {
             Some(_) => "stopped: see `quorate problems`".to_owned(),
             None => describe(&state),
         };
@@ -226,6 +261,8 @@ async fn list(session: &mut Session<'_>, format: StatusOutput) -> Result<(), Cli
         let origin = config_map.text(&["data", ORIGIN_KEY]).unwrap_or_default();
         let commit = state.status.commit.as_deref().map_or("-", short_commit);
         rows.push([namespace, name, commit, &summary, origin].map(str::to_owned).to_vec());
+        let own = state.status.attempt.iter().flat_map(|attempt| &attempt.warnings);
+        warnings.extend(own.map(|warning| format!("{namespace}/{name}: {warning}")));
         documents.push(json!({
             "namespace": namespace, "name": name, "origin": origin, "paused": state.is_paused, "state": summary,
             "status": state.status, "log": config_map.text(&["data", LOG_KEY]),
@@ -237,7 +274,8 @@ async fn list(session: &mut Session<'_>, format: StatusOutput) -> Result<(), Cli
     if rows.is_empty() {
         return Ok(writeln!(session.console.err, "Nothing is followed; `quorate follow URL` follows a repository")?);
     }
-    Ok(output::table(&["NAMESPACE", "NAME", "COMMIT", "STATE", "ORIGIN"], rows, session.console.out)?)
+    output::table(&["NAMESPACE", "NAME", "COMMIT", "STATE", "ORIGIN"], rows, session.console.out)?;
+    Ok(session.warn(&warnings)?)
 }
 
 /// Says in a few words what a source is doing.
@@ -250,7 +288,7 @@ fn describe(State { is_paused, status, .. }: &State) -> String {
         .is_some_and(|attempt| !attempt.commit.is_empty() && status.commit.as_ref() != Some(&attempt.commit));
     let text = match (obstacle, attempt) {
         (Some(ObstacleKind::Stopped), _) => "stopped: see `quorate problems`",
-        _ if status.returning_to.is_some() => "rolling back",
+        _ if status.attempt.as_ref().is_some_and(|attempt| attempt.is_returning) => "rolling back",
         _ if *is_paused => "paused",
         (Some(ObstacleKind::Unreachable), _) => "unreachable",
         (_, Some((Phase::Deploying, commit))) => &format!("deploying {commit}"),

@@ -1,17 +1,18 @@
-//! One run of a source, in a process of its own: poll, and deploy what is new.
+//! One run of a source, in a process of its own: poll, ask for the release of what is new, and record its outcome.
 //!
 //! Invariants:
 //! - Nothing of a repository is read before [`Sandbox::enter`].
 //! - A deployment is recorded before it begins, so the next run continues one that was interrupted.
 //! - A run that finds nothing new writes nothing.
 
+mod checkout;
 mod commit;
 mod deployment;
 mod git;
 mod images;
 mod manifests;
-mod secrets;
 mod stored_data;
+mod tunnel;
 
 use std::{
     io,
@@ -26,10 +27,10 @@ use quorate_client::{
     output::{Console, Escaping},
     session::Session,
 };
-use quorate_commands::sources::{self, Tracker};
+use quorate_commands::sources::Tracker;
 use quorate_objects::{
     kinds::CONFIGMAPS,
-    source::{self, Job, LOG_KEY, Settings},
+    source::{self, Job, Settings},
 };
 use quorate_process::Program;
 use quorate_proto::{
@@ -37,7 +38,6 @@ use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
 };
-use serde_json::json;
 
 use self::deployment::{Log, Run};
 
@@ -77,7 +77,7 @@ pub fn perform<'a>(
             console: Console { out: &mut out, err: &mut err },
         };
         let stored = session.get(&CONFIGMAPS, &source::object_name(&job.name), ReadConsistency::Linearizable).await?;
-        let mut run = Run::new(session, Tracker::new(&job.name, &stored)?);
+        let mut run = Run::open(session, Tracker::new(&job.name, &stored)?, &job.settings, log).await?;
         let result = match &job.settings {
             Settings::Repository(repository) => Box::pin(commit::poll(&mut run, repository, sandbox)).await,
             Settings::Images(watch) => match sandbox.enter() {
@@ -87,14 +87,9 @@ pub fn perform<'a>(
         };
         if let Err(error) = result {
             // The daemon stores the message where every viewer reads it.
-            return Err(ApiError::new(Reason::Internal, "failed to run the source", run.describe(&error)).into());
+            return Err(ApiError::new(Reason::Internal, "failed to run the source", run.describe(error)).into());
         }
-        if let Some(text) = log.end(&run.secrets) {
-            sources::set(&run.session, &job.name, json!({LOG_KEY: text})).await?;
-        }
-        let state = &mut run.tracker.state;
-        state.status.answered.clone_from(&state.request);
-        Ok(run.save().await?)
+        Ok(run.finish().await?)
     })
 }
 

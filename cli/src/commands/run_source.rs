@@ -19,6 +19,7 @@ use nix::{
     sched::{CloneFlags, unshare},
     sys::{
         prctl,
+        resource::{Resource, setrlimit},
         stat::{Mode, umask},
     },
 };
@@ -27,7 +28,7 @@ use quorate_client::{error::CliError, transport};
 use quorate_follow::run::{Sandbox, perform};
 use quorate_host::clock::SystemClock;
 use quorate_node::daemon::oom_score;
-use quorate_objects::source::Job;
+use quorate_objects::source::{Job, MEMORY_LIMIT};
 use quorate_process::Program;
 use quorate_proto::error::{ApiError, Reason};
 use quorate_remote::block_on;
@@ -36,9 +37,6 @@ use super::confined::{NOBODY, become_nobody};
 
 /// The room for a commit, both packed and unpacked.
 const FILE_SYSTEM_OPTIONS: &str = "size=256m,nr_inodes=50000,mode=1777";
-
-/// The memory of each of Git's processes. A small repository can describe billions of files.
-const MEMORY_LIMIT: &str = "--data=1073741824";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -69,6 +67,8 @@ struct MountSandbox {
 impl MountSandbox {
     fn create(socket: PathBuf) -> io::Result<Self> {
         prctl::set_no_new_privs()?;
+        // Git inherits it. A small repository can describe billions of files, and a small manifest millions of values.
+        setrlimit(Resource::RLIMIT_DATA, MEMORY_LIMIT, MEMORY_LIMIT)?;
         umask(Mode::from_bits_truncate(0o022));
         unshare(CloneFlags::CLONE_NEWNS)?;
         // A slave sees the machine's unmounts, and so keeps no volume in use.
@@ -101,6 +101,7 @@ impl Sandbox for MountSandbox {
 
     fn write_private(&self, name: &str, text: &str) -> io::Result<PathBuf> {
         let path = self.scratch().join(name);
+        fs::create_dir_all(path.parent().unwrap_or(&path))?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(text.as_bytes())?;
         fchown(&file, Some(NOBODY), Some(NOBODY))?;
@@ -109,7 +110,6 @@ impl Sandbox for MountSandbox {
 
     fn program(&self, name: &str) -> Program {
         let mut program = Program::new(name);
-        program.wrap("prlimit", &[MEMORY_LIMIT, "--"]);
         program.wrap("setpriv", &[&format!("--reuid={NOBODY}"), &format!("--regid={NOBODY}"), "--clear-groups", "--"]);
         program
     }

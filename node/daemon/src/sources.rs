@@ -55,6 +55,8 @@ struct SourceId {
 struct Run {
     started: Instant,
     request: String,
+    path_count: usize,
+    grant: Grant,
     /// Cancelled by the run when it has ended, and by [`Self::_guard`] to end it.
     end: CancellationToken,
     _guard: DropGuard,
@@ -65,7 +67,7 @@ struct DueSource {
     id: SourceId,
     grant: Grant,
     settings: Settings,
-    request: String,
+    state: State,
 }
 
 impl Task for SourceRunner {
@@ -99,6 +101,8 @@ impl Task for SourceRunner {
                 removal = Some(stored);
                 continue;
             }
+            // A run must not go on with earlier settings, or with the rights of an earlier author.
+            self.runs.retain(|other, run| *other != id || run.grant == grant);
             due.extend(self.due_source(&id, grant, &snapshot));
             existing.push(id);
         }
@@ -125,9 +129,13 @@ impl SourceRunner {
         let state = State::read(&config_map.object).ok()?;
         let settings = Settings::read(grant.secret(snapshot)?).ok()?;
         let clock = &self.services.clock;
-        let last = self.runs.get(id).map(|run| LastRun { age: clock.now().since(run.started), request: &run.request });
+        let last = self.runs.get(id).map(|run| LastRun {
+            age: clock.now().since(run.started),
+            request: &run.request,
+            path_count: run.path_count,
+        });
         let is_due = is_run_due(&settings, &state, last, clock.wall());
-        is_due.then(|| DueSource { id: id.clone(), grant, settings, request: state.request })
+        is_due.then(|| DueSource { id: id.clone(), grant, settings, state })
     }
 
     fn has_room(&self, namespace: &str) -> bool {
@@ -135,15 +143,18 @@ impl SourceRunner {
         active.clone().count() < MAX_RUNS && active.all(|id| id.namespace != namespace)
     }
 
-    fn start(&mut self, DueSource { id, grant, settings, request }: DueSource) {
+    fn start(&mut self, DueSource { id, grant, settings, state }: DueSource) {
         let (end, random) = (self.runner.shutdown.child_token(), Arc::clone(&self.random));
         let (services, ended) = (self.services.clone(), end.clone().drop_guard());
-        self.runner.tracker.spawn(end.clone().run_until_cancelled_owned(async move {
+        let (started, path_count) = (self.services.clock.now(), state.status.other_paths.len());
+        let guard = end.clone().drop_guard();
+        let run =
+            Run { started, request: state.request, path_count, grant: grant.clone(), end: end.clone(), _guard: guard };
+        self.runs.insert(id, run);
+        self.runner.tracker.spawn(end.run_until_cancelled_owned(async move {
             let _ended = ended;
             Box::pin(run::run(&services, &*random, &grant, settings)).await;
         }));
-        let started = self.services.clock.now();
-        self.runs.insert(id, Run { started, request, _guard: end.clone().drop_guard(), end });
     }
 
     /// Removes the grant of a deleted source. It could never count again, because it names the Secret's UID.

@@ -3,6 +3,7 @@
 //! A source is a Secret with its [`Settings`] and a ConfigMap with its [`State`], both in its namespace. Its [`Grant`]
 //! is out of every client's reach.
 
+mod decrypted;
 mod grant;
 mod settings;
 mod state;
@@ -12,11 +13,13 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
+    decrypted::DecryptedValues,
     grant::{Author, Grant, is_grant_key},
     settings::{ImageWatch, Repository, SETTINGS_KEY, Settings, UpdatePolicy},
     state::{
-        Attempt, Contents, ImageStatus, LOG_KEY, OBJECTS_KEY, ORIGIN_KEY, Obstacle, ObstacleKind, PAUSED_KEY, Phase,
-        REQUEST_KEY, RunningCommit, STATUS_KEY, State, Status, running_commits, short_commit,
+        Attempt, CHECK_PREFIX, Contents, DIRECTORIES_KEY, DirectoryChoices, ImageStatus, LAST_PAUSE_KEY, LOG_KEY,
+        OBJECTS_KEY, ORIGIN_KEY, Obstacle, ObstacleKind, PAUSED_KEY, Phase, ProjectMark, REQUEST_KEY, Retry,
+        RunningCommit, STATUS_KEY, State, Status, running_commits, short_commit,
     },
 };
 
@@ -32,6 +35,9 @@ pub const MAX_PER_NAMESPACE: usize = 32;
 /// The end of the name of a source that updates images. No project's name has a dot.
 pub const IMAGES_SUFFIX: &str = ".images";
 
+/// The memory that a run may use, and each of Git's processes before it, in bytes.
+pub const MEMORY_LIMIT: u64 = 512 << 20;
+
 const PREFIX: &str = "quorate-source-";
 
 /// Returns the name of a source's ConfigMap and of its Secret.
@@ -44,6 +50,12 @@ pub fn object_name(source: &str) -> String {
 #[must_use]
 pub fn name_of(object: &str) -> Option<&str> {
     object.strip_prefix(PREFIX)
+}
+
+/// Returns why a commit is refused that has reached [`MEMORY_LIMIT`].
+#[must_use]
+pub fn exceeds_memory() -> String {
+    format!("it needs more than the limit of {} MiB of memory", MEMORY_LIMIT >> 20)
 }
 
 /// One run of a source, as the daemon hands it to a child process.

@@ -3,7 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use jiff::{Timestamp, tz::TimeZone};
-use quorate_objects::source::{ImageStatus, Settings, State, UpdatePolicy};
+use quorate_objects::source::{CHECK_PREFIX, ImageStatus, Retry, Settings, State, UpdatePolicy};
 use thiserror::Error;
 
 use crate::workload::cron_schedule::{self, Schedule, ScheduleError};
@@ -22,6 +22,10 @@ const MIN_CHECK_INTERVAL: i64 = 50 * 60;
 
 /// Seconds by which an update may be late. A site that was off at night must not update when it opens.
 const MAX_DELAY: i64 = 3600;
+
+/// Seconds before the first retry of a commit, and between two retries at most. The delay doubles with each failure.
+const FIRST_RETRY_DELAY: i64 = 15;
+const MAX_RETRY_DELAY: i64 = 3600;
 
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
@@ -135,37 +139,34 @@ pub fn is_check_due(policy: &UpdatePolicy, status: Option<&ImageStatus>, now: Ti
     scheduled.as_second() > checked && delay < MAX_DELAY && elapsed >= MIN_CHECK_INTERVAL
 }
 
-/// The last run of a source that this leader has started.
-#[derive(Debug, Clone, Copy)]
-pub struct LastRun<'a> {
-    /// The time since its start.
-    pub age: Duration,
-    /// The source's request at that time.
-    pub request: &'a str,
+/// Returns whether a commit that has failed is tried again now.
+#[must_use]
+pub fn is_retry_due(retry: &Retry, now: Timestamp) -> bool {
+    let factor = 2_i64.saturating_pow(retry.failures.saturating_sub(1));
+    let delay = FIRST_RETRY_DELAY.saturating_mul(factor).min(MAX_RETRY_DELAY);
+    // A failure in the future comes from a wrong clock.
+    !(0..delay).contains(&now.as_second().saturating_sub(retry.failed_at))
 }
 
-/// Returns whether a source runs now.
+/// Returns the time between two runs of a source.
 #[must_use]
-pub fn is_run_due(settings: &Settings, state: &State, last: Option<LastRun<'_>>, now: Timestamp) -> bool {
-    if state.is_requested() && last.is_none_or(|last| last.request != state.request) {
-        return true;
-    }
-    let interval = match settings {
+pub fn interval(settings: &Settings) -> Duration {
+    match settings {
         Settings::Repository(repository) => Duration::from_secs(repository.interval_seconds).max(MIN_INTERVAL),
         Settings::Images(_) => IMAGES_INTERVAL,
-    };
-    if last.is_some_and(|last| last.age < interval) {
-        return false;
     }
-    // The services may be stopped until the return has ended.
-    if state.is_requested() || state.status.returning_to.is_some() {
+}
+
+/// Returns whether a source may look for something new now, and deploy it.
+#[must_use]
+pub fn may_deploy(settings: &Settings, state: &State, now: Timestamp) -> bool {
+    if state.has_new_request() && !state.request.starts_with(CHECK_PREFIX) {
         return true;
     }
     if state.is_paused {
         return false;
     }
     match settings {
-        _ if state.status.is_unfinished() => true,
         // `quorate follow` has refused an invalid window.
         Settings::Repository(repository) => repository
             .window
@@ -176,6 +177,33 @@ pub fn is_run_due(settings: &Settings, state: &State, last: Option<LastRun<'_>>,
             .iter()
             .any(|(container, policy)| is_check_due(policy, state.status.images.get(container), now)),
     }
+}
+
+/// The last run of a source that this leader has started.
+#[derive(Debug, Clone, Copy)]
+pub struct LastRun<'a> {
+    /// The time since its start.
+    pub age: Duration,
+    /// The source's request at that time.
+    pub request: &'a str,
+    /// The number of its other paths at that time.
+    pub path_count: usize,
+}
+
+/// Returns whether a source runs now.
+#[must_use]
+pub fn is_run_due(settings: &Settings, state: &State, last: Option<LastRun<'_>>, now: Timestamp) -> bool {
+    if state.is_requested() && last.is_none_or(|last| last.request != state.request) {
+        return true;
+    }
+    let is_unfinished = state.status.is_unfinished();
+    // A run that finds a path which it has not fetched leaves the commit to the next one.
+    let has_more_paths = |last: LastRun<'_>| is_unfinished && last.path_count != state.status.other_paths.len();
+    if last.is_some_and(|last| last.age < interval(settings) && !has_more_paths(last)) {
+        return false;
+    }
+    let has_work = state.is_requested() || state.status.operation().is_some() || is_unfinished && !state.is_paused;
+    has_work || may_deploy(settings, state, now)
 }
 
 #[cfg(test)]
@@ -230,7 +258,7 @@ mod tests {
         let window = Some("22:00-06:00".to_owned());
         let settings =
             Settings::Repository(Box::new(Repository { window, interval_seconds: 60, ..Default::default() }));
-        let last = |seconds| Some(LastRun { age: Duration::from_secs(seconds), request: "" });
+        let last = |seconds| Some(LastRun { age: Duration::from_secs(seconds), request: "", path_count: 0 });
         let (night, day) = (at("15T23:00"), at("15T12:00"));
         let mut state = State::default();
         assert!(is_run_due(&settings, &state, last(60), night) && !is_run_due(&settings, &state, last(59), night));
@@ -240,10 +268,21 @@ mod tests {
         assert!(is_run_due(&settings, &state, None, day));
         state.is_paused = true;
         assert!(!is_run_due(&settings, &state, None, night));
+        state.request = format!("{CHECK_PREFIX}a");
+        assert!(!may_deploy(&settings, &state, night), "new settings do not end a pause");
         state.request = "a".to_owned();
         assert!(is_run_due(&settings, &state, last(0), day));
-        let repeated = Some(LastRun { age: Duration::ZERO, request: "a" });
+        let repeated = Some(LastRun { age: Duration::ZERO, request: "a", path_count: 0 });
         assert!(!is_run_due(&settings, &state, repeated, day), "a run that cannot answer must not spin");
+    }
+
+    #[test]
+    fn delay_of_a_retry_doubles_up_to_an_hour() {
+        let failed_at = at("15T12:00").as_second();
+        let is_due = |failures, now| is_retry_due(&Retry { failures, failed_at, ..Retry::default() }, at(now));
+        assert!(!is_due(1, "15T12:00") && is_due(3, "15T12:01") && !is_due(4, "15T12:01"));
+        assert!(!is_due(u32::MAX, "15T12:59") && is_due(u32::MAX, "15T13:00"));
+        assert!(is_due(9, "14T12:00"), "the clock was wrong");
     }
 
     proptest! {

@@ -46,6 +46,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     pod_security::report(inspector, &mut report);
     settings::report(inspector, &mut report);
     deletion::report(inspector, &mut report);
+    report.redact(snapshot);
     let mut problems = report.into_problems();
     sort(&mut problems);
     problems

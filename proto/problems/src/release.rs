@@ -6,7 +6,7 @@ use quorate_objects::{
     compose::{
         ONE_OFF_LABEL, PROJECT_LABEL, RECORD_LABEL,
         project::ProjectRecord,
-        release::{Outcome, RELEASE, Release},
+        release::{Outcome, RELEASE, Release, Source},
     },
     diagnosis::{Finding, Inspector},
     kinds::{CONFIGMAPS, DAEMONSETS, DEPLOYMENTS, JOBS, PODS},
@@ -119,10 +119,10 @@ fn check(release: &Release, project: &str, pods: &[&Object], is_active: bool, no
 }
 
 fn hint(release: &Release, project: &str, namespace: &str) -> String {
-    let command = format!("quorate compose -p {project} -n {namespace} rollback");
-    let mut hint = format!("run `quorate compose up` again; or `{command}`, which keeps the data as it is now");
-    if release.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty()) {
-        hint.push_str("; with `--data`, it also returns to the data from before the release");
-    }
-    hint
+    let correction = match (release.source, &release.commit) {
+        (Source::ImageUpdate, _) => "wait for a corrected image",
+        (Source::Up, Some(_)) => "push a correction",
+        _ => "run `quorate compose up` again",
+    };
+    format!("{correction}; or {}", release.rollback_hint(project, namespace))
 }

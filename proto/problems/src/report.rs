@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate_objects::{accessors::Condition, diagnosis::Finding, object::Object};
+use quorate_objects::{
+    accessors::Condition, diagnosis::Finding, kinds::SECRETS, object::Object, snapshot::Snapshot,
+    source::DecryptedValues,
+};
 use quorate_proto::{
     clock::Timestamp,
     rpc::problem::{Problem, Subject},
@@ -45,6 +48,21 @@ impl Report {
 
     pub(crate) fn has_any(&self, subject: &Subject) -> bool {
         self.findings.range((subject.clone(), "")..).next().is_some_and(|((found, _), _)| found == subject)
+    }
+
+    /// Removes the values that sources have decrypted. A cause may quote a container's output, and notifications leave
+    /// the cluster.
+    pub(crate) fn redact(&mut self, snapshot: &Snapshot) {
+        let mut by_namespace = BTreeMap::new();
+        for ((subject, _), finding) in &mut self.findings {
+            let Some(namespace) = &subject.namespace else { continue };
+            let read = || {
+                Some(DecryptedValues::read(&snapshot.find(&SECRETS, Some(namespace), DecryptedValues::SECRET)?.object))
+            };
+            if let Some(values) = by_namespace.entry(namespace).or_insert_with(read) {
+                finding.cause = values.redact(&finding.cause);
+            }
+        }
     }
 
     pub(crate) fn into_problems(self) -> Vec<Problem> {

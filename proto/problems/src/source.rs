@@ -16,6 +16,9 @@ use crate::report::Report;
 /// The reason of the problem that no user vouches for a source's settings.
 pub const UNAUTHORIZED: &str = "SourceUnauthorized";
 
+/// The reason of the problem that a source waits for the end of an upgrade.
+pub const WAITING: &str = "SourceWaiting";
+
 /// Seconds for which a Git server may be unreachable. Small sites are often offline.
 const SERVER_GRACE: i64 = 3600;
 
@@ -33,8 +36,10 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
     let namespace = config_map.namespace().unwrap_or_default();
     let project = name.strip_suffix(IMAGES_SUFFIX);
-    let setup = if project.is_some() { "quorate compose up" } else { "quorate follow URL" };
-    let renewal = format!("run `{setup}` again, or `quorate follow remove {name} -n {namespace}`");
+    let renewal = match project {
+        Some(_) => "`quorate compose up` gives it your rights".to_owned(),
+        None => format!("`quorate follow set {name} -n {namespace}` gives it your rights, and keeps its settings"),
+    };
     let state = match State::read(config_map) {
         Ok(state) => state,
         Err(error) => {
@@ -54,7 +59,8 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
     };
     if let Some(because) = because {
         let cause = format!("source {name} deploys nothing, because {because}");
-        return vec![Finding::error("SourceUnauthorized", cause).hint(renewal)];
+        let hint = format!("{renewal}; `quorate follow remove {name} -n {namespace}` ends it");
+        return vec![Finding::error("SourceUnauthorized", cause).hint(hint)];
     }
 
     if feature_gate::is_open(snapshot, Capability::ProjectOperations) == Ok(false) && !state.is_paused {
@@ -70,7 +76,7 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
         findings.push(match kind {
             ObstacleKind::Stopped => Finding::error("SourceStopped", format!("source {name} has stopped: {cause}"))
                 .since(since, 0)
-                .hint(format!("remove the cause; or {renewal}")),
+                .hint(format!("remove the cause; if its user has lost the rights, {renewal}")),
             ObstacleKind::Unreachable => {
                 let cause = format!("source {name} cannot look for changes: {cause}");
                 Finding::warning("SourceUnreachable", cause).since(since, grace).hint(&retry)
@@ -79,10 +85,12 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
     }
     if let Some(project) = project {
         findings.extend(check_images(project, namespace, &state, snapshot, &retry));
-    } else if let Some(attempt) = state.status.attempt.filter(|attempt| attempt.phase == Phase::Failed) {
+    } else if let Some(attempt) = state.status.attempt.clone().filter(|attempt| attempt.phase == Phase::Failed) {
         let (commit, cause) = (short_commit(&attempt.commit), attempt.cause.unwrap_or_default());
         let finding = Finding::error("CommitFailed", format!("commit {commit} of {name} has failed: {cause}"));
-        findings.push(finding.hint(attempt.hint.unwrap_or_else(|| format!("push a correction; {retry}"))));
+        let next = if state.retry().is_some() { "the source tries again by itself" } else { &retry };
+        let remedy = attempt.hint.unwrap_or_else(|| "push a correction".to_owned());
+        findings.push(finding.hint(format!("{remedy}; {next}")));
     }
     findings
 }

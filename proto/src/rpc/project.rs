@@ -56,6 +56,8 @@ pub struct StartOperation {
     pub kind: OperationKind,
     /// The digest of the command, by which a repetition of it is recognised.
     pub command: String,
+    /// A name by which the client finds the operation if the response is lost, or an empty one.
+    pub tag: String,
     /// The ID of the last operation before the client read the project's state.
     pub after: Option<String>,
     /// What is to be done, as JSON.
@@ -141,6 +143,8 @@ pub struct ProjectStatus {
     pub is_same_command: bool,
     /// Whether the caller has asked for the last operation.
     pub is_requester: bool,
+    /// The UID and the generation of the settings for which a user vouches, if a source has the project's name.
+    pub source_settings: Option<(String, i64)>,
 }
 
 impl ProjectStatus {
@@ -167,6 +171,9 @@ pub struct ProjectFacts {
 pub struct ProjectOperation {
     /// Its ID.
     pub id: String,
+    /// See [`StartOperation::tag`].
+    #[serde(default)]
+    pub tag: String,
     /// Its kind.
     pub kind: OperationKind,
     /// The name of the user who has asked for it.
@@ -175,6 +182,9 @@ pub struct ProjectOperation {
     pub requested: i64,
     /// How often a leader has started or continued it.
     pub starts: u32,
+    /// Whether the operation before it has asked for it.
+    #[serde(default)]
+    pub is_automatic: bool,
     /// How far it has come.
     pub progress: OperationProgress,
 }
@@ -191,6 +201,12 @@ pub struct OperationProgress {
     pub dropped_lines: usize,
     /// Whether a command that does not wait for the end may return.
     pub is_under_way: bool,
+    /// Whether it has begun to change the project.
+    pub has_changed: bool,
+    /// Whether its release has failed, and it is about to ask for the return to an earlier one.
+    pub will_return: bool,
+    /// Whether a user or the cluster has ended it before its result.
+    pub is_ended_early: bool,
     /// The errors with which it has ended.
     pub errors: Vec<ApiError>,
     /// While it observes: the seconds after which it looks again, even if no workload has changed.
@@ -229,6 +245,7 @@ impl ProjectOperation {
     pub fn end(&mut self, cause: ApiError) {
         if self.progress.stage.is_active() {
             self.progress.errors = vec![cause];
+            self.progress.is_ended_early = true;
         }
         self.progress.stage = Stage::Ended;
         self.progress.notes.clear();

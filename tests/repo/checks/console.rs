@@ -40,6 +40,7 @@ const EXEMPT: &[(&str, usize, &str)] = &[
     ("cli/commands/src/volume/export.rs", 2, "an archive, which it refuses to write to a terminal"),
     ("cli/compose/project/src/build.rs", 1, "the output of the user's own `docker build`"),
     ("cli/remote/src/commands/backup.rs", 1, "a backup"),
+    ("cli/src/commands/confined.rs", 1, "a pipe to the daemon"),
     ("cli/src/commands/pull_image.rs", 1, "a pipe to the daemon"),
     ("cli/src/commands/up.rs", 1, "the log, whose fields are escaped"),
     ("cli/remote/src/commands/context.rs", 1, "it restricts the file's permissions"),

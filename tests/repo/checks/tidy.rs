@@ -240,6 +240,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cli/args",
             "cli/client",
             "cli/commands",
+            "cli/compose/project",
             "cli/dev",
             "cli/follow",
             "cli/remote",
@@ -366,6 +367,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cli/commands",
             "cli/compose/convert",
             "node/sys/process",
+            "node/sys/tar",
         ],
     ),
     (

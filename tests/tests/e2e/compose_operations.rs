@@ -38,7 +38,7 @@ fn operation_outlives_its_client_and_can_be_joined_or_cancelled() {
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--cancel"), "{output:?}");
     thread::scope(|scope| {
         let watching = scope.spawn(|| cluster.run_ok("compose operation"));
-        cluster.run("compose up --wait-timeout 1s").assert_error(1, &["Joining the release"]);
+        cluster.run("compose up --wait-timeout 1s").assert_error(3, &["Joining the release"]);
         let _ = cluster.run_ok("compose exec -T db busybox touch /tmp/ready");
         assert!(watching.join().unwrap().contains("Release 1 is ready"));
     });
@@ -82,4 +82,56 @@ fn directory_follows_its_source_until_a_container_writes_to_it() {
     assert_eq!(cluster.run_ok("compose exec -T web cat /site/page /site/upload"), "secondsecond");
     let _ = up("fifth", "--replace-directory site").expect_success();
     assert_eq!(cluster.run_ok("compose exec -T web ls /site") + &page(), "page\nfifth");
+}
+
+#[test]
+fn write_during_a_shipment_is_kept_and_earlier_versions_fit_a_quota() {
+    let cluster = DevCluster::single_node();
+    cluster.load_guestbook_images();
+    let (directory, site) = (cluster.directory(), cluster.directory().join("site"));
+    let command = "[sh, -c, 'trap \"test -e /tmp/late && echo late >/site/state; exit\" TERM; sleep 3600 & wait']";
+    let file = format!("name: shop\nservices: {{web: {{{SERVER}, command: {command}, volumes: ['./site:/site']}}}}");
+    fs::write(directory.join("compose.yaml"), file).unwrap();
+    fs::create_dir(&site).unwrap();
+    let up = |text: &str| {
+        fs::write(site.join("page"), text).unwrap();
+        cluster.run("compose up")
+    };
+    let _ = up("first").expect_success();
+    cluster.apply(
+        "{apiVersion: v1, kind: ResourceQuota, metadata: {name: claims, namespace: shop}, \
+         spec: {hard: {persistentvolumeclaims: '3'}}}",
+    );
+    for text in ["second", "third", "fourth"] {
+        let _ = up(text).expect_success();
+    }
+
+    let _ = cluster.run_ok("compose exec -T web busybox touch /tmp/late");
+    up("fifth").assert_error(1, &["has written to volume", "compose rollback"]);
+    let _ = cluster.run_ok("compose rollback");
+    assert_eq!(cluster.run_ok("compose exec -T web cat /site/state"), "late\n");
+}
+
+#[test]
+fn later_release_waits_for_a_running_task() {
+    let cluster = DevCluster::single_node();
+    cluster.load_guestbook_images();
+    let write = |name: &str| {
+        let script = format!("echo begin {name} >>/data/log; sleep 9; echo end {name} >>/data/log");
+        let task = format!("image: 'guestbook/nginx:1', volumes: ['data:/data'], command: [sh, -c, '{script}']");
+        let wait = "depends_on: {task: {condition: service_completed_successfully}}";
+        let web = format!("{SERVER}, command: sleep 3600, volumes: ['data:/data'], {wait}");
+        let file = format!("name: shop\nservices: {{task: {{{task}}}, web: {{{web}}}}}\nvolumes: {{data: }}");
+        fs::write(cluster.directory().join("compose.yaml"), file).unwrap();
+    };
+    write("first");
+    let mut first = cluster.command("compose up").stdin(Stdio::null()).spawn().unwrap();
+    wait_for("the task", WAIT_TIMEOUT, || {
+        let log = cluster.run("compose exec -T task cat /data/log").stdout;
+        log.contains("begin").then_some(()).ok_or(log)
+    });
+    write("second");
+    let _ = cluster.run_ok("compose up");
+    first.wait().unwrap();
+    assert!(cluster.run_ok("compose exec -T web cat /data/log").starts_with("begin first\nend first\nbegin second"));
 }

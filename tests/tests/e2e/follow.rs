@@ -1,5 +1,7 @@
 //! `quorate follow` against a real Git server and a registry.
 
+mod commits;
+mod hints;
 mod images;
 mod manifests;
 mod server;
@@ -12,7 +14,7 @@ use quorate_tests::e2e::{
     registry::{Layer, Registry},
     wait::{ensure, format_elapsed, now, wait_for},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::server::{GitServer, HTTPS_FLAGS, HTTPS_URL};
 use crate::service_host::Machine;
@@ -41,6 +43,39 @@ services:
         echo VERSION $$IMAGE $$SITE $$PASSWORD $$(/busybox cat /data/orders) >/www/index.html
         exec /busybox httpd -f -p 8080 -h /www
 "#;
+
+/// A user who is limited to the namespace `shop`, as the manual recommends for the author of a source.
+struct LimitedUser<'a> {
+    cluster: &'a DevCluster,
+    context: String,
+}
+
+impl<'a> LimitedUser<'a> {
+    fn add(cluster: &'a DevCluster, name: &str, role: &str) -> Self {
+        cluster.apply("{apiVersion: v1, kind: Namespace, metadata: {name: shop}}");
+        Self { cluster, context: cluster.run_ok(&format!("user add {name} --role {role} -n shop -o context")) }
+    }
+
+    fn run(&self, arguments: &str) -> CommandOutput {
+        let mut command = self.cluster.command(&format!("-n shop {arguments}"));
+        CommandOutput::capture(command.env("QUORATE_CONTEXT_DATA", &self.context), b"")
+    }
+
+    fn succeed(&self, arguments: &str) -> String {
+        self.run(arguments).expect_success()
+    }
+}
+
+/// Waits until the source `shop` has finished with a commit, and returns its entry in the list.
+fn wait_for_commit(cluster: &DevCluster, commit: &str) -> Value {
+    wait_for(&format!("commit {commit}"), 2 * WAIT_TIMEOUT, || {
+        let source = cluster.json("follow list")?[0].take();
+        let attempt = &source["status"]["attempt"];
+        let is_done =
+            attempt["commit"].as_str().is_some_and(|it| it.starts_with(commit)) && attempt["phase"] != "deploying";
+        ensure(is_done, source.to_string()).map(|()| source)
+    })
+}
 
 /// Starts a registry on the hosts, with the image `1`.
 fn start_registry(hosts: &[&str]) -> Arc<Registry> {
@@ -150,6 +185,7 @@ fn two_sites_follow_a_branch_and_keep_their_data() {
         let is_named = |alert: &str| ["CommitFailed", "berlin", &bad, &second].iter().all(|word| alert.contains(word));
         ensure(alerts.lines().any(is_named), alerts)
     });
+    assert!(!server.read("alerts").contains("battery-staple"));
     let state = berlin.succeed("quorate get configmap/quorate-source-shop deployment/web -n shop -o yaml");
     assert!(state.contains("cannot use ***") && !state.contains("battery-staple"), "{state}\n{problems}");
     wait_for_polls(&server, 2);
@@ -194,7 +230,11 @@ fn long_source_outlives_its_leader_and_an_idle_one_writes_nothing() {
         server.push("")
     };
     stateless("v1");
-    let _ = cluster.run_ok(&format!("follow {HTTPS_URL} {HTTPS_FLAGS}"));
+    LimitedUser::add(&cluster, "ci", "admin").succeed(&format!("follow {HTTPS_URL} {HTTPS_FLAGS}"));
+    wait_for("the end of the release's first minute", 2 * WAIT_TIMEOUT, || {
+        let source = cluster.json("follow list")?[0].take();
+        ensure(source["status"]["attempt"]["operation"].is_null(), source.to_string())
+    });
     cluster.settle();
     let revision = cluster.revision();
     wait_for_polls(&server, 3);

@@ -58,11 +58,3 @@ pub struct ComposeRollback {
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = seconds_or_duration)]
     pub wait_timeout: Duration,
 }
-
-impl ComposeRollback {
-    /// Returns the arguments of a rollback that asks no question.
-    pub fn unattended(release: u32, data: bool, wait_timeout: Duration) -> Self {
-        let (files, data_copy) = (ComposeFiles::default(), DataCopyFlag::Auto);
-        Self { release: Some(release), files, data, data_copy, yes: true, wait_timeout }
-    }
-}

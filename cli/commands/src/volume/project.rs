@@ -32,6 +32,7 @@ pub use self::{
     restoration::Restoration,
 };
 pub use super::backups::confirm;
+pub use super::restore::print_undo;
 use super::{bind_mounts, claims};
 use crate::compose_state::inventory::{self, WORKLOAD_KINDS};
 

@@ -207,9 +207,8 @@ fn restore_to_undo(claim: &Object, operation: Option<&str>, what: &str) -> Resul
     Err(ApiError::new(Reason::NotFound, what, because).hint(hint))
 }
 
-/// Runs the operation, and then prints the command that brings back the data of the `undoable` claims. A repeated
-/// call with the same `key` follows the same operation.
-pub(super) async fn replace(
+/// Runs the operation, and then prints the command that brings back the data of the `undoable` claims.
+async fn replace(
     session: &mut Session<'_>,
     names: &[String],
     intent: &Intent,
@@ -217,19 +216,38 @@ pub(super) async fn replace(
     wait: OperationWaitArgs,
     key: RequestId,
 ) -> Result<(), CliError> {
+    let id = Box::pin(replace_once(session, names, intent, wait, key)).await?;
+    Ok(print_undo(session, undoable, &id)?)
+}
+
+/// Runs the operation, and returns its ID. A repeated call with the same `key` follows the same operation.
+pub(super) async fn replace_once(
+    session: &mut Session<'_>,
+    names: &[String],
+    intent: &Intent,
+    wait: OperationWaitArgs,
+    key: RequestId,
+) -> Result<String, CliError> {
     let group = ClaimGroup { namespace: session.namespace().to_owned(), claims: names.to_vec() };
     let progress = Progress::spinner("Starting the restore");
     let operation = start::start_once(session, &group, intent, key).await?;
     drop(progress);
-    let command =
-        format!("quorate restore claim {} --undo={} -n {}", undoable.join(" "), operation.id, group.namespace);
-    let mut follower = OperationFollower::new(Goal::Success, Wait::start(wait));
+    let (id, mut follower) = (operation.id.clone(), OperationFollower::new(Goal::Success, Wait::start(wait)));
     follower.add(operation);
     follower.finish(session).await?;
-    if !undoable.is_empty() {
-        writeln!(session.console.err, "note: to bring the replaced data back, run `{command}`")?;
+    Ok(id)
+}
+
+/// Prints the command that brings back the data of some claims which an operation has replaced.
+///
+/// # Errors
+/// Fails if the output is closed.
+pub fn print_undo(session: &mut Session<'_>, claims: &[String], operation: &str) -> std::io::Result<()> {
+    if claims.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    let command = format!("quorate restore claim {} --undo={operation} -n {}", claims.join(" "), session.namespace());
+    writeln!(session.console.err, "note: to bring the replaced data back, run `{command}`")
 }
 
 pub(super) fn name_claims(names: &[String]) -> String {

@@ -10,6 +10,7 @@ use std::{
 };
 
 use data_encoding::HEXLOWER;
+use quorate_compose::LFS_POINTER;
 use quorate_tar::{Dialect, Kind, Reader};
 use ring::digest::{Context, SHA256};
 
@@ -26,6 +27,8 @@ pub struct TreeDigests {
     pub contents: String,
     /// The last change of an entry that [`Self::contents`] covers, as a Unix timestamp. `None` if there is none.
     pub last_modified: Option<i64>,
+    /// A file that only points to its contents in Git LFS.
+    pub lfs_pointer: Option<PathBuf>,
 }
 
 /// Reads a directory of this machine.
@@ -43,11 +46,18 @@ pub fn of_directory(directory: &Path) -> io::Result<TreeDigests> {
 pub(super) fn of_archive(from: impl Read) -> io::Result<TreeDigests> {
     let mut reader = Reader::new(from, Dialect::Gnu);
     let (mut modes, mut contents) = (BTreeMap::new(), BTreeMap::<PathBuf, Vec<u8>>::new());
-    let mut last_modified = None;
+    let (mut last_modified, mut lfs_pointer) = (None, None);
     while let Some(entry) = reader.next_entry()? {
         let path = archive::relative(&entry.path)?;
         let digest = match &entry.kind {
-            Kind::File { size } if *size > 0 => Some(digest_of(&mut reader)?),
+            Kind::File { size } if *size > 0 => {
+                let mut start = Vec::new();
+                (&mut reader).take(LFS_POINTER.len() as u64).read_to_end(&mut start)?;
+                if start == LFS_POINTER {
+                    lfs_pointer = Some(path.clone());
+                }
+                Some(digest_of(&mut start.as_slice().chain(&mut reader))?)
+            }
             Kind::Symlink { target } => Some(target.clone()),
             Kind::HardLink { target } => contents.get(&archive::relative(target)?).cloned(),
             _ => None,
@@ -59,7 +69,12 @@ pub(super) fn of_archive(from: impl Read) -> io::Result<TreeDigests> {
         modes.insert(path, entry.metadata.mode.to_be_bytes().to_vec());
     }
     archive::expect_end(reader)?;
-    Ok(TreeDigests { exact: combine(modes.iter().chain(&contents)), contents: combine(&contents), last_modified })
+    Ok(TreeDigests {
+        exact: combine(modes.iter().chain(&contents)),
+        contents: combine(&contents),
+        last_modified,
+        lfs_pointer,
+    })
 }
 
 /// Returns a digest of the names, sizes, modes and times below a local directory. It reads no file, and changes with

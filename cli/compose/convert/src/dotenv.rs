@@ -1,6 +1,8 @@
 //! Parser for `.env` and `env_file` in Compose's format, which has quotes, comments and
 //! interpolation, unlike that of `kubectl`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::{
     diagnostic::{Diagnostic, Location, Result},
     files,
@@ -76,6 +78,88 @@ impl EnvFile<'_> {
         files::check_decoded(&template)?;
         Ok((Some((name, Some(template))), rest))
     }
+}
+
+/// An entry of an env file, with its text.
+struct Definition<'a> {
+    name: &'a str,
+    template: String,
+    text: &'a str,
+}
+
+impl Definition<'_> {
+    /// Returns whether its value is made from one of these variables.
+    fn uses(&self, names: &BTreeSet<String>) -> bool {
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric() && letter != '_';
+        let template = self.template.replace("$$", "");
+        let mut references = template.split('$').skip(1).map(|rest| rest.trim_start_matches('{'));
+        references.any(|rest| rest.split(is_separator).next().is_some_and(|name| names.contains(name)))
+    }
+}
+
+/// Returns the entries of a text, or `None` if it is no valid env file.
+fn definitions(text: &str) -> Option<Vec<Definition<'_>>> {
+    let file = EnvFile { name: "", text, is_raw: false };
+    let (mut all, mut rest) = (Vec::new(), text);
+    while !rest.is_empty() {
+        let (entry, remainder) = file.entry(rest).ok()?;
+        let text = rest[..rest.len() - remainder.len()].trim_end_matches('\n');
+        all.extend(entry.map(|(name, template)| Definition { name, template: template.unwrap_or_default(), text }));
+        rest = remainder;
+    }
+    Some(all)
+}
+
+/// Returns the variables that a text defines, if it is an env file.
+#[must_use]
+pub fn env_names(text: &str) -> BTreeSet<String> {
+    definitions(text).into_iter().flatten().map(|definition| definition.name.to_owned()).collect()
+}
+
+/// Returns the variables of an env file up to its first error, which its conversion reports.
+#[must_use]
+pub fn env_values(text: &str, outer: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut values = Variables::new();
+    drop(EnvFile { name: "", text, is_raw: false }.read(&mut values, outer, &mut Budget::new(), &mut Vec::new()));
+    values
+}
+
+/// Adds the variables that an env file makes from `names` to those.
+pub(crate) fn add_derived(text: &str, names: &mut BTreeSet<String>) {
+    for definition in definitions(text).into_iter().flatten() {
+        if definition.uses(names) {
+            names.insert(definition.name.to_owned());
+        }
+    }
+}
+
+/// Joins a plain env file and one that was encrypted, whose variables take precedence. Each may use the other's.
+///
+/// # Errors
+/// Fails if an encrypted variable uses a plain one that is made from an encrypted one.
+pub fn merge_env_files(plain: &str, secret: &str) -> Result<String> {
+    // The conversion reports an invalid file, unless it reads that as raw.
+    let Some((plain_entries, secret_entries)) = definitions(plain).zip(definitions(secret)) else {
+        return Ok(format!("{plain}\n{secret}"));
+    };
+    let secret_names = env_names(secret);
+    let (mut awaited, mut deferred) = (secret_names.clone(), BTreeSet::new());
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    for definition in &plain_entries {
+        let is_deferred = definition.uses(&awaited) || deferred.contains(definition.name);
+        if is_deferred && !secret_names.contains(definition.name) {
+            awaited.insert(definition.name.to_owned());
+            deferred.insert(definition.name.to_owned());
+            after.push(definition.text);
+        } else {
+            before.push(definition.text);
+        }
+    }
+    if let Some(Definition { name, .. }) = secret_entries.iter().find(|definition| definition.uses(&deferred)) {
+        let message = format!("`{name}` uses a plain variable that is made from an encrypted one; encrypt that too");
+        return Err(Diagnostic::new(message));
+    }
+    Ok([before, vec![secret], after].concat().join("\n"))
 }
 
 /// A name and the template of its value. A name alone takes its value from the environment.

@@ -13,6 +13,12 @@ use crate::diagnostic::{Diagnostic, Result};
 /// Maximum size of a Compose file or an env file in bytes.
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
+/// The start of a file that Git has checked out in place of one in Git LFS.
+pub const LFS_POINTER: &[u8] = b"version https://git-lfs.github.com/spec/v1\n";
+
+/// The warning that follows the name of such a file.
+pub const IS_LFS_POINTER: &str = "is only a pointer of Git LFS, so the service does not get its contents";
+
 /// A private-use character that stands for invalid bytes. U+FFFD can occur in a valid file.
 pub(crate) const INVALID: char = '\u{10fffd}';
 
@@ -128,6 +134,16 @@ pub fn decode(bytes: &[u8], name: &str) -> Result<String> {
         return Err(Diagnostic::new(format!("{name} contains NUL bytes")).hint(SAVE_AS_UTF8));
     }
     Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Like [`decode`], for a file in which no byte may be replaced.
+///
+/// # Errors
+/// Also fails if a line has bytes that are not UTF-8.
+pub fn decode_exactly(bytes: &[u8], name: &str) -> Result<String> {
+    let text = decode(bytes, name)?;
+    let Some(index) = text.lines().position(|line| line.contains(INVALID)) else { return Ok(text) };
+    Err(Diagnostic::new(format!("line {} of {name} has bytes that are not UTF-8; {SAVE_AS_UTF8}", index + 1)))
 }
 
 const SAVE_AS_UTF8: &str = "save the file as UTF-8";

@@ -41,7 +41,10 @@ pub use convert::{
     update::written_claims,
 };
 pub use diagnostic::{Diagnostic, Location};
-pub use files::{FileKind, FileSystem, MAX_FILE_BYTES, Metadata, decode as decode_text};
+pub use dotenv::{env_names, env_values, merge_env_files};
+pub use files::{
+    FileKind, FileSystem, IS_LFS_POINTER, LFS_POINTER, MAX_FILE_BYTES, Metadata, decode as decode_text, decode_exactly,
+};
 pub use hidden_data::{hidden_data, unwritable_copy};
 pub use load::{FileVariables, Options, default_file, file_paths, identify, parse_env_file, read_variables};
 pub use names::dns_label;

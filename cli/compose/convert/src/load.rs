@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     diagnostic::{Diagnostic, Result},
-    dotenv::EnvFile,
+    dotenv::{self, EnvFile},
     files::{self, FileKind, FileSystem, Files, resolve},
     interpolate::{Interpolator, Variables},
     merge,
@@ -54,8 +54,8 @@ pub struct Options {
     pub overlay: Option<String>,
     /// The environment of the process.
     pub environment: BTreeMap<String, String>,
-    /// The variables that have come encrypted, whose values may reach only Secrets.
-    pub secret_variables: BTreeSet<String>,
+    /// The variables that have come encrypted, by their env file. Their values may reach only Secrets.
+    pub secret_variables: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The files that replace `.env`.
     pub env_files: Vec<PathBuf>,
     /// The name that overrides the one from the environment, the file or the directory.
@@ -176,6 +176,8 @@ pub(crate) struct Document {
     /// The project directory.
     pub(crate) directory: PathBuf,
     pub(crate) variables: Variables,
+    /// The encrypted variables of the env files that were read, and those that are made from them.
+    pub(crate) secret_variables: BTreeSet<String>,
     pub(crate) budget: Budget,
     pub(crate) warnings: Vec<Diagnostic>,
 }
@@ -186,13 +188,14 @@ pub(crate) fn load(options: &Options, system: &dyn FileSystem) -> Result<Documen
     variables.insert(PROJECT_NAME.to_owned(), name.clone());
     let mut root = loader.merge_documents(documents, &variables, 0)?;
     merge::remove_resets(&mut root);
-    let Loader { budget, warnings, .. } = loader;
+    let Loader { budget, warnings, secret_variables, .. } = loader;
     Ok(Document {
         id: project_id(options, &name),
         engine_name: engine_project_name(&name),
         root,
         directory,
         variables,
+        secret_variables,
         budget,
         warnings,
     })
@@ -211,13 +214,14 @@ struct Loader<'a> {
     files: Files<'a>,
     budget: Budget,
     warnings: Vec<Diagnostic>,
+    secret_variables: BTreeSet<String>,
 }
 
 impl<'a> Loader<'a> {
     fn new(options: &'a Options, system: &'a dyn FileSystem) -> Self {
         let files = Files { system, working_directory: &options.working_directory };
         let budget = options.memory_limit.map_or_else(Budget::new, Budget::with_limit);
-        Self { options, files, budget, warnings: Vec::new() }
+        Self { options, files, budget, warnings: Vec::new(), secret_variables: BTreeSet::new() }
     }
 
     fn discover(&mut self) -> Result<Discovery> {
@@ -299,6 +303,12 @@ impl<'a> Loader<'a> {
             self.budget.charge(text.len())?;
             let file = EnvFile { name: &name, text: &text, is_raw: false };
             file.read(&mut variables, outer, &mut self.budget, &mut self.warnings)?;
+            let encrypted = self.options.secret_variables.get(path).into_iter().flatten();
+            self.secret_variables.extend(encrypted.filter(|name| !outer.contains_key(*name)).cloned());
+            if !self.secret_variables.is_empty() {
+                dotenv::add_derived(&text, &mut self.secret_variables);
+                self.secret_variables.retain(|name| !self.options.environment.contains_key(name));
+            }
         }
         Ok(variables)
     }

@@ -10,7 +10,7 @@ use quorate_client::{error::CliError, session::Session};
 pub(crate) use quorate_commands::volume::project::back_up;
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS},
-    volume::project::{Relocation, Restoration},
+    volume::project::{Relocation, Restoration, print_undo},
     volume_copy::{copy_pod::PodModel, transfer::Upload},
 };
 use quorate_compose::{Location, PROJECT_CLAIM, ProjectId};
@@ -31,6 +31,7 @@ use crate::{
     lifecycle,
     release::History,
     request::{self, Command, OrderType, Turn, UNTIL_THE_END},
+    rollback,
     settings::DEFAULT_TIMEOUT,
     site,
     volume_population::{MIN_STEP_TIMEOUT, copy_pod, with_copy_pod},
@@ -174,15 +175,20 @@ pub(crate) async fn perform_restore(
         Box::pin(restore_files(session, journal, &history, found.as_ref())).await?;
     }
     let runs = keeps_services || earlier.is_some();
+    let parts = journal.notes.borrow().replaced_data.clone();
+    if earlier.is_none() {
+        parts.iter().try_for_each(|part| print_undo(session, &part.claims, &part.id))?;
+    }
     if let Some((to, earlier)) = earlier {
+        let is_undoable = !parts.is_empty();
         if !history.ends_with_own(journal) {
-            // No later copy has the data of the releases before this one.
-            let draft = Release {
-                source: Source::Restore { to },
-                data_before: Some(DataCopy::default()),
-                ..Release::default()
-            };
+            let data_before = Some(DataCopy { parts, left_out: Vec::new() });
+            let draft = Release { source: Source::Restore { to }, data_before, ..Release::default() };
             history.add(session, journal, earlier.contents(), draft).await?;
+        }
+        // The replaced data needs its own release.
+        if is_undoable {
+            rollback::print_undo(session, &history)?;
         }
         Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await?;
     } else if has_services && !runs {
@@ -197,11 +203,15 @@ pub(crate) async fn perform_restore(
 async fn restore_data(session: &mut Session<'_>, journal: &Journal, order: &RestoreOrder) -> Result<(), CliError> {
     if order.no_wait && !journal.progress.borrow().is_under_way {
         let wait = OperationWaitArgs { no_wait: true, ..UNTIL_THE_END };
-        Box::pin(order.restoration.restore_data(session, wait, journal.key())).await?;
+        let replaced = Box::pin(order.restoration.restore_data(session, wait, journal.key())).await?;
+        // This command does not see the end.
+        replaced.iter().try_for_each(|part| print_undo(session, &part.claims, &part.id))?;
         journal.progress.borrow_mut().is_under_way = true;
         journal.save().await?;
     }
-    Box::pin(order.restoration.restore_data(session, UNTIL_THE_END, journal.key())).await
+    let replaced = Box::pin(order.restoration.restore_data(session, UNTIL_THE_END, journal.key())).await?;
+    journal.notes.borrow_mut().replaced_data = replaced;
+    Ok(())
 }
 
 async fn has_services(session: &Session<'_>, project: &str) -> Result<bool, ApiError> {

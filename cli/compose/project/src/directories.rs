@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeSet,
-    io,
+    env, io,
     path::{Path, PathBuf},
 };
 
@@ -23,9 +23,12 @@ use quorate_commands::{
         tree_digests::{self, TreeDigests},
     },
 };
-use quorate_compose::{ClaimMount, ClaimOrigin, Cluster, Location, Project, ProjectId, Service, first_version};
+use quorate_compose::{
+    ClaimMount, ClaimOrigin, Cluster, IS_LFS_POINTER, Location, Project, ProjectId, Service, first_version,
+};
 use quorate_objects::{
-    kinds::{PERSISTENTVOLUMECLAIMS, PODS},
+    compose::release::Release,
+    kinds::{PERSISTENTVOLUMECLAIMS, PODS, RESOURCEQUOTAS},
     object::Object,
 };
 use quorate_proto::{
@@ -57,6 +60,8 @@ pub(crate) struct Shipment {
     contents: String,
     /// The user's answer to a conflict.
     winner: Option<Winner>,
+    /// Whether a container has written to the claim while its successor was filled. It then is never deleted by itself.
+    has_late_writes: bool,
 }
 
 /// The side whose files count if both have changed.
@@ -96,6 +101,13 @@ pub(crate) struct Decision {
     pub(crate) shipment: Shipment,
 }
 
+impl Decision {
+    /// Returns whether the claim gives way only because no container has written to it so far.
+    pub(crate) fn assumes_no_writes(&self) -> bool {
+        self.is_replaced && self.shipment.winner.is_none()
+    }
+}
+
 /// Returns the directories of `services`, one for each claim.
 pub(crate) fn of<'a>(services: &[&'a Service]) -> Vec<Directory<'a>> {
     let mut found: Vec<Directory<'a>> = Vec::new();
@@ -131,7 +143,7 @@ impl Directory<'_> {
         }
         let local = tree_digests::of_directory(self.path)?;
         Ok(Some((
-            Shipment { stamp, exact: local.exact.clone(), contents: local.contents.clone(), winner: None },
+            Shipment { stamp, exact: local.exact.clone(), contents: local.contents.clone(), ..Shipment::default() },
             local,
         )))
     }
@@ -168,7 +180,11 @@ pub(crate) async fn decide(
     (cluster, claims): (&Cluster, &[Object]),
     (updated, settings): (&[&Service], &UpSettings),
 ) -> Result<Option<Decision>, CliError> {
-    let (name, path) = (&directory.mount.claim, directory.path.display());
+    // The root of a commit is nowhere that a user knows.
+    let in_commit = env::current_dir().ok().filter(|_| settings.commit.is_some());
+    let relative = in_commit.and_then(|base| Some(Path::new(".").join(directory.path.strip_prefix(base).ok()?)));
+    let (name, path) = (&directory.mount.claim, relative.as_deref().unwrap_or(directory.path).display());
+    let command = settings.answering_command(&project.id);
     let stored = claims.iter().find(|claim| claim.name() == name && claim.as_claim().bound_volume().is_some());
     let known = stored.and_then(Shipment::of);
     let answer = directory.winner(settings);
@@ -185,11 +201,17 @@ pub(crate) async fn decide(
     let (shipment, local) = match directory.read_if_changed(known.as_ref().filter(|_| answer.is_none())) {
         Ok(Some(changed)) => changed,
         Ok(None) => return Ok(None),
+        Err(error) if settings.commit.is_some() => {
+            return Err(ApiError::new(Reason::Invalid, format!("failed to ship {path}"), error.to_string()).into());
+        }
         Err(error) => {
             session.warn(&[format!("changes to {path} are not shipped: {error}")])?;
             return Ok(None);
         }
     };
+    if let Some(file) = &local.lfs_pointer {
+        session.warn(&[format!("{} in {path} {IS_LFS_POINTER}", file.display())])?;
+    }
     let Some(stored) = stored else { return Ok(decision(false, shipment)) };
     if known.as_ref().is_some_and(|known| known.exact == shipment.exact) && answer.is_none() {
         return Ok(decision(false, shipment));
@@ -218,8 +240,9 @@ pub(crate) async fn decide(
         let is_unwritten = remote.as_ref().is_ok_and(|remote| remote.last_modified <= created);
         let differs = !remote.is_ok_and(|remote| remote.contents == local.contents);
         if differs && !is_unwritten && local.last_modified > created {
-            session
-                .warn(&[format!("volume {name} keeps its data; `--replace-directory {path}` ships the local files")])?;
+            session.warn(&[format!(
+                "volume {name} keeps its data; `{command} --replace-directory {path}` ships the new files"
+            )])?;
         }
         return Ok(decision(differs && is_unwritten, shipment));
     };
@@ -228,7 +251,7 @@ pub(crate) async fn decide(
     }
     let because = format!("{location}: it has changed here, and a container has written to its copy in volume {name}");
     let hint = format!(
-        "`up --keep-directory {path}` keeps what the cluster has, and `up --replace-directory {path}` ships the local \
+        "`{command} --keep-directory {path}` keeps what the cluster has, and `--replace-directory {path}` ships the new \
          files without what containers have written; either choice is remembered"
     );
     Err(ApiError::new(Reason::Conflict, format!("failed to ship {path}"), because).hint(hint).into())
@@ -243,9 +266,45 @@ async fn read_claim(
     claim: &str,
     location: &Location,
 ) -> Result<TreeDigests, CliError> {
-    let copier = copy_pod(project, PodModel { spec, container, is_running: true }, &[claim]);
+    // The other claims of a new spec may not exist yet, and this one may no longer be among them.
+    let mut spec = spec.clone();
+    spec["volumes"] = json!([{"persistentVolumeClaim": {"claimName": claim}}]);
+    let copier = copy_pod(project, PodModel { spec: &spec, container, is_running: true }, &[claim]);
     let read = async |session: &mut Session<'_>| Ok(copier.volume(claim).digests(&session.client).await?);
     with_copy_pod(session, &copier, location, MIN_STEP_TIMEOUT, read).await
+}
+
+/// Keeps the claims to which a container has written between their comparison and its end, and returns an error for each.
+/// `replaced` are the claims that a release has replaced as unwritten.
+pub(crate) async fn keep_late_writes(
+    session: &mut Session<'_>,
+    project: &Project,
+    replaced: &BTreeSet<String>,
+) -> Result<Vec<ApiError>, CliError> {
+    let mut errors = Vec::new();
+    for name in replaced {
+        let mut mounts = project.services.iter().flat_map(|service| service.claims.iter().map(move |it| (service, it)));
+        let successor = mounts.find(|(_, mount)| first_version(&mount.claim) == first_version(name));
+        let known = session.find(&PERSISTENTVOLUMECLAIMS, name).await?.as_ref().and_then(Shipment::of);
+        let Some(((service, mount), known)) = successor.zip(known) else { continue };
+        let spec = &service.workload.object["spec"]["template"]["spec"];
+        let remote = Box::pin(read_claim(session, &project.id, spec, &mount.container, name, &mount.location)).await?;
+        let shipped = session.find(&PERSISTENTVOLUMECLAIMS, &mount.claim).await?.as_ref().and_then(Shipment::of);
+        if remote.contents == known.contents || shipped.is_some_and(|shipped| shipped.contents == remote.contents) {
+            continue;
+        }
+        Shipment { has_late_writes: true, ..known }.store(session, name).await?;
+        let because =
+            format!("{}: the new pods have volume {} in its place, without those writes", mount.location, mount.claim);
+        let hint = format!(
+            "it stays until you delete it; `quorate volume export {name} DIRECTORY -n {}` saves its files, and \
+             `quorate compose rollback` mounts it again",
+            project.id.namespace
+        );
+        let what = format!("a container has written to volume {name} during the release");
+        errors.push(ApiError::new(Reason::Conflict, what, because).hint(hint));
+    }
+    Ok(errors)
 }
 
 /// Lets an earlier release mount the present version of each directory to which a container has written.
@@ -254,7 +313,7 @@ pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Projec
     let workloads = inventory::list(session, &id.name, WORKLOAD_KINDS).await?;
     let mut seen = BTreeSet::new();
     for workload in &workloads {
-        let spec = workload.at(&["spec", "template", "spec"]).unwrap_or(&Value::Null);
+        let spec = workload.as_workload().pod_spec().as_json();
         for present in quorate_compose::written_claims(spec).into_iter().filter(|claim| seen.insert(*claim)) {
             let is_other_version = |name: &&mut Value| {
                 name.as_str().is_some_and(|name| name != present && first_version(name) == first_version(present))
@@ -283,9 +342,19 @@ pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Projec
     Ok(())
 }
 
-/// Records which version of each directory is mounted, and deletes those that no release of the history has.
-pub(crate) async fn settle(session: &Session<'_>, history: &History) -> Result<(), ApiError> {
-    let project = &history.project;
+/// Deletes the earlier versions of a project's directories if a quota counts them, except those of the last good release.
+pub(crate) async fn make_room(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
+    let quotas = observed_storage::list_if_allowed(session, &RESOURCEQUOTAS).await?;
+    let counts_claims = |key: &&str| key.ends_with("persistentvolumeclaims") || key.ends_with("requests.storage");
+    if !quotas.iter().any(|quota| quota.strings(&["spec", "hard"]).keys().any(counts_claims)) {
+        return Ok(());
+    }
+    let releases = History::read(session, project).await?.releases;
+    settle(session, project, &releases[releases.iter().rposition(Release::is_good).unwrap_or(0)..]).await
+}
+
+/// Records which version of each directory is mounted, and deletes those that none of these releases has.
+pub(crate) async fn settle(session: &Session<'_>, project: &str, releases: &[Release]) -> Result<(), ApiError> {
     let claims = inventory::list(session, project, &[&PERSISTENTVOLUMECLAIMS]).await?;
     if claims.iter().all(|claim| first_version(claim.name()) == claim.name()) {
         return Ok(());
@@ -296,9 +365,10 @@ pub(crate) async fn settle(session: &Session<'_>, history: &History) -> Result<(
     }
     let mounted: Vec<&String> = cluster.services.values().flat_map(|service| &service.claims).collect();
     let pods = inventory::list(session, project, &[&PODS]).await?;
-    for name in claims.iter().map(Object::name) {
+    let is_disposable = |claim: &&Object| Shipment::of(claim).is_none_or(|known| !known.has_late_writes);
+    for name in claims.iter().filter(is_disposable).map(Object::name) {
         let is_superseded = mounted.iter().any(|other| first_version(other) == first_version(name));
-        let is_released = history.releases.iter().any(|release| match &release.claims {
+        let is_released = releases.iter().any(|release| match &release.claims {
             Some(claims) => claims.contains(name),
             None => first_version(name) == name,
         });

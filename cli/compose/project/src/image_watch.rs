@@ -1,7 +1,4 @@
 //! The source that looks for new images of a project, and the notes about the source that follows its repository.
-//!
-//! Invariant: the source vouches for one release. Whoever may only write the record of a release cannot have the
-//! source deploy it with another user's rights.
 
 use std::collections::BTreeMap;
 
@@ -43,9 +40,12 @@ pub(crate) async fn update(
     contents: &Contents,
     release: &Release,
 ) -> Result<(), CliError> {
+    if release.source == Source::ImageUpdate {
+        return Ok(());
+    }
     let existing = Existing::read(session, project).await?;
     if existing.follows_repository && release.source == Source::Up && release.commit.is_none() {
-        writeln!(session.console.err, "note: project {project} follows a repository, whose next commit replaces this")?;
+        writeln!(session.console.err, "note: project {project} follows a repository, whose next change replaces this")?;
     }
     let images = contents.images();
     let mut policies = BTreeMap::from_iter(contents.services.iter().flat_map(|it| it.update_policies.clone()));
@@ -55,7 +55,7 @@ pub(crate) async fn update(
     }
     if !policies.is_empty() {
         let origin = format!("the images of {}", Vec::from_iter(policies.keys().cloned()).join(", "));
-        let watch = ImageWatch { release_digest: contents.digest_without_images(), policies };
+        let watch = ImageWatch { release_digest: String::new(), policies };
         sources::register(session, &source_name(project), &Settings::Images(watch), &origin).await?;
     } else if existing.watches_images {
         sources::remove(session, &source_name(project)).await?;
@@ -75,7 +75,10 @@ pub(crate) async fn after_down(session: &mut Session<'_>, project: &str) -> Resu
     }
     if existing.follows_repository {
         let removal = format!("quorate follow remove {project} -n {}", session.namespace());
-        writeln!(session.console.err, "note: the next commit deploys the project again, unless you run `{removal}`")?;
+        writeln!(
+            session.console.err,
+            "note: a commit that changes the project deploys it again, unless you run `{removal}`"
+        )?;
     }
     Ok(())
 }

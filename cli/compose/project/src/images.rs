@@ -178,8 +178,13 @@ impl Resolver {
         if self.entries.len() > MAX_ENTRIES {
             self.entries.retain(|name, _| project.services.iter().any(|service| service.images.contains(name)));
         }
+        self.write(session, &project.id.name).await
+    }
+
+    /// Like [`Self::save`], for a caller that does not know which names the project uses.
+    pub(crate) async fn write(&mut self, session: &Session<'_>, project: &str) -> Result<(), ApiError> {
         if self.entries != self.saved {
-            record::write(session, &project.id.name, RECORD_KEY, &self.entries).await?;
+            record::write(session, project, RECORD_KEY, &self.entries).await?;
             self.saved.clone_from(&self.entries);
         }
         Ok(())
@@ -212,6 +217,22 @@ impl Resolver {
     pub(crate) fn loaded_name(&self, name: &str) -> Option<LoadedName> {
         let ids = self.loaded_ids(name);
         (!ids.is_empty()).then(|| LoadedName { name: self.reference(name), ids, retained_as: None })
+    }
+
+    /// Makes the name in a digest reference refer to that image.
+    pub(crate) async fn pin(&mut self, session: &Session<'_>, reference: &str) -> Result<(), Failure> {
+        let name = without_digest(reference);
+        if self.reference(name) == reference {
+            return Ok(());
+        }
+        let ImageDescription { id, config, .. } = match if_obtainable(node::find(session, reference).await)? {
+            Some(description) => description,
+            None => node::pull(session, reference).await?,
+        };
+        let known = self.entries.remove(name).unwrap_or_default();
+        let entry = Entry { origin: Origin::Registry, digest: entry::digest_of(reference), id, config, ..known };
+        self.entries.insert(name.to_owned(), entry);
+        Ok(())
     }
 
     /// Provides an image for `up`. Without its description, the data in a `VOLUME` would get no claim.
@@ -372,6 +393,11 @@ pub(crate) async fn deployed_config(
         return Ok(Some(entry.config));
     }
     Ok(if_obtainable(node::find(session, reference).await)?.map(|description| description.config))
+}
+
+/// Returns the name and the tag in a reference.
+pub(crate) fn without_digest(reference: &str) -> &str {
+    reference.split_once('@').map_or(reference, |(name, _)| name)
 }
 
 /// Keeps the images that are loaded under a name for a later rollback, and returns their lasting name.

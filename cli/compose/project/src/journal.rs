@@ -11,7 +11,7 @@ use std::{
 };
 
 use quorate_client::client::Client;
-use quorate_objects::compose::project::OperationJob;
+use quorate_objects::compose::{project::OperationJob, release::CopyPart};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -54,6 +54,10 @@ pub(crate) struct Notes {
     pub(crate) finished_runs: Option<BTreeMap<String, String>>,
     /// Whether the volumes are populated, or their data is replaced.
     pub(crate) has_data: bool,
+    /// The data that a restore has replaced.
+    pub(crate) replaced_data: Vec<CopyPart>,
+    /// The timeout of its release, while a failure of that would lead back to an earlier one without a user.
+    pub(crate) return_timeout: Option<Duration>,
     /// The changes that wait for their service to become ready.
     pub(crate) handovers: Vec<Handover>,
 }
@@ -122,7 +126,7 @@ impl Journal {
 
     /// Returns the end of the names that the operation chooses. It is the same after an interruption.
     pub(crate) fn suffix(&self) -> &str {
-        &self.id[..self.id.floor_char_boundary(8)]
+        suffix_of(&self.id)
     }
 
     /// Returns the idempotency key of the requests that must have their effect once.
@@ -170,6 +174,11 @@ impl Journal {
         }
         self.has_output.notify_one();
     }
+}
+
+/// Returns the end of the names that the operation with this ID chooses, such as the ID of its release.
+pub(crate) fn suffix_of(operation: &str) -> &str {
+    &operation[..operation.floor_char_boundary(8)]
 }
 
 /// A stream whose lines go into a [`Journal`].

@@ -5,6 +5,7 @@
 
 mod admission;
 pub mod applications;
+mod automatic_return;
 mod build;
 mod config;
 mod container_data;
@@ -20,6 +21,7 @@ pub mod edit;
 mod exec;
 mod handover;
 mod history;
+pub mod image_update;
 mod image_watch;
 mod images;
 mod journal;

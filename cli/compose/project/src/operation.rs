@@ -24,7 +24,14 @@ use quorate_proto::{
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::{data, journal::Journal, release::store, request::OrderType, rollback, rollout, unattended, up};
+use crate::{
+    automatic_return::{self, Next},
+    data, image_update,
+    journal::Journal,
+    release::store,
+    request::OrderType,
+    rollback, rollout, up,
+};
 
 /// The time for which each request of a run is retried. It outlasts an election.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,22 +81,44 @@ async fn advance(
             result => Some(result.err().map(CliError::into_errors).unwrap_or_default()),
         };
     }
-    let stage = match Box::pin(rollout::observe(session, journal, project)).await {
-        Ok(stage) => stage,
+    let observed = Box::pin(async {
+        let stage = rollout::observe(session, journal, project).await?;
+        Ok::<_, CliError>((stage, automatic_return::plan(session, journal, project).await?))
+    });
+    let (stage, next) = match observed.await {
+        Ok(observed) => observed,
         // The steps have their result, and must not be taken again for the sake of an observation.
-        Err(error) if error.is_interruption() && errors.is_some() => Stage::Observing,
+        Err(error) if error.is_interruption() && errors.is_some() => (Stage::Observing, Next::LookAgain),
         Err(error) if error.is_interruption() => return Err(error),
         Err(error) => {
             session.warn(&[format!("failed to observe the release: {}", error.cause())])?;
-            Stage::Ended
+            (Stage::Ended, Next::Nothing)
         }
     };
-    if let Some(mut errors) = errors {
-        errors.truncate(MAX_ERRORS);
-        journal.progress.borrow_mut().errors = errors;
+    {
+        let mut progress = journal.progress.borrow_mut();
+        if let Some(mut errors) = errors {
+            errors.truncate(MAX_ERRORS);
+            progress.errors = errors;
+        }
+        progress.stage = stage;
+        progress.will_return = matches!(next, Next::Ask(_));
+        if !matches!(next, Next::Nothing) {
+            progress.stage = Stage::Observing;
+            progress.check_interval = Some(rollout::CHECK_INTERVAL);
+        }
     }
-    journal.progress.borrow_mut().stage = stage;
-    Ok(journal.save().await?)
+    journal.save().await?;
+    let Next::Ask(order) = next else { return Ok(()) };
+    match Box::pin(automatic_return::ask(session, project, &order)).await {
+        Err(error) if !error.is_interruption() => {
+            session.warn(&[format!("`on-failure` has no effect: {}", error.cause())])?;
+            journal.notes.borrow_mut().return_timeout = None;
+            journal.progress.borrow_mut().will_return = false;
+            Ok(journal.save().await?)
+        }
+        asked => asked,
+    }
 }
 
 async fn take_steps(session: &mut Session<'_>, journal: &Journal, project: &str, packed: &str) -> Result<(), CliError> {
@@ -97,7 +126,7 @@ async fn take_steps(session: &mut Session<'_>, journal: &Journal, project: &str,
     match order_type {
         OrderType::Up => Box::pin(up::perform(session, journal, project, decode(order)?)).await.map(drop),
         OrderType::Rollback => Box::pin(rollback::perform(session, journal, project, decode(order)?)).await,
-        OrderType::ImageUpdate => Box::pin(unattended::update_images(session, journal, project, decode(order)?)).await,
+        OrderType::ImageUpdate => Box::pin(image_update::perform(session, journal, project, decode(order)?)).await,
         OrderType::Restore => Box::pin(data::perform_restore(session, journal, project, decode(order)?)).await,
         OrderType::Move => Box::pin(move_project(session, project, &decode(order)?)).await,
     }

@@ -7,7 +7,7 @@ use quorate_commands::{
     compose_state::secret_versions::SecretVersions,
     resource::compose::{self, LocalFiles},
 };
-use quorate_compose::{ClaimRole, Options, Project, ProjectId, Service, dns_label};
+use quorate_compose::{ClaimRole, FileSystem, Options, Project, ProjectId, Service, dns_label};
 use quorate_proto::error::ApiError;
 
 use crate::site;
@@ -36,6 +36,11 @@ pub(crate) fn convert_silently(options: &Options) -> Result<Project, ApiError> {
 
 /// Converts the project before its images are known. The result tells the images, and is never written.
 pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
+    draft_from(options, &LocalFiles)
+}
+
+/// Like [`draft`], with another view of the files.
+pub(crate) fn draft_from(options: &Options, files: &dyn FileSystem) -> Result<Project, ApiError> {
     let mut options = options.clone();
     // Without its image, a service mounts every anonymous volume that it has ever had. Those of earlier
     // images may be on other nodes, so only the final conversion can tell a conflict.
@@ -44,7 +49,7 @@ pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
             claim.node = None;
         }
     }
-    convert_silently(&options)
+    quorate_compose::convert(&options, files).map_err(compose::load_error)
 }
 
 /// Names the Secrets of all services after their stored versions. `one_off` is the service that gets a single pod,

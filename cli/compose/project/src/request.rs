@@ -52,6 +52,8 @@ pub(crate) struct Command<'a> {
     pub(crate) kind: OperationKind,
     /// Equal for a repetition of the command.
     digest: String,
+    /// See [`StartOperation::tag`].
+    pub(crate) tag: String,
 }
 
 /// The end of the wait for other operations.
@@ -66,7 +68,7 @@ impl<'a> Command<'a> {
     /// `essence` has everything that decides what the command does.
     pub(crate) fn new(project: &'a str, kind: OperationKind, essence: &Value) -> Self {
         let digest = HEXLOWER.encode(digest(&SHA256, json!([kind.name(), essence]).to_string().as_bytes()).as_ref());
-        Self { project, kind, digest }
+        Self { project, kind, digest, tag: String::new() }
     }
 
     /// Returns the project's status, and the ID of the operation that the command repeats.
@@ -108,6 +110,7 @@ impl<'a> Command<'a> {
             .map_err(|error| ApiError::new(Reason::Invalid, "failed to send the project", error.to_string()))?;
         let start = StartOperation {
             request: session.client.request_id(),
+            tag: self.tag.clone(),
             kind: self.kind,
             command: self.digest.clone(),
             after: after.operations.last().map(|last| last.id.clone()),
@@ -232,7 +235,7 @@ pub(crate) async fn show(
     }
     cancel(session, project, status).await?;
     writeln!(session.console.out, "{subject} is cancelled")?;
-    let remains = "what it has changed stays, and so does a copy, a restore or a move in `quorate volume operations`";
+    let remains = "what it has changed stays, and so does a copy or a move in `quorate volume operations`";
     Ok(writeln!(session.console.err, "note: {remains}; repeat its command to finish it")?)
 }
 

@@ -34,6 +34,7 @@ use crate::{
 };
 
 const FAILED: &str = "failed to roll back";
+pub(crate) const COPY_IS_OLD: &str = "the copy of the data is too old to give up the writes since without a user";
 const HISTORY_HINT: &str = "`quorate compose history` lists the releases";
 
 /// What `rollback` asks the cluster for.
@@ -44,6 +45,16 @@ pub(crate) struct RollbackOrder {
     data: Data,
     data_copy: DataCopyFlag,
     wait_timeout: Duration,
+    /// The Unix time after which the order no longer gives up writes, if no user has confirmed that.
+    expires: Option<i64>,
+}
+
+impl RollbackOrder {
+    /// Returns the order for a return without a user. `data` is a copy with the time until which it may be restored.
+    pub(crate) fn automatic(target: &Release, data: Option<(DataCopy, i64)>, wait_timeout: Duration) -> Self {
+        let (data, expires) = data.map_or((Data::Present, None), |(copy, time)| (Data::Copy(copy), Some(time)));
+        Self { release: target.id.clone(), data, data_copy: DataCopyFlag::Auto, wait_timeout, expires }
+    }
 }
 
 /// The data on which the release runs.
@@ -81,7 +92,8 @@ async fn make_order(
     let target = choose(&history.releases, arguments.release, arguments.data)?;
     let number = target.number;
     let ComposeRollback { data_copy, wait_timeout, .. } = *arguments;
-    let order = |data: Data| Some(RollbackOrder { release: target.id.clone(), data, data_copy, wait_timeout });
+    let order =
+        |data: Data| Some(RollbackOrder { release: target.id.clone(), data, data_copy, wait_timeout, expires: None });
     if let Some((current, replaced)) = restored_release(&history.releases, number).filter(|_| arguments.data) {
         if current.is_good() {
             writeln!(session.console.out, "Release {number} is already back, with its data")?;
@@ -163,7 +175,11 @@ pub(crate) async fn perform(
         return Box::pin(earlier.deploy(session, journal, &mut history)).await;
     }
 
+    let has_begun = history.ends_with_own(journal);
     let replace = async |session: &mut Session<'_>| {
+        if !has_begun && order.expires.is_some_and(|time| session.clock.wall().as_second() > time) {
+            return Err(Failure::Unchanged(ApiError::new(Reason::Conflict, FAILED, COPY_IS_OLD).into()));
+        }
         Box::pin(earlier.keep_compose_files(session)).await?;
         Box::pin(replace_data(session, journal, &mut history, earlier.contents(), source, &order.data)).await
     };
@@ -173,8 +189,8 @@ pub(crate) async fn perform(
     Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await
 }
 
-/// Names the command that undoes the rollback with which the history ends.
-fn print_undo(session: &mut Session<'_>, history: &History) -> io::Result<()> {
+/// Names the command that undoes the return to earlier data with which the history ends.
+pub(crate) fn print_undo(session: &mut Session<'_>, history: &History) -> io::Result<()> {
     let Some(replaced) = history.releases.iter().rev().nth(1) else { return Ok(()) };
     writeln!(session.console.err, "note: `quorate compose rollback {} --data` undoes this", replaced.number)
 }
@@ -207,7 +223,7 @@ fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<
 }
 
 /// Returns the data that a release had last, with its Unix time: the copy from before the next pod or task started.
-fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), ApiError> {
+pub(crate) fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), ApiError> {
     let later: Vec<&Release> = releases.iter().filter(|release| release.number > target.number).collect();
     let is_recorded = |number: &u32| later.iter().any(|release| release.number == *number);
     let holder = later.iter().find_map(|release| Some((release, release.data_before.as_ref()?)));
@@ -227,7 +243,7 @@ fn data_of(releases: &[Release], target: &Release) -> Result<(i64, DataCopy), Ap
     Err(ApiError::new(Reason::NotFound, FAILED, because).hint(hint))
 }
 
-fn describe_loss(time: i64, data: &DataCopy, session: &Session<'_>) -> String {
+pub(crate) fn describe_loss(time: i64, data: &DataCopy, session: &Session<'_>) -> String {
     let claims: Vec<&str> = data.parts.iter().flat_map(|part| &part.claims).map(String::as_str).collect();
     let (since, age) = (format::timestamp(time), format::age(time, session.clock.wall()));
     let loss = format!("This gives up all writes to {} since {since} ({age} ago).", claims.join(", "));

@@ -27,7 +27,7 @@ use quorate_objects::{
 use quorate_proto::error::ApiError;
 use tokio::time::Instant;
 
-pub(crate) use self::outcome::{conclude, observe};
+pub(crate) use self::outcome::{CHECK_INTERVAL, conclude, observe};
 use self::{
     start::{Action, Step},
     workload::{Rerun, Update},

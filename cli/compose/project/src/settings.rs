@@ -7,6 +7,7 @@ use std::{
 };
 
 use quorate_args::compose::{ComposeCommand, ComposeCreate, ComposeScale, ComposeUp, DataCopyFlag, PullFlag, Scale};
+use quorate_compose::ProjectId;
 use serde::{Deserialize, Serialize};
 
 use crate::images::BuildMode;
@@ -50,6 +51,11 @@ pub(crate) struct UpSettings {
     pub(crate) replicas: BTreeMap<String, u16>,
     /// The commit that has the files, if `quorate follow` deploys them.
     pub(crate) commit: Option<String>,
+    /// Whether a source has asked, so that no user is there to decide about a failure.
+    pub(crate) is_unattended: bool,
+    /// The references that some names of images keep, whatever their tags have now.
+    #[serde(skip)]
+    pub(crate) pinned_images: BTreeMap<String, String>,
 }
 
 /// The finished tasks that a deployment runs again.
@@ -71,6 +77,14 @@ impl UpSettings {
     /// Returns whether the command brings the whole project to its files, which makes it a release.
     pub(crate) const fn is_release(&self) -> bool {
         self.one_off.is_none() && !self.no_start
+    }
+
+    /// Returns the command that takes the answer to a conflict in a directory.
+    pub(crate) fn answering_command(&self, project: &ProjectId) -> String {
+        match self.commit {
+            Some(_) => format!("quorate follow run {} -n {}", project.name, project.namespace),
+            None => "up".to_owned(),
+        }
     }
 
     pub(crate) const fn build_mode(&self) -> BuildMode {
@@ -110,7 +124,7 @@ impl UpSettings {
             quiet_build: arguments.quiet_build,
             stop_seconds: arguments.timeout,
             replicas: replicas(&arguments.scale),
-            commit: None,
+            ..Self::default()
         }
     }
 

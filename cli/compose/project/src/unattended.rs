@@ -1,75 +1,114 @@
-//! The releases that a source of `quorate follow` makes: from a commit, with new images, and back after a failure.
-//!
-//! Invariant: writes are given up only if the failed release's file asks for that, and only those since its start.
+//! The interface for the sources of `quorate follow`: the release of a commit, and the outcome of an operation.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
-use quorate_args::compose::ComposeRollback;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
-    resource::compose::{self, LocalFiles},
+    volume_copy::tree_digests,
 };
-use quorate_compose::Options;
+use quorate_compose::{FileSystem, Options, Project, Site};
 use quorate_objects::{
-    compose::release::{Outcome, Release, Source},
-    object::Object,
-    pod::task,
-    source::ImageWatch,
+    compose::release::{CopyKind, Outcome, Release},
+    source::{DirectoryChoices, ProjectMark},
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::project::{OperationKind, ProjectStatus},
+    rpc::project::ProjectOperation,
 };
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{
     definitions::{self, Definitions},
-    images::updates,
-    journal::Journal,
+    directories,
+    image_update::RunningRelease,
+    journal::suffix_of,
     lifecycle, prepare,
-    release::{Contents, History},
-    request::{Command, OrderType, UNTIL_THE_END},
-    rollback,
-    settings::{DEFAULT_TIMEOUT, UpSettings},
+    release::{History, ReleasedService},
+    request::{self, UNTIL_THE_END},
+    settings::UpSettings,
     status, up,
-    way_back::EarlierRelease,
 };
 
-pub use crate::images::updates::NewImage;
-
-/// Deploys the files of a commit as `up` does. `options` have no name yet.
-pub fn deploy_commit<'a>(
-    session: &'a mut Session<'_>,
-    project: &'a str,
-    mut options: Options,
-    commit: &'a str,
-    wait_timeout: Duration,
-) -> LocalBoxFuture<'a, Result<(), CliError>> {
-    Box::pin(async move {
-        // The file's own `name` would let a commit move the project away from its data.
-        options.project_name = Some(Definitions::read(session, project).await?.name().unwrap_or(project).to_owned());
-        options.namespace = Some(session.namespace().to_owned());
-        let id = quorate_compose::identify(&options, &LocalFiles).map_err(compose::load_error)?;
-        Box::pin(definitions::check_names(session, &options, &id)).await?;
-        check_deployable(&prepare::open(session, &options).await?)?;
-        let settings = UpSettings {
-            commit: Some(commit.to_owned()),
-            no_build: true,
-            removes_orphans: true,
-            waits_for_health: true,
-            wait_timeout,
-            ..UpSettings::default()
-        };
-        Box::pin(up::run(session, &options, &settings)).await
-    })
+/// The files of a commit, and the way to deploy them.
+pub struct Commit {
+    /// Its ID.
+    pub id: String,
+    /// The options for its files. [`Self::open`] names the project in them.
+    pub options: Options,
+    /// The time for its services to become ready.
+    pub wait_timeout: Duration,
+    /// A user's answers to conflicts.
+    pub directories: DirectoryChoices,
 }
 
-fn check_deployable(options: &Options) -> Result<(), ApiError> {
+impl Commit {
+    /// Converts the commit, and thereby asks `files` for every path that its deployment uses. Returns two descriptions of
+    /// its release: what it is made from, which outlasts an upgrade, and what it makes, which outlasts a new comment.
+    pub fn open<'a>(
+        &'a mut self,
+        session: &'a mut Session<'_>,
+        project: &'a str,
+        files: &'a dyn FileSystem,
+    ) -> LocalBoxFuture<'a, Result<[Value; 2], CliError>> {
+        Box::pin(async move {
+            let options = &mut self.options;
+            // The file's own `name` would let a commit move the project away from its data.
+            let definitions = Definitions::read(session, project).await?;
+            options.project_name = Some(definitions.name().unwrap_or(project).to_owned());
+            options.namespace = Some(session.namespace().to_owned());
+            let draft = prepare::draft_from(&prepare::open(session, options).await?, files)?;
+            check_deployable(&draft)?;
+            let mut trees = Vec::new();
+            for directory in directories::of(&prepare::selected(&draft)) {
+                // `up` warns of a directory that it cannot read.
+                trees.push(tree_digests::of_directory(directory.path).ok().map(|digests| digests.exact));
+            }
+            // What the cluster has must not count, because each release changes it.
+            let plain =
+                prepare::draft_from(&Options { site: Site::default(), ..options.clone() }, files).unwrap_or(draft);
+            let services = prepare::selected(&plain).into_iter().map(|it| ReleasedService::new(it, Vec::new()));
+            let volumes = plain.volumes.iter().map(|volume| &volume.object);
+            let keys = json!([plain.storage.uncopied, plain.storage.returns_on_failure]);
+            let made = json!([Vec::from_iter(services), Vec::from_iter(volumes), keys, trees]);
+            Ok([json!([plain.sources.environment, plain.sources.recorded, trees]), made])
+        })
+    }
+
+    /// Asks for the release as `up` does, and returns the ID of its operation, which gets `tag`.
+    pub fn ask<'a>(
+        &'a self,
+        session: &'a mut Session<'_>,
+        tag: &'a str,
+    ) -> LocalBoxFuture<'a, Result<String, CliError>> {
+        Box::pin(async move {
+            let id = prepare::select(session, &self.options)?;
+            Box::pin(definitions::check_names(session, &self.options, &id)).await?;
+            let running = match RunningRelease::read(session, &id.name).await {
+                // A release that cannot be read must not block the next one.
+                Err(error) if matches!(error.reason, Reason::NotFound | Reason::Invalid) => None,
+                read => read?,
+            };
+            let settings = UpSettings {
+                commit: Some(self.id.clone()),
+                is_unattended: true,
+                pinned_images: running.map(|running| running.watched_images()).unwrap_or_default(),
+                kept_directories: self.directories.kept.clone(),
+                replaced_directories: self.directories.replaced.clone(),
+                no_build: true,
+                removes_orphans: true,
+                waits_for_health: true,
+                wait_timeout: self.wait_timeout,
+                ..UpSettings::default()
+            };
+            Ok(Box::pin(up::ask(session, &self.options, &settings, tag)).await?.id)
+        })
+    }
+}
+
+fn check_deployable(draft: &Project) -> Result<(), ApiError> {
     let refuse = |because: String| ApiError::new(Reason::Invalid, "failed to deploy the commit", because);
-    let draft = prepare::draft(options)?;
     if draft.services.is_empty() {
         return Err(refuse("the project has no service".to_owned()).hint("`quorate compose down` removes a project"));
     }
@@ -78,142 +117,119 @@ fn check_deployable(options: &Options) -> Result<(), ApiError> {
         .hint("build and push the image in CI, name it with `image`, and keep `build` in a file that is not deployed"))
 }
 
+/// The state of an operation.
+#[derive(Debug, Default)]
+pub struct Report {
+    /// The ID of the operation that has steps left: this one, or the return that follows its failure.
+    pub active: Option<String>,
+    /// Whether nothing can change the outcome any more.
+    pub is_final: bool,
+    /// Whether it has begun to change the project.
+    pub has_changed: bool,
+    /// Whether a user or the cluster has ended it before its result.
+    pub is_ended_early: bool,
+    /// The causes of its failure.
+    pub errors: Vec<ApiError>,
+}
+
+/// Returns the ID of the operation that has this ID or tag, unless the cluster has no trace of it.
+pub async fn find(session: &Session<'_>, project: &str, name: &str) -> Result<Option<String>, ApiError> {
+    let operations = status::read(session, project, None).await?.operations;
+    let id = operations.iter().find(|it| it.tag == name).map_or(name, |it| &it.id);
+    Ok(summarize(&operations, &History::read(session, project).await?, id, "").map(|_| id.to_owned()))
+}
+
+/// Reads the outcome of an operation so far. Returns `None` if the cluster has no trace of it.
+pub async fn report(session: &Session<'_>, project: &str, id: &str) -> Result<Option<Report>, ApiError> {
+    let mut status = status::read(session, project, None).await?;
+    let is_about_to_return = |it: &ProjectOperation| it.id == id && it.progress.will_return && !it.has_ended();
+    while status.operations.last().is_some_and(is_about_to_return) {
+        status = status::read(session, project, Some(status.revision)).await?;
+    }
+    let history = History::read(session, project).await?;
+    Ok(summarize(&status.operations, &history, id, session.namespace()))
+}
+
+fn summarize(operations: &[ProjectOperation], history: &History, id: &str, namespace: &str) -> Option<Report> {
+    let release_of = |id: &str| history.releases.iter().find(|release| release.id.ends_with(suffix_of(id)));
+    let mut later = operations.iter().skip_while(|operation| operation.id != id);
+    let (operation, release) = (later.next(), release_of(id));
+    let way_back = later.next().filter(|next| next.is_automatic);
+    if operation.is_none() && release.is_none() {
+        return None;
+    }
+    let mut active = operation.into_iter().chain(way_back).filter(|it| it.progress.stage.is_active());
+    let mut report = Report {
+        active: active.next().map(|operation| operation.id.clone()),
+        is_final: operation.is_none_or(ProjectOperation::has_ended),
+        has_changed: release.is_some() || operation.is_some_and(|operation| operation.progress.has_changed),
+        is_ended_early: operation.is_some_and(|operation| operation.progress.is_ended_early),
+        errors: operation.map(|operation| operation.progress.errors.clone()).unwrap_or_default(),
+    };
+    let Some(release) = release else { return Some(report) };
+    // A slow release can become ready after its operation has given up. A single crash is no failure of the source's.
+    if release.has_served() && way_back.is_none() {
+        report.errors.clear();
+        return Some(report);
+    }
+    let failure = |what: String, because: &str| ApiError::new(Reason::Conflict, what, because);
+    if report.errors.is_empty() {
+        let because = release.cause.as_deref().unwrap_or("it was ended early");
+        report.errors.push(failure(format!("release {} has failed", release.number), because));
+    }
+    let is_current = history.current() == Some(release) && release.outcome == Outcome::Failed;
+    let can_return = is_current && history.releases.iter().any(|it| it.number < release.number && it.is_good());
+    if let Some(first) = report.errors.first_mut().filter(|_| can_return) {
+        first.hint = Some(format!("correct it; or run {}", release.rollback_hint(&history.project, namespace)));
+    }
+    let Some(way_back) = way_back else { return Some(report) };
+    let returned = release_of(&way_back.id);
+    let outcome = match (way_back.progress.errors.first(), returned.and_then(|it| it.source.repeats())) {
+        (None, Some(number)) => {
+            let data = if returned.is_some_and(has_replaced_data) { "and its data" } else { "with the present data" };
+            report.errors.iter_mut().for_each(|error| error.hint = None);
+            failure(format!("the project is back at release {number} {data}"), "`on-failure` has asked for that")
+        }
+        (error, _) => failure("the return has failed too".to_owned(), error.map_or("", |error| &error.because)),
+    };
+    // A problem shows only the start of a long cause.
+    report.errors.insert(0, outcome);
+    Some(report)
+}
+
+fn has_replaced_data(release: &Release) -> bool {
+    release.data_before.iter().flat_map(|copy| &copy.parts).any(|part| part.kind == CopyKind::Replaced)
+}
+
+/// Prints the output of an operation until its steps have ended. [`report`] has its result.
+pub async fn watch(session: &mut Session<'_>, project: &str, id: &str) -> Result<(), CliError> {
+    match Box::pin(request::watch(session, project, id, UNTIL_THE_END)).await {
+        Err(error) if error.is_interruption() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Prints the addresses of a project's services.
+pub async fn print_addresses(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
+    let services = mark(session, project).await?.services;
+    Box::pin(up::print_addresses(session, project, services.iter().map(String::as_str), &[])).await
+}
+
+/// Returns the state of a project by which a later command of a user is noticed.
+pub async fn mark(session: &Session<'_>, project: &str) -> Result<ProjectMark, ApiError> {
+    let operation = status::read(session, project, None).await?.operations.pop().map(|operation| operation.id);
+    let mut workloads = inventory::list(session, project, WORKLOAD_KINDS).await?;
+    workloads.retain(|workload| !lifecycle::is_stopped(workload));
+    let services: BTreeSet<String> = workloads.iter().filter_map(service_of).map(str::to_owned).collect();
+    Ok(ProjectMark { operation, services })
+}
+
+/// Returns the UID and the generation of the settings for which a user vouches, if a source has this name.
+pub async fn vouched_settings(session: &Session<'_>, source: &str) -> Result<Option<(String, i64)>, ApiError> {
+    Ok(status::read(session, source, None).await?.source_settings)
+}
+
 /// Returns a project's current release.
 pub async fn current_release(session: &Session<'_>, project: &str) -> Result<Option<Release>, ApiError> {
     Ok(History::read(session, project).await?.releases.pop())
-}
-
-/// Returns the release to which a failed one leads back. `commit` is the one that has failed, or `None` for an update
-/// of images.
-pub async fn way_back(session: &Session<'_>, project: &str, commit: Option<&str>) -> Result<Option<u32>, ApiError> {
-    let history = History::read(session, project).await?;
-    let [.., previous, failed] = &history.releases[..] else { return Ok(None) };
-    let is_own = match commit {
-        Some(commit) => failed.source == Source::Up && failed.commit.as_deref() == Some(commit),
-        None => failed.source == Source::ImageUpdate,
-    };
-    let lacks_copy = failed.data_before.as_ref().is_some_and(|copy| copy.parts.is_empty());
-    let is_verified = status::read(session, project, None).await?.facts.verified_releases.contains(&previous.id);
-    // Behind an earlier failure, the last good release's data may be days old.
-    if !is_own || failed.outcome != Outcome::Failed || !previous.is_good() || !is_verified || lacks_copy {
-        return Ok(None);
-    }
-    Ok(history.contents(session, failed).await?.returns_on_failure.then_some(previous.number))
-}
-
-/// Returns to a release, and to its data if the next one has copied that. Repeating it continues it.
-pub fn go_back<'a>(
-    session: &'a mut Session<'_>,
-    project: &'a str,
-    number: u32,
-    wait_timeout: Duration,
-) -> LocalBoxFuture<'a, Result<(), CliError>> {
-    Box::pin(async move {
-        let releases = History::read(session, project).await?.releases;
-        // An interrupted run has succeeded, or a user has deployed since.
-        let mut later = releases.iter().filter(|release| release.number > number + 1);
-        let is_superseded = later.any(|release| release.source != Source::Rollback { to: number });
-        if is_superseded || releases.last().is_none_or(Release::is_good) {
-            return Ok(());
-        }
-        let data = releases.iter().any(|release| release.number == number + 1 && release.data_before.is_some());
-        let arguments = ComposeRollback::unattended(number, data, wait_timeout);
-        Box::pin(rollback::run(session, project, &arguments, &mut io::empty())).await
-    })
-}
-
-/// The current release of a project whose images are watched.
-pub struct WatchedRelease {
-    history: History,
-    release: Release,
-    contents: Contents,
-}
-
-impl WatchedRelease {
-    /// Reads the release, which must be the one that the source's author has deployed.
-    pub async fn read(session: &Session<'_>, project: &str, watch: &ImageWatch) -> Result<Self, ApiError> {
-        let history = History::read(session, project).await?;
-        let other = || {
-            let because =
-                "the project's release is not the one that has set up the updates, as after an interrupted `up`";
-            ApiError::new(Reason::Conflict, "failed to look for new images", because)
-        };
-        let release = history.current().ok_or_else(other)?.clone();
-        let contents = history.contents(session, &release).await?;
-        if contents.digest_without_images() != watch.release_digest {
-            return Err(other());
-        }
-        Ok(Self { history, release, contents })
-    }
-
-    /// Returns the image of each container.
-    pub fn images(&self) -> BTreeMap<String, String> {
-        self.contents.images()
-    }
-
-    /// Returns the image behind the tag of a deployed reference, if that is another one.
-    pub async fn check(&self, session: &Session<'_>, deployed: &str) -> Result<Option<NewImage>, CliError> {
-        Box::pin(updates::check(session, &self.history.project, deployed)).await
-    }
-
-    /// Returns whether the release is an update that was interrupted, or has failed.
-    pub fn is_unfinished_update(&self) -> bool {
-        self.release.source == Source::ImageUpdate && !self.release.is_good()
-    }
-
-    /// Returns whether an update would change nothing but images. It must not start what a user has stopped.
-    pub async fn is_running(&self, session: &Session<'_>) -> Result<bool, ApiError> {
-        let workloads = inventory::list(session, &self.history.project, WORKLOAD_KINDS).await?;
-        let is_stopped_by_user = |it: &Object| lifecycle::is_stopped(it) && !task::has_finished_earlier(it);
-        let runs = |name: &str| workloads.iter().any(|it| service_of(it) == Some(name) && !is_stopped_by_user(it));
-        Ok(self.release.is_good() && self.contents.services.iter().all(|service| runs(&service.name)))
-    }
-
-    /// Deploys the release with other images, which are by container. If it has them already, it is continued.
-    pub fn deploy<'a>(
-        self,
-        session: &'a mut Session<'_>,
-        images: &'a BTreeMap<String, String>,
-    ) -> LocalBoxFuture<'a, Result<(), CliError>> {
-        Box::pin(async move {
-            let project = &self.history.project;
-            let release_digest = self.contents.digest_without_images();
-            let order = ImageOrder { release_digest, images: images.clone() };
-            let command = Command::new(project, OperationKind::Release, &json!(order));
-            let make = async |_: &mut Session<'_>, _: &ProjectStatus| Ok(Some(order.clone()));
-            command.run(session, OrderType::ImageUpdate, DEFAULT_TIMEOUT, UNTIL_THE_END, make).await
-        })
-    }
-}
-
-/// What an update of images asks the cluster for.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct ImageOrder {
-    /// See [`ImageWatch::release_digest`].
-    release_digest: String,
-    /// By container.
-    images: BTreeMap<String, String>,
-}
-
-/// Takes the steps of an update of images.
-pub(crate) async fn update_images(
-    session: &mut Session<'_>,
-    journal: &Journal,
-    project: &str,
-    ImageOrder { release_digest, images }: ImageOrder,
-) -> Result<(), CliError> {
-    let watch = ImageWatch { release_digest, policies: BTreeMap::new() };
-    let WatchedRelease { mut history, release, mut contents } = WatchedRelease::read(session, project, &watch).await?;
-    contents.set_images(&images);
-    let update = Box::pin(EarlierRelease::with_images(session, journal, &history, &release, contents)).await?;
-    if !update.is_current {
-        Box::pin(update.record(session, journal, &mut history, Source::ImageUpdate)).await?;
-    }
-    Box::pin(update.deploy(session, journal, &mut history)).await?;
-    for reference in images.values() {
-        if let Err(error) = Box::pin(updates::remember(session, project, reference)).await {
-            session.warn(&[format!("the next `up` may return from {reference}: {}", error.cause())])?;
-        }
-    }
-    Ok(())
 }

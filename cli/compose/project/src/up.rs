@@ -7,12 +7,13 @@ mod steps;
 
 use std::{
     cell::RefCell,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     io::{self, Write},
     sync::Arc,
 };
 
+use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
     error::CliError,
     output::{Console, Escaping},
@@ -23,7 +24,7 @@ use quorate_commands::{
     compose_state::{docker_volumes, namesakes},
     resource::compose::{self, LocalFiles},
 };
-use quorate_compose::{ONE_OFF_LABEL, Options, Project, Service};
+use quorate_compose::{ONE_OFF_LABEL, Options, Project, ResolvedImage, Service};
 use quorate_objects::kinds::{DEPLOYMENTS, PERSISTENTVOLUMECLAIMS, PODS};
 use quorate_proto::rpc::project::{OperationKind, ProjectStatus, Stage};
 use serde_json::json;
@@ -41,8 +42,34 @@ use crate::{
     shared_data, site, status, storage, takeover, write,
 };
 
+/// An operation that the cluster has accepted.
+pub(crate) struct Accepted {
+    pub(crate) id: String,
+    wait: OperationWaitArgs,
+    project: Project,
+    images: BTreeMap<String, ResolvedImage>,
+}
+
 /// Deploys the services that `options.services` selects.
 pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
+    let Accepted { id, wait, project, images } = Box::pin(ask(session, options, settings, "")).await?;
+    let (name, selected) = (&project.id.name, prepare::selected(&project));
+    Box::pin(request::watch(session, name, &id, wait)).await?;
+    if settings.is_release() {
+        Box::pin(storage::print_summary(session, &project, &selected, &images)).await?;
+        let checked = if settings.checks_domains { &selected[..] } else { &[] };
+        Box::pin(print_addresses(session, name, selected.iter().map(|it| it.name.as_str()), checked)).await?;
+    }
+    Ok(())
+}
+
+/// Converts a project, and asks for its deployment. `tag` is that of the operation.
+pub(crate) async fn ask(
+    session: &mut Session<'_>,
+    options: &Options,
+    settings: &UpSettings,
+    tag: &str,
+) -> Result<Accepted, CliError> {
     let project = prepare::select(session, options)?.name;
     status::ensure_cluster_owns_projects(session).await?;
     let mut seen = status::read(session, &project, None).await?;
@@ -52,7 +79,8 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: 
     // The cluster ends an operation at the timeout of the command that has begun it.
     let mut wait = UNTIL_THE_END;
     let id = loop {
-        let command = Command::new(&project, kind, &order.essence());
+        let mut command = Command::new(&project, kind, &order.essence());
+        tag.clone_into(&mut command.tag);
         let status = match command.await_turn(session, settings.wait_timeout).await? {
             Turn::Joined(id) => {
                 wait.timeout = settings.wait_timeout;
@@ -74,13 +102,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: 
         seen = status::read(session, &project, None).await?;
         order = Box::pin(converter.convert_again(session)).await?;
     };
-    Box::pin(request::watch(session, &project, &id, wait)).await?;
-    if settings.is_release() {
-        let selected = prepare::selected(&order.project);
-        Box::pin(storage::print_summary(session, &order.project, &selected, &converter.options.site.images)).await?;
-        Box::pin(print_addresses(session, &project, &selected, settings.checks_domains)).await?;
-    }
-    Ok(())
+    Ok(Accepted { id, wait, project: order.project, images: converter.options.site.images })
 }
 
 /// Returns whether no operation can have changed what a conversion depends on between two statuses.
@@ -211,6 +233,7 @@ impl<'a> Converter<'a> {
             orphans,
             origin: Origin::read(options)?,
             new_claims: BTreeSet::new(),
+            replaced_claims: BTreeSet::new(),
             project,
         })
     }
@@ -282,7 +305,10 @@ async fn obtain_images(
         resolver.use_local_engine().await;
     }
     for image in images::wanted(&prepare::selected(project), settings.pull) {
-        Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?;
+        match settings.pinned_images.get(image.name) {
+            Some(reference) => Box::pin(resolver.pin(session, reference)).await?,
+            None => Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?,
+        }
         // A later failure must not cost this pull.
         resolver.save(session, project).await?;
     }
@@ -310,26 +336,25 @@ async fn orphans(
     Ok(orphans)
 }
 
-async fn print_addresses(
+/// Prints the addresses of some services. The domains of the `checked` ones are tried first.
+pub(crate) async fn print_addresses(
     session: &mut Session<'_>,
     project: &str,
-    services: &[&Service],
-    checks_domains: bool,
+    services: impl Iterator<Item = &str>,
+    checked: &[&Service],
 ) -> Result<(), CliError> {
     let mut routes = inventory::list(session, project, &[ROUTING_KINDS, &[&PODS]].concat()).await?;
     routes.retain(|object| object.label(ONE_OFF_LABEL).is_none());
     for service in services {
-        let is_checked =
-            |address: &String| checks_domains && service.domains.iter().any(|it| *address == format!("https://{it}/"));
-        for address in port_ranges::abridge(&ps::addresses(&routes, &service.name))
-            .into_iter()
-            .filter(|address| !is_checked(address))
-        {
-            writeln!(session.console.out, "{}: {address}", service.name)?;
+        let domains = checked.iter().filter(|it| it.name == service).flat_map(|it| &it.domains);
+        let mut addresses = port_ranges::abridge(&ps::addresses(&routes, service));
+        addresses.retain(|address| domains.clone().all(|domain| *address != format!("https://{domain}/")));
+        for address in addresses {
+            writeln!(session.console.out, "{service}: {address}")?;
         }
     }
-    if checks_domains {
-        Box::pin(domain::check_all(session, project, services)).await?;
+    if !checked.is_empty() {
+        Box::pin(domain::check_all(session, project, checked)).await?;
     }
     Ok(())
 }

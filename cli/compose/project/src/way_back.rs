@@ -112,6 +112,7 @@ impl EarlierRelease {
     ) -> Result<Self, CliError> {
         let mut update = Box::pin(Self::read(session, journal, history, release, contents, Recall::default())).await?;
         update.occasion = Occasion::Update;
+        update.target.settings.is_unattended = true;
         Box::pin(update.check(session, journal)).await?;
         Ok(update)
     }
@@ -238,6 +239,7 @@ impl EarlierRelease {
     ) -> Result<(), CliError> {
         // A release that has the same services need not have the same contents.
         journal.notes.borrow_mut().inherits_unverified = !history.ends_with_own(journal);
+        journal.progress.borrow_mut().has_changed = true;
         history.mark_claims(session).await?;
         let result = Box::pin(async {
             let plan = Box::pin(self.plan(session)).await?;

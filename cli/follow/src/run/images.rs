@@ -3,76 +3,94 @@
 //! Invariant: without a request, an image is deployed at most once. A failure or a rollback thus holds until the tag
 //! moves again.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use quorate_client::error::CliError;
-use quorate_compose_project::unattended::{NewImage, WatchedRelease};
-use quorate_objects::source::{IMAGES_SUFFIX, ImageStatus, ImageWatch, UpdatePolicy};
+use quorate_compose_project::image_update::{NewImage, RunningRelease};
+use quorate_objects::source::{ImageStatus, ImageWatch, Phase, UpdatePolicy};
 use quorate_policy::source_schedule::is_check_due;
 
 use super::deployment::Run;
 
-/// The time for the services to become ready after a rollback.
-const WAIT_TIMEOUT: Duration = Duration::from_mins(5);
-
 pub(super) async fn check(run: &mut Run<'_>, watch: &ImageWatch) -> Result<(), CliError> {
-    let project = run.tracker.name.trim_end_matches(IMAGES_SUFFIX).to_owned();
-    if run.status().returning_to.is_some() {
-        Box::pin(run.finish_return(&project, WAIT_TIMEOUT)).await?;
-        record_failure(run);
+    if run.may_deploy {
+        Box::pin(update(run, watch)).await?;
+    }
+    Box::pin(run.watch()).await?;
+    let status = run.status();
+    let Some(attempt) = status.attempt.as_ref().filter(|attempt| attempt.phase != Phase::Deploying) else {
         return Ok(());
-    }
-    let release = Box::pin(WatchedRelease::read(&run.session, &project, watch)).await?;
-    let is_continued = run.status().is_unfinished();
-    if !is_continued {
-        Box::pin(check_tags(run, watch, &release)).await?;
-    }
-    // Only the digest may come from the status, which an editor can write.
-    let deployed = release.images();
-    let same_tag = |container: &String, image: &String| {
-        let tag = |image: &str| image.split('@').next().map(str::to_owned);
-        watch.policies.contains_key(container) && deployed.get(container).and_then(|it| tag(it)) == tag(image)
     };
-    let selected = run.status().images.iter().filter(|(_, image)| image.is_selected);
-    let mut updates: BTreeMap<String, String> =
-        selected.filter_map(|(container, image)| Some((container.clone(), image.available.clone()?))).collect();
-    updates.retain(|container, image| same_tag(container, image));
-
-    let may_deploy = release.is_running(&run.session).await? || is_continued && release.is_unfinished_update();
-    if updates.is_empty() || !may_deploy {
-        if !updates.is_empty() {
-            run.session
-                .warn(&["nothing is updated, because the project is stopped or its release has failed".to_owned()])?;
-        }
-        run.status().attempt = None;
-        run.status().images.values_mut().for_each(|image| image.is_selected = false);
-        return Ok(());
+    for image in status.images.values_mut().filter(|image| image.is_selected) {
+        image.is_tried = attempt.has_changed;
+        image.failure.clone_from(&attempt.cause);
     }
-    let result = match run.begin("").await? {
-        Ok(()) => release.deploy(&mut run.session, &updates).await,
-        Err(error) => Err(error),
-    };
-    if run.end(result)? {
-        for image in run.status().images.values_mut().filter(|image| image.is_selected) {
-            image.is_selected = false;
-            image.is_tried = true;
-        }
-        return Ok(());
-    }
-    Box::pin(run.return_if_asked(&project, WAIT_TIMEOUT)).await?;
-    record_failure(run);
     Ok(())
 }
 
-/// Asks the registries for the images that are due, and selects those to deploy.
-async fn check_tags(run: &mut Run<'_>, watch: &ImageWatch, release: &WatchedRelease) -> Result<(), CliError> {
-    let (now, is_requested) = (run.session.clock.wall(), run.tracker.state.is_requested());
+/// Asks for a release with the new images, if there are any.
+async fn update(run: &mut Run<'_>, watch: &ImageWatch) -> Result<(), CliError> {
+    let release = Box::pin(RunningRelease::read(&run.session, &run.project)).await?;
+    let mut updates = BTreeMap::new();
+    if let Some(release) = &release {
+        updates = Box::pin(check_tags(run, watch, release)).await?;
+        let reasons = release.hold_back(&mut updates);
+        run.session.warn(&Vec::from_iter(reasons))?;
+    } else {
+        let now = run.session.clock.wall().as_second();
+        for container in watch.policies.keys() {
+            run.status().images.entry(container.clone()).or_default().checked = now;
+        }
+        run.session.warn(&["nothing is updated, because no release of the project has served".to_owned()])?;
+    }
+    let Some(release) = release.filter(|_| !updates.is_empty()) else {
+        let (request, is_open) =
+            (run.tracker.state.request.clone(), run.status().is_unfinished() && !run.is_interrupted());
+        match is_open {
+            true => run.attempt().request = request,
+            false => run.status().attempt = None,
+        }
+        return Ok(());
+    };
+    for (container, image) in &mut run.status().images {
+        image.is_selected = updates.contains_key(container);
+        image.is_tried |= image.is_selected;
+    }
+    let result = match run.begin("", None).await? {
+        Ok(()) => Box::pin(ask(run, watch, &release, &updates)).await.map(Some),
+        Err(error) => Err(error),
+    };
+    run.record(result).await
+}
+
+async fn ask(
+    run: &mut Run<'_>,
+    watch: &ImageWatch,
+    release: &RunningRelease,
+    updates: &BTreeMap<String, String>,
+) -> Result<String, CliError> {
+    release.check_author(&run.session, watch).await?;
+    let tag = run.announce_operation().await?;
+    release.ask(&mut run.session, updates, &tag).await
+}
+
+/// Asks the registries for the images that are due, and returns those to deploy by their container. None of them comes
+/// from the status, which an editor can write.
+async fn check_tags(
+    run: &mut Run<'_>,
+    watch: &ImageWatch,
+    release: &RunningRelease,
+) -> Result<BTreeMap<String, String>, CliError> {
+    let (now, is_interrupted) = (run.session.clock.wall(), run.is_interrupted());
+    let has_request = run.tracker.state.has_new_request();
     run.status().images.retain(|container, _| watch.policies.contains_key(container));
-    let mut answers: BTreeMap<String, Option<NewImage>> = BTreeMap::new();
+    let (mut answers, mut updates) = (BTreeMap::<String, Option<NewImage>>::new(), BTreeMap::new());
     let mut failure = None;
     for (container, running) in release.images() {
         let Some(policy) = watch.policies.get(&container) else { continue };
-        if !is_requested && !is_check_due(policy, run.status().images.get(&container), now) {
+        let known = run.status().images.get(&container);
+        let is_requested = has_request || is_interrupted && known.is_some_and(|known| known.is_selected);
+        if !is_requested && !is_check_due(policy, known, now) {
             continue;
         }
         // This comes first, so that neither a refusal nor a crash makes the source ask again at once.
@@ -82,7 +100,7 @@ async fn check_tags(run: &mut Run<'_>, watch: &ImageWatch, release: &WatchedRele
             match release.check(&run.session, &running).await {
                 Ok(answer) => answers.insert(running.clone(), answer),
                 Err(error) => {
-                    failure = Some(run.describe(&error));
+                    failure = Some(run.describe(error));
                     continue;
                 }
             };
@@ -90,14 +108,21 @@ async fn check_tags(run: &mut Run<'_>, watch: &ImageWatch, release: &WatchedRele
         let answer = answers[&running].clone();
         let outcome = answer.as_ref().map_or("is current", |_| "has a new image");
         writeln!(run.session.console.out, "Service {container} {outcome}")?;
-        let known = run.status().images.entry(container).or_default();
+        let known = run.status().images.entry(container.clone()).or_default();
+        if let Some(rejected) = answer.as_ref().filter(|answer| release.has_rejected(&answer.reference)) {
+            known.available = Some(rejected.reference.clone());
+            known.is_tried = true;
+        }
         *known = next_status(known, running, answer, is_requested, policy);
+        if std::mem::take(&mut known.is_selected) {
+            updates.extend(known.available.clone().map(|reference| (container, reference)));
+        }
     }
     match failure {
         Some(cause) => run.record_unreachable(&cause),
         None => run.status().obstacle = None,
     }
-    Ok(())
+    Ok(updates)
 }
 
 /// Returns the status of a container after a check (pure).
@@ -119,7 +144,7 @@ fn next_status(
         };
     };
     if known.is_tried && known.available.as_ref() == Some(&reference) && !is_requested {
-        return ImageStatus { running: current.running, ..known.clone() };
+        return ImageStatus { running: current.running, is_selected: false, ..known.clone() };
     }
     let is_wanted = is_requested || *policy != UpdatePolicy::Notify;
     let failure = new_volume.filter(|_| is_wanted).map(|path| {
@@ -127,17 +152,6 @@ fn next_status(
     });
     let is_selected = is_wanted && failure.is_none();
     ImageStatus { available: Some(reference), is_selected, is_tried: failure.is_some(), failure, ..current }
-}
-
-/// Gives the selected images the cause of the deployment's failure.
-fn record_failure(run: &mut Run<'_>) {
-    let status = run.status();
-    let cause = status.attempt.as_ref().and_then(|attempt| attempt.cause.clone());
-    for image in status.images.values_mut().filter(|image| image.is_selected) {
-        image.is_selected = false;
-        image.is_tried = true;
-        image.failure.clone_from(&cause);
-    }
 }
 
 #[cfg(test)]

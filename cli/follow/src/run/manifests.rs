@@ -30,7 +30,11 @@ use quorate_proto::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{deployment::Run, secrets::list_files, stored_data};
+use super::{
+    checkout::{Checkout, is_encrypted, list_files},
+    deployment::Run,
+    stored_data,
+};
 
 /// Maximum number of objects in a repository. Twice as many fit the ConfigMap.
 const MAX_OBJECTS: usize = 1000;
@@ -53,12 +57,16 @@ struct ListedObject {
 }
 
 /// Returns the manifests below a directory, relative to it. Hidden files, such as a CI workflow, are none.
-pub(super) fn find(directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
+pub(super) fn find(checkout: &Checkout, directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
     let is_visible = |path: &Path| path.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."));
     let all = list_files(directory, &is_visible).map_err(|error| refuse(error.to_string()))?;
-    let mut files: Vec<PathBuf> =
-        all.iter().filter_map(|path| Some(path.strip_prefix(directory).ok()?.to_owned())).collect();
-    files.retain(|path| matches!(path.extension().and_then(|it| it.to_str()), Some("yaml" | "yml" | "json")));
+    let plain = all.into_iter().map(|path| if is_encrypted(&path) { path.with_extension("") } else { path });
+    let is_manifest =
+        |path: &PathBuf| matches!(path.extension().and_then(|it| it.to_str()), Some("yaml" | "yml" | "json"));
+    let manifests: BTreeSet<PathBuf> = plain.filter(is_manifest).collect();
+    manifests.iter().for_each(|path| checkout.prepare(path));
+    let files: Vec<PathBuf> =
+        manifests.iter().filter_map(|path| Some(path.strip_prefix(directory).ok()?.to_owned())).collect();
     if let Some(file) = files.iter().find(|path| TEMPLATE_FILES.iter().any(|name| path.ends_with(name))) {
         let because = format!("{} needs Helm or Kustomize", file.display());
         return Err(refuse(because).hint("commit the rendered manifests, or use Flux or Argo CD"));
@@ -67,18 +75,18 @@ pub(super) fn find(directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
         |path: &&PathBuf| path.file_stem().is_some_and(|stem| stem == "compose" || stem == "docker-compose");
     if let Some(file) = files.iter().find(is_project) {
         let because = format!("its path has no Compose file, but {} is below it", file.display());
-        return Err(refuse(because).hint("name that file's directory with --path"));
+        return Err(refuse(because).hint("name that file's directory with --path of `quorate follow set`"));
     }
     if files.is_empty() {
-        return Err(refuse("its path has neither compose.yaml nor manifests".to_owned()).hint("check --path"));
+        return Err(refuse("its path has neither compose.yaml nor manifests".to_owned())
+            .hint("correct --path with `quorate follow set`"));
     }
     Ok(files)
 }
 
-pub(super) async fn apply(run: &mut Run<'_>, files: Vec<PathBuf>) -> Result<(), CliError> {
+pub(super) async fn apply(run: &mut Run<'_>, mut manifests: Vec<ManifestObject>) -> Result<(), CliError> {
     let namespace = run.session.namespace().to_owned();
     let mark = format!("{namespace}/{}", run.tracker.name);
-    let mut manifests = read(run, files)?;
     for manifest in &manifests {
         stored_data::check_scaling(&run.session, &manifest.object).await?;
     }
@@ -95,6 +103,7 @@ pub(super) async fn apply(run: &mut Run<'_>, files: Vec<PathBuf>) -> Result<(), 
     let earlier = read_list(run).await?;
     write_list(run, &earlier.union(&current).cloned().collect()).await?;
     run.status().contents = Some(Contents::Manifests);
+    run.attempt().has_changed = true;
 
     // As without `-n`, a manifest may name any namespace.
     run.session.named_namespace = None;
@@ -103,19 +112,31 @@ pub(super) async fn apply(run: &mut Run<'_>, files: Vec<PathBuf>) -> Result<(), 
     let applied: BTreeSet<&str> = applied.iter().map(Object::uid).collect();
     let obsolete: Vec<&ListedObject> = earlier.difference(&current).collect();
     if !obsolete.is_empty() {
-        let kinds = custom_kinds::load(&run.session).await?;
+        let kinds = match custom_kinds::load(&run.session).await {
+            // A user who is limited to the namespace knows only the built-in kinds.
+            Err(error) if error.reason == Reason::Forbidden => None,
+            loaded => Some(loaded?),
+        };
         for listed in obsolete {
             let is_obsolete = |object: &Object| {
                 object.annotation(APPLIED_BY) == Some(&mark) && !object.is_owned() && !applied.contains(object.uid())
             };
-            Box::pin(prune(&mut run.session, &kinds, listed, is_obsolete)).await?;
+            match Box::pin(prune(&mut run.session, kinds.as_ref(), listed, is_obsolete)).await {
+                // A commit that has named an object beyond the author's rights must not fail all later ones.
+                Err(CliError::Api(errors)) if errors.iter().all(|error| error.reason == Reason::Forbidden) => {
+                    let ListedObject { kind, name, .. } = listed;
+                    let warning = format!("{kind}/{name} has left the repository, and the source may not delete it");
+                    run.session.warn(&[warning])?;
+                }
+                pruned => pruned?,
+            }
         }
     }
     Ok(write_list(run, &current).await?)
 }
 
 /// Reads and checks all manifests.
-fn read(run: &Run<'_>, files: Vec<PathBuf>) -> Result<Vec<ManifestObject>, CliError> {
+pub(super) fn read(checkout: &Checkout, files: Vec<PathBuf>) -> Result<Vec<ManifestObject>, CliError> {
     let directory = std::env::current_dir()?;
     // Parsed YAML is many times larger than its text. A file that is unreadable fails below.
     let size: u64 = files.iter().filter_map(|file| Some(file.metadata().ok()?.len())).sum();
@@ -127,7 +148,7 @@ fn read(run: &Run<'_>, files: Vec<PathBuf>) -> Result<Vec<ManifestObject>, CliEr
         return Err(refuse(format!("it exceeds the limit of {MAX_OBJECTS} objects")).into());
     }
     for ManifestObject { object, origin, .. } in &manifests {
-        if run.secrets.files.contains(&directory.join(&origin.file)) && object.kind() != SECRETS.kind {
+        if checkout.is_decrypted(&directory.join(&origin.file)) && object.kind() != SECRETS.kind {
             let because = format!("{origin}: an encrypted file may have only Secrets, because viewers read the rest");
             return Err(refuse(because).into());
         }
@@ -142,12 +163,18 @@ fn read(run: &Run<'_>, files: Vec<PathBuf>) -> Result<Vec<ManifestObject>, CliEr
 
 async fn prune(
     session: &mut Session<'_>,
-    kinds: &Registry,
+    kinds: Option<&Registry>,
     listed: &ListedObject,
     is_obsolete: impl Fn(&Object) -> bool,
 ) -> Result<(), CliError> {
-    // The objects of a kind that is no longer defined have gone with it.
-    let Some(kind) = kinds.by_group_kind(&listed.api_version, &listed.kind) else { return Ok(()) };
+    let Some(kind) = kinds.unwrap_or(Registry::builtin()).by_group_kind(&listed.api_version, &listed.kind) else {
+        // The objects of a kind that is no longer defined have gone with it.
+        let warning = format!(
+            "{}/{} has left the repository, and stays because the source may not read its kind",
+            listed.kind, listed.name
+        );
+        return Ok(session.warn(&Vec::from_iter(kinds.is_none().then_some(warning)))?);
+    };
     let namespace = kind.namespaced.then(|| listed.namespace.clone());
     let reference = Reference { kind: kind.request_name(), namespace, name: listed.name.clone() };
     let Some(object) = session.find_by_reference(reference.clone()).await?.filter(is_obsolete) else { return Ok(()) };

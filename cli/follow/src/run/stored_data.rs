@@ -49,10 +49,10 @@ fn deletes_claims(object: &Object, event: &str) -> bool {
     object.text(&["spec", "persistentVolumeClaimRetentionPolicy", event]) == Some("Delete")
 }
 
-/// Returns why an object must stay although it has left the repository.
+/// Returns why an object must stay although it has left the repository. `kinds` is `None` if the custom ones are unknown.
 pub(super) async fn reason_to_keep(
     session: &Session<'_>,
-    kinds: &Registry,
+    kinds: Option<&Registry>,
     object: &Object,
 ) -> Result<Option<&'static str>, ApiError> {
     if !object.is_custom() && DATA_KINDS.iter().any(|kind| kind.kind == object.kind()) {
@@ -72,7 +72,7 @@ pub(super) async fn reason_to_keep(
 }
 
 /// Returns whether the garbage collector would delete data after this object, through any chain of owners.
-async fn owns_data(session: &Session<'_>, kinds: &Registry, object: &Object) -> Result<bool, ApiError> {
+async fn owns_data(session: &Session<'_>, kinds: Option<&Registry>, object: &Object) -> Result<bool, ApiError> {
     let mut pending = Vec::new();
     // A namespaced object owns only objects of its namespace.
     for kind in DATA_KINDS.into_iter().filter(|kind| kind.namespaced || object.namespace().is_none()) {
@@ -89,7 +89,11 @@ async fn owns_data(session: &Session<'_>, kinds: &Registry, object: &Object) -> 
             return Ok(true);
         }
         for owner in dependent.owners().into_iter().filter(|owner| visited.insert(owner.uid.clone())) {
-            let Some(kind) = kinds.by_group_kind(&owner.api_version, &owner.kind) else { continue };
+            let kind = match kinds.unwrap_or(Registry::builtin()).by_group_kind(&owner.api_version, &owner.kind) {
+                Some(kind) => kind,
+                None if kinds.is_some() => continue,
+                None => return Err(ApiError::new(Reason::Forbidden, "failed to read an owner", owner.kind)),
+            };
             let namespace = dependent.namespace().filter(|_| kind.namespaced).map(str::to_owned);
             let reference = Reference { kind: kind.request_name(), namespace, name: owner.name };
             pending.extend(session.find_by_reference(reference).await?);

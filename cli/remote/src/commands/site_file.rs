@@ -62,7 +62,8 @@ impl SiteFile {
     pub fn read(path: &Path) -> Result<Self, CliError> {
         let read =
             File::open(path).and_then(|file| read_limited(file, MAX_FILE_BYTES)).map_err(|error| error.to_string());
-        let text = read.and_then(|bytes| quorate_compose::decode_text(&bytes, "it").map_err(|error| error.to_string()));
+        let text =
+            read.and_then(|bytes| quorate_compose::decode_exactly(&bytes, "it").map_err(|error| error.to_string()));
         text.and_then(|text| Self::parse(&text, path.parent().unwrap_or(path))).map_err(|because| {
             let hint = "docs/reference/follow.md describes the format";
             CliError::usage("failed to read the site file", format!("{}: {because}", path.display()), hint)
@@ -199,9 +200,17 @@ mod tests {
             panic!("{verbs:?}")
         };
         assert_eq!(receiver.site.as_deref(), Some("Berlin"));
-        assert_eq!(fs::read_to_string(follow.token_file.as_ref().unwrap()).unwrap(), "horse");
-        assert_eq!(follow.ca_file.as_deref(), Some(Path::new("/etc/quorate/ca.pem")));
-        assert!(follow.env == ["TAG=1.10"] && follow.no_wait);
+        assert_eq!(fs::read_to_string(follow.settings.token_file.as_ref().unwrap()).unwrap(), "horse");
+        assert_eq!(follow.settings.ca_file.as_deref(), Some(Path::new("/etc/quorate/ca.pem")));
+        assert!(follow.settings.env == ["TAG=1.10"] && follow.settings.no_wait);
+    }
+
+    #[test]
+    fn password_in_another_encoding_is_refused_with_its_line() {
+        let file = NamedTempFile::new().unwrap();
+        fs::write(&file, b"[backup]\r\nlocation = '/srv'\r\npassword = 'K\xe4se'\r\n").unwrap();
+        let cause = SiteFile::read(file.path()).err().unwrap().cause();
+        assert!(cause.contains("line 3") && cause.contains("not UTF-8"), "{cause}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use quorate_http::proxy_environment;
 use quorate_launcher::process::OWN_EXECUTABLE;
 use quorate_objects::{
     kinds::CONFIGMAPS,
-    source::{self, Grant, Job, ObstacleKind, STATUS_KEY, Settings, State},
+    source::{self, Grant, Job, ObstacleKind, Phase, STATUS_KEY, Settings, State},
 };
 use quorate_process::{PrivateSocket, Program};
 use quorate_proto::{
@@ -29,6 +29,9 @@ const COMMAND: &str = "run-source";
 
 /// A run has its own limits on silence. This total frees its place from a server that never finishes.
 const RUN_LIMIT: Duration = Duration::from_hours(12);
+
+/// The start of the message with which a process ends at the limit of its memory.
+const ALLOCATION_FAILURE: &str = "memory allocation of";
 
 /// The user name under which the daemon reports a failure.
 const REPORTER: &str = "system:sources";
@@ -69,7 +72,14 @@ async fn report_stop(
     let known = State::read(&stored.object)
         .map_err(|error| ApiError::new(Reason::Invalid, "failed to read the status", error.to_string()))?;
     let mut state = known.clone();
-    state.record_obstacle(ObstacleKind::Stopped, cause, services.clock.wall().as_second());
+    match state.status.attempt.as_mut().filter(|attempt| attempt.phase == Phase::Deploying) {
+        Some(attempt) if cause.starts_with(ALLOCATION_FAILURE) => {
+            attempt.phase = Phase::Failed;
+            attempt.cause = Some(format!("the commit is refused: {}", source::exceeds_memory()));
+            state.status.answered.clone_from(&attempt.request);
+        }
+        _ => state.record_obstacle(ObstacleKind::Stopped, cause, services.clock.wall().as_second()),
+    }
     if state == known {
         return Ok(());
     }

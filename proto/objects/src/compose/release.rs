@@ -157,6 +157,23 @@ impl Release {
     pub const fn is_good(&self) -> bool {
         matches!(self.outcome, Outcome::Started | Outcome::Ready)
     }
+
+    /// Returns whether it is good, or has been ready before a crash in its first minute.
+    #[must_use]
+    pub const fn has_served(&self) -> bool {
+        self.is_good() || self.ready_at.is_some()
+    }
+
+    /// Names the kinds of rollback from it.
+    #[must_use]
+    pub fn rollback_hint(&self, project: &str, namespace: &str) -> String {
+        let command = format!("quorate compose -p {project} -n {namespace} rollback");
+        let mut hint = format!("`{command}`, which keeps the data as it is now");
+        if self.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty()) {
+            hint.push_str("; with `--data`, it also returns to the data from before the release");
+        }
+        hint
+    }
 }
 
 /// Returns the number in a release's ID.

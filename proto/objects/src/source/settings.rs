@@ -55,7 +55,8 @@ pub struct Repository {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImageWatch {
-    /// Identifies the release that the author has deployed, apart from the digests of its images.
+    /// Identifies an unverified release that the author has deployed with Quorate 0.5, apart from the digests of its
+    /// images. It is empty in later settings.
     pub release_digest: String,
     /// The policy of each container.
     pub policies: BTreeMap<String, UpdatePolicy>,

@@ -3,7 +3,10 @@
 //! Every viewer of the namespace reads this, and every editor may write it. So it holds no secret, and nothing in it
 //! decides what is deployed, or with whose rights.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use quorate_proto::rpc::Delegation;
 use serde::{Deserialize, Serialize};
@@ -15,8 +18,14 @@ use crate::{kinds::CONFIGMAPS, object::Object, snapshot::Snapshot};
 pub const ORIGIN_KEY: &str = "origin";
 /// The key that is `true` while the source is paused.
 pub const PAUSED_KEY: &str = "paused";
+/// The key with an ID of the last pause.
+pub const LAST_PAUSE_KEY: &str = "last-pause";
 /// The key whose change makes the source run at once.
 pub const REQUEST_KEY: &str = "request";
+/// The start of a request that deploys only what differs from the last release, and keeps to the window and a pause.
+pub const CHECK_PREFIX: &str = "check-";
+/// The key with the [`DirectoryChoices`] of the request in JSON.
+pub const DIRECTORIES_KEY: &str = "directories";
 /// The key with the [`Status`] in JSON.
 pub const STATUS_KEY: &str = "status";
 /// The key with the output of the last deployment.
@@ -32,10 +41,23 @@ const SHORT_COMMIT_LEN: usize = 7;
 pub struct State {
     /// Whether it runs only on request.
     pub is_paused: bool,
+    /// The ID of the last pause.
+    pub last_pause: String,
     /// The ID of the last request to run.
     pub request: String,
+    /// That request's answers to conflicts.
+    pub directories: DirectoryChoices,
     /// The result of its runs.
     pub status: Status,
+}
+
+/// The answers for mounted directories that both a commit and a container have changed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryChoices {
+    /// Those whose data in the cluster stays.
+    pub kept: Vec<PathBuf>,
+    /// Those whose data gives way to the commit's files.
+    pub replaced: Vec<PathBuf>,
 }
 
 /// The result of a source's runs. It is a stored format, so fields can only be added.
@@ -48,8 +70,10 @@ pub struct Status {
     pub obstacle: Option<Obstacle>,
     /// The last deployment that it has begun.
     pub attempt: Option<Attempt>,
-    /// The release to which it is returning after a failure.
-    pub returning_to: Option<u32>,
+    /// The last deployment before that which has changed something.
+    pub previous: Option<Attempt>,
+    /// The paths outside the followed directory that the last commit has used.
+    pub other_paths: BTreeSet<String>,
     /// What its path holds, once a commit has shown that.
     pub contents: Option<Contents>,
     /// The commit that runs.
@@ -78,12 +102,50 @@ pub struct Attempt {
     pub commit: String,
     /// How far it has come.
     pub phase: Phase,
-    /// The number of runs that have begun it.
+    /// The number of runs that have begun it. It is zero if the commit gives the release of an earlier one.
     pub starts: u32,
     /// Why it has failed.
     pub cause: Option<String>,
     /// The remedy for that.
     pub hint: Option<String>,
+    /// The warnings that `up` would have printed.
+    pub warnings: Vec<String>,
+    /// The source's request when it began.
+    pub request: String,
+    /// Two commits give the same release if they share one of these. `None` if Quorate 0.5 has recorded it.
+    pub digests: Option<BTreeSet<String>>,
+    /// The ID or the tag of its operation on the project, until the cluster has observed the outcome.
+    pub operation: Option<String>,
+    /// Whether it has begun to change something.
+    pub has_changed: bool,
+    /// Whether the cluster is returning to an earlier release.
+    pub is_returning: bool,
+    /// Its next try, if it has failed without a change for a cause that can pass.
+    pub retry: Option<Retry>,
+}
+
+/// The next try of a commit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Retry {
+    /// The number of failures so far.
+    pub failures: u32,
+    /// The time of the last one, as a Unix timestamp.
+    pub failed_at: i64,
+    /// The source's last pause at that time.
+    pub last_pause: String,
+    /// The project at that time.
+    pub project: ProjectMark,
+}
+
+/// The state of a project by which a later command of a user is noticed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ProjectMark {
+    /// The ID of its last operation.
+    pub operation: Option<String>,
+    /// Its services that exist and are not stopped.
+    pub services: BTreeSet<String>,
 }
 
 /// The progress of a deployment.
@@ -131,9 +193,9 @@ pub struct ImageStatus {
     pub running: String,
     /// The other image that its tag had.
     pub available: Option<String>,
-    /// Whether that is being deployed.
+    /// Whether the last deployment has that image.
     pub is_selected: bool,
-    /// Whether that has been deployed, which then is not repeated.
+    /// Whether that image has been deployed. Only a request deploys it again.
     pub is_tried: bool,
     /// Why that has failed.
     pub failure: Option<String>,
@@ -148,7 +210,9 @@ impl State {
         let value = |key: &str| config_map.text(&["data", key]);
         Ok(Self {
             is_paused: value(PAUSED_KEY) == Some("true"),
+            last_pause: value(LAST_PAUSE_KEY).unwrap_or_default().to_owned(),
             request: value(REQUEST_KEY).unwrap_or_default().to_owned(),
+            directories: value(DIRECTORIES_KEY).map(serde_json::from_str).transpose()?.unwrap_or_default(),
             status: serde_json::from_str(value(STATUS_KEY).unwrap_or("{}"))?,
         })
     }
@@ -157,6 +221,19 @@ impl State {
     #[must_use]
     pub fn is_requested(&self) -> bool {
         self.request != self.status.answered
+    }
+
+    /// Returns whether the last deployment has yet to begin for the request on which a user waits.
+    #[must_use]
+    pub fn has_new_request(&self) -> bool {
+        self.is_requested() && self.status.attempt.as_ref().is_none_or(|attempt| attempt.request != self.request)
+    }
+
+    /// Returns the next try of the last commit, unless a pause has ended its tries.
+    #[must_use]
+    pub fn retry(&self) -> Option<&Retry> {
+        let retry = self.status.attempt.as_ref()?.retry.as_ref()?;
+        (retry.last_pause == self.last_pause && !self.is_paused).then_some(retry)
     }
 
     /// Ends a run that has met an obstacle.
@@ -176,6 +253,12 @@ impl Status {
     #[must_use]
     pub fn is_unfinished(&self) -> bool {
         self.attempt.as_ref().is_some_and(|attempt| attempt.phase == Phase::Deploying)
+    }
+
+    /// Returns the ID of the operation whose outcome is still open.
+    #[must_use]
+    pub fn operation(&self) -> Option<&str> {
+        self.attempt.as_ref()?.operation.as_deref()
     }
 }
 

@@ -1,15 +1,22 @@
 //! Tests of the problems of sources.
 
 use quorate_objects::{
+    feature_gate::ClusterRelease,
     record::Record,
     source::{Author, Grant},
 };
-use quorate_proto::rpc::Delegation;
+use quorate_proto::{ids::ClusterId, rpc::Delegation};
 
 use super::*;
 
 /// Returns the reasons of the problems of a source whose Secret has this generation, beside a pod with `web:1@old`.
 fn reasons(name: &str, generation: i64, status: &Value) -> Vec<String> {
+    problems(name, generation, status).into_iter().map(|problem| problem.reason).collect()
+}
+
+/// The namespace has the decrypted value `correct-horse`.
+fn problems(name: &str, generation: i64, status: &Value) -> Vec<Problem> {
+    let values = object("secret", "quorate-decrypted-values", &json!({"data": {"values": "Y29ycmVjdC1ob3JzZQ=="}}));
     let object_name = format!("quorate-source-{name}");
     // The settings are `{"images":{}}`.
     let fields = json!({"metadata": {"generation": generation}, "data": {"settings": "eyJpbWFnZXMiOnt9fQ=="}});
@@ -21,14 +28,25 @@ fn reasons(name: &str, generation: i64, status: &Value) -> Vec<String> {
     let pod = object("pod", "web", &json!({"spec": {"containers": [{"name": "web", "image": "web:1@old"}]}}));
 
     let mut snapshot = Snapshot::default();
+    let cluster = json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
+        "spec": {"clusterId": ClusterId(1).to_string()}});
+    let key = quorate_objects::kinds::CLUSTERS.key(None, "cluster").unwrap();
+    snapshot.commit(&Txn::new().put(key, Object::from_value(cluster).unwrap().to_document())).unwrap();
     let mut txn = Record::write(&grant, &snapshot, Txn::new()).unwrap();
-    for object in [secret, config_map, pod] {
+    txn = Record::write(&ClusterRelease::current(ClusterId(1)), &snapshot, txn).unwrap();
+    for object in [secret, config_map, pod, values] {
         let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         txn = txn.put(kind.key(object.namespace(), object.name()).unwrap(), object.to_document());
     }
     snapshot.commit(&txn).unwrap();
     let problems = find(&snapshot, time(0)).into_iter();
-    problems.filter(|problem| problem.object.kind == "ConfigMap").map(|problem| problem.reason).collect()
+    problems.filter(|problem| problem.object.kind == "ConfigMap").collect()
+}
+
+#[test]
+fn decrypted_value_is_in_no_problem() {
+    let status = json!({"attempt": {"commit": "1a", "phase": "failed", "cause": "no login with correct-horse"}});
+    assert!(problems("shop", 1, &status)[0].cause.ends_with("no login with ***"));
 }
 
 #[test]

@@ -18,6 +18,9 @@ class Handler(BaseHTTPRequestHandler):
         if self.headers.get("Authorization") != expected:
             return self.respond(401, [("WWW-Authenticate", "Basic")], b"")
         path, _, query = self.path.partition("?")
+        for name, host in [("/renamed", "10.99.0.254"), ("/moved", "127.0.0.1")]:
+            if path.startswith(name):
+                return self.respond(301, [("Location", f"https://{host}:9443/shop.git/info/refs?{query}")], b"")
         environment = os.environ | {
             "GIT_PROJECT_ROOT": os.getcwd(),
             "GIT_HTTP_EXPORT_ALL": "1",

@@ -5,6 +5,7 @@ use std::fs;
 use quorate_tests::e2e::cluster::DevCluster;
 
 use super::{
+    LimitedUser,
     server::{GitServer, HTTPS_FLAGS, HTTPS_URL},
     wait_for_words,
 };
@@ -98,10 +99,11 @@ fn objects_that_leave_the_repository_are_deleted_unless_data_would_go_with_them(
 fn commit_reads_nothing_of_the_node_and_must_be_small_and_signed() {
     let cluster = DevCluster::single_node();
     let server = GitServer::start(&cluster);
+    let author = LimitedUser::add(&cluster, "ci", "admin");
     server.push("");
-    cluster.run(&format!("follow {HTTPS_URL} --ca-file ca.pem")).assert_error(1, &["wants a token"]);
-    cluster.run(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --branch stable")).assert_error(1, &["but `main`"]);
-    let _ = cluster.run_ok(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --no-wait"));
+    author.run(&format!("follow {HTTPS_URL} --ca-file ca.pem")).assert_error(1, &["wants a token"]);
+    author.run(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --branch stable")).assert_error(1, &["but `main`"]);
+    author.succeed(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --no-wait"));
     let _ = cluster.run_ok("follow pause shop");
 
     server.shell("ln -s /etc/passwd clone/link");
@@ -123,15 +125,33 @@ fn commit_reads_nothing_of_the_node_and_must_be_small_and_signed() {
     assert_refused(&cluster, &server, &["does not run `build`", "push the image in CI"]);
     server.shell("yes | head -c 300M >clone/large");
     assert_refused(&cluster, &server, &["exceeds the limit of 256 MiB"]);
+    server.shell("rm clone/large clone/compose.yaml");
+    let levels = ["{k: 1}", "*a", "*b", "*c"].map(|item| [item; 10].join(","));
+    let [a, b, c, d] = &levels;
+    for number in 0..300 {
+        let head = format!("apiVersion: example.test/v1\nkind: Widget\nmetadata: {{name: m{number}}}");
+        server
+            .write(&format!("many/{number}.yaml"), &format!("{head}\na: &a [{a}]\nb: &b [{b}]\nc: &c [{c}]\nd: [{d}]"));
+    }
+    assert_refused(&cluster, &server, &["limit of 512 MiB of memory"]);
 
-    server.shell("cd clone; rm large link compose.yaml; git config gpg.format ssh");
+    server.shell("cd clone; rm -r many link; git config gpg.format ssh");
     server.write("settings.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}}");
     let _ = cluster.run_ok("follow remove shop");
-    let _ = cluster.run_ok(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --signers-file user.pub --no-wait"));
+    author.succeed(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --signers-file user.pub --no-wait"));
     assert_refused(&cluster, &server, &["it is not signed"]);
     server.push("-S../host");
     cluster.run("follow run shop").assert_error_hint_optional(1, &["none of the source's signers"]);
     server.push("-S../user");
     let _ = cluster.run_ok("follow run shop");
     let _ = cluster.run_ok("get configmap settings -n shop");
+
+    server.write("foreign.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: x, namespace: default}}");
+    server.push("-S../user");
+    author.run("follow run shop").assert_error_hint_optional(1, &["forbidden"]);
+    server.shell(
+        "rm clone/foreign.yaml; git -C clone mv settings.yaml other.yaml; sed -i s/settings/other/ clone/other.yaml",
+    );
+    server.push("-S../user");
+    assert!(author.succeed("follow run shop").contains("configmap/settings deleted"));
 }

@@ -30,14 +30,24 @@ const TICK: Duration = Duration::from_millis(200);
 const PAUSE_LIMITS: [u64; 3] = [1_500, 6_000, 20_000];
 
 /// The time in which a healthy cluster must end its operations. Several may wait for each other.
-const REST_TIMEOUT: Duration = Duration::from_secs(600);
+const REST_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The time after an operation in which a slow version becomes ready, and a crashing one crashes.
 const AFTERMATH: Duration = Duration::from_secs(30);
 
+/// The time without a quorum, which exceeds the age up to which a copy returns by itself.
+const OFFLINE: Duration = Duration::from_secs(150);
+
 #[derive(Debug, Clone, Copy)]
-enum Event {
+pub(super) enum Event {
     Up(Quality),
+    /// A commit that asks for the return with data if it fails.
+    Commit(Quality),
+    ImageUpdate {
+        crashes: bool,
+    },
+    /// The cluster loses its quorum during a commit that fails, and the database goes on writing.
+    Offline,
     Rename,
     /// The last command is given again.
     Repetition,
@@ -52,9 +62,19 @@ enum Event {
     LostClients,
     LostLeader,
     PowerCut,
+    /// Nothing happens for some seconds.
+    Pause(u64),
+    /// Nothing happens until the project is at rest.
+    Rest,
 }
 
-const EVENTS: [Event; 23] = [
+const EVENTS: [Event; 29] = [
+    Event::Commit(Quality::Good),
+    Event::Commit(Quality::CrashingWeb),
+    Event::Commit(Quality::CrashingDatabase),
+    Event::ImageUpdate { crashes: false },
+    Event::ImageUpdate { crashes: true },
+    Event::Offline,
     Event::Up(Quality::Good),
     Event::Up(Quality::Good),
     Event::Up(Quality::SlowDatabase),
@@ -115,6 +135,7 @@ impl Story {
         story
     }
 
+    /// Plays random events.
     pub(super) async fn run(mut self) -> Report {
         for _ in 0..ROUNDS {
             for _ in 0..EVENTS_PER_ROUND {
@@ -129,6 +150,20 @@ impl Story {
                 break;
             }
         }
+        Box::pin(self.end()).await
+    }
+
+    /// Plays some events in their order, until one violates an invariant.
+    pub(super) async fn play(mut self, events: &[Event]) -> Report {
+        for event in events.iter().chain([&Event::Rest]) {
+            if self.monitor.violations.is_empty() {
+                Box::pin(self.begin_event(*event)).await;
+            }
+        }
+        Box::pin(self.end()).await
+    }
+
+    async fn end(mut self) -> Report {
         if self.monitor.violations.is_empty() {
             Box::pin(self.check_way_forward()).await;
             assert_eq!(self.sim.violations(), Vec::<String>::new(), "{}", self.log);
@@ -142,6 +177,21 @@ impl Story {
             Event::Up(quality) => {
                 let version = self.new_version(quality);
                 self.give(if quality == Quality::OfGuest { GUEST } else { user }, Action::Up(version));
+            }
+            Event::Commit(quality) => self.commit(user, quality),
+            Event::ImageUpdate { crashes } => {
+                let digest = shop::publish_worker(&self.sim, &self.monitor.versions, self.random.random(), crashes);
+                self.give(user, Action::ImageUpdate(digest));
+            }
+            Event::Offline => {
+                Box::pin(self.come_to_rest()).await;
+                self.commit(user, Quality::CrashingWeb);
+                self.pass(Duration::from_secs(12)).await;
+                self.note("the members lose each other");
+                self.commands.clear();
+                MEMBERS.into_iter().for_each(|member| self.sim.cut(member));
+                self.pass(OFFLINE).await;
+                MEMBERS.into_iter().for_each(|member| self.sim.heal(member));
             }
             Event::Rename => {
                 self.web = if self.web == "web" { "front" } else { "web" };
@@ -169,6 +219,10 @@ impl Story {
                 Box::pin(self.come_to_rest()).await;
                 self.monitor.is_worker_stopped = self.complete(Action::Other("stop worker".to_owned())).await;
             }
+            Event::Pause(seconds) => {
+                self.pass(Duration::from_secs(seconds)).await;
+            }
+            Event::Rest => Box::pin(self.come_to_rest()).await,
             Event::LostClients => {
                 self.note("the clients are lost");
                 self.commands.clear();
@@ -194,8 +248,14 @@ impl Story {
         }
     }
 
+    fn commit(&mut self, user: &'static str, quality: Quality) {
+        let version = Version { returns_on_failure: true, ..self.new_version(quality) };
+        self.give(user, Action::Up(version));
+    }
+
     fn new_version(&mut self, quality: Quality) -> Version {
-        let version = Version { number: self.monitor.versions.len(), quality, web: self.web };
+        let version =
+            Version { number: self.monitor.versions.len(), quality, web: self.web, returns_on_failure: false };
         version.publish(&self.sim);
         self.monitor.versions.push(version);
         version
@@ -205,6 +265,7 @@ impl Story {
     fn give(&mut self, user: &'static str, action: Action) {
         match &action {
             Action::Up(_) => self.monitor.is_worker_stopped = false,
+            Action::ImageUpdate(_) => {}
             Action::Other(line) => self.monitor.expects_loss |= line.contains("--data") || line.contains("restore"),
         }
         let member = MEMBERS.choose(&mut self.random).unwrap();
@@ -277,7 +338,7 @@ impl Story {
             is_active || !story.commands.is_empty() || story.sim.leader().is_none()
         };
         // A lost client's request may still arrive.
-        while Instant::now() < deadline {
+        while Instant::now() < deadline && self.monitor.violations.is_empty() {
             while is_busy(self) && Instant::now() < deadline {
                 self.pass(TICK).await;
             }

@@ -1,9 +1,16 @@
 //! The checks of the invariants, which look at the store, the containers and the data many times each second.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quorate_objects::{
-    compose::{SERVICE_LABEL, project::ProjectRecord, release::Release},
+    compose::{
+        SERVICE_LABEL,
+        project::ProjectRecord,
+        release::{Release, Source},
+    },
     kinds::{CONFIGMAPS, DEPLOYMENTS, INGRESSES, PERSISTENTVOLUMECLAIMS, PODS, SECRETS, SERVICES},
     object::Object,
     pod::{run_state, task},
@@ -20,6 +27,9 @@ use quorate_tests::sim::{
 };
 
 use super::shop::{self, CLAIM, PROJECT, Quality, Version};
+
+/// The time for the services of an update of images to become ready.
+const IMAGE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// What must hold in every run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,7 +217,16 @@ impl Monitor {
             self.coverage.insert("data has gone back");
             self.returns.push((operation.id.clone(), self.last_seen.get(&found).copied().unwrap_or_default()));
             self.openers.clear();
-            if !self.expects_loss {
+            if operation.is_automatic {
+                self.coverage.insert("data has gone back without a user");
+                // The copy's age counts when the return begins, and the database runs until it is fetched.
+                let is_update = releases(snapshot).iter().any(|release| release.source == Source::ImageUpdate);
+                let limit = if is_update { IMAGE_TIMEOUT } else { shop::WAIT_TIMEOUT }.as_secs() + 60;
+                let age = operation.requested.abs_diff(self.last_seen.get(&found).copied().unwrap_or_default());
+                if age > limit {
+                    self.violate(Invariant::LossIsAnnounced, format!("the data has gone back by {age} s"));
+                }
+            } else if !self.expects_loss {
                 self.violate(Invariant::LossIsAnnounced, "the data has gone back without a request".to_owned());
             }
         }
@@ -254,8 +273,19 @@ impl Monitor {
         let serves =
             |image: &str| serving_pods(snapshot, image).iter().any(|pod| image_of(pod).unwrap().1 == version.number);
         let is_whole = ["db", "web", "worker"].into_iter().all(serves) && self.finished_tasks.contains(&version.number);
-        let crashes = matches!(version.quality, Quality::CrashingWeb | Quality::CrashingDatabase);
-        if crashes && current.is_good() || !crashes && is_whole && !current.is_good() {
+        let has_crashing_worker = current.images["worker"].contains(shop::CRASHING_DIGEST);
+        let has_failed = matches!(version.quality, Quality::CrashingWeb | Quality::CrashingDatabase);
+        let crashes = has_failed || has_crashing_worker;
+        if current.source == Source::ImageUpdate {
+            self.coverage.insert("an image has been updated");
+        }
+        if operation.progress.output.iter().any(|line| line.text.contains("is too old")) {
+            self.coverage.insert("a return was left to a user");
+        }
+        // A worker that a user has stopped cannot crash.
+        if (has_failed || has_crashing_worker && !self.is_worker_stopped) && current.is_good()
+            || !crashes && is_whole && !current.is_good()
+        {
             self.violate(Invariant::OutcomeIsObserved, format!("{version:?} is {current:?}"));
         }
         if current.is_good() && version.quality == Quality::SlowWeb && !operation.progress.errors.is_empty() {

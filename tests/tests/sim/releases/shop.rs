@@ -13,8 +13,13 @@ use quorate_client::{
     output::{Console, Escaping},
     session::Session,
 };
+use quorate_commands::resource::compose::LocalFiles;
 use quorate_compose::{Options, RecordedFiles};
-use quorate_compose_project::{run_without_files, unattended};
+use quorate_compose_project::{
+    image_update::RunningRelease,
+    run_without_files,
+    unattended::{self, Commit},
+};
 use quorate_objects::compose::{POPULATED, PROJECT_LABEL, project::Identity};
 use quorate_proto::{
     kv::txn::Document,
@@ -35,6 +40,12 @@ pub(super) const GUEST: &str = "guest";
 
 /// The time that a slow version's services need to start.
 const SLOW_START: Duration = Duration::from_secs(20);
+
+/// The time for a version's services to become ready.
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_secs(80);
+
+/// The digit with which the digest of a crashing image starts.
+pub(super) const CRASHING_DIGEST: &str = "@sha256:b";
 
 /// How a version behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +70,8 @@ pub(super) struct Version {
     pub(super) quality: Quality,
     /// The name of the web service.
     pub(super) web: &'static str,
+    /// Whether it has `on-failure: rollback-with-data`.
+    pub(super) returns_on_failure: bool,
 }
 
 /// What a command has printed, and whether it has succeeded.
@@ -71,6 +84,8 @@ pub(super) struct Outcome {
 #[derive(Debug, Clone)]
 pub(super) enum Action {
     Up(Version),
+    /// A new image of the worker, with this digest.
+    ImageUpdate(String),
     /// The arguments of any other command of `quorate compose`.
     Other(String),
 }
@@ -103,10 +118,10 @@ impl Version {
     }
 
     fn options(self) -> Options {
-        let Self { number, quality, web } = self;
+        let Self { number, quality, web, returns_on_failure } = self;
         let domain = if quality == Quality::OfGuest { "guest.home.arpa" } else { "shop.home.arpa" };
         let capabilities = Vec::from_iter((quality == Quality::Forbidden).then_some("SYS_ADMIN"));
-        let file = json!({
+        let mut file = json!({
             "services": {
                 "db": {"image": format!("db:{number}"), "restart": "always", "volumes": [format!("{CLAIM}:/data")]},
                 web: {
@@ -118,6 +133,9 @@ impl Version {
             },
             "volumes": {CLAIM: {}},
         });
+        if returns_on_failure {
+            file["x-quorate"] = json!({"on-failure": "rollback-with-data"});
+        }
         let mut files = RecordedFiles::default();
         files.write(Path::new("/shop/compose.yaml"), format!("{file:#}").as_bytes());
         files.write(Path::new("/shop/web.env"), format!("VERSION={number}\n").as_bytes());
@@ -193,9 +211,23 @@ pub(super) fn command(sim: &Sim, member: &str, user: &str, action: Action) -> Lo
 async fn run(session: &mut Session<'_>, action: Action) -> Result<(), CliError> {
     match action {
         Action::Up(version) => {
-            let timeout = if version.quality == Quality::SlowWeb { SLOW_START / 2 } else { SLOW_START * 4 };
-            unattended::deploy_commit(session, PROJECT, version.options(), &format!("{:040}", version.number), timeout)
-                .await
+            let wait_timeout = if version.quality == Quality::SlowWeb { SLOW_START / 2 } else { WAIT_TIMEOUT };
+            let (id, options) = (format!("{:040}", version.number), version.options());
+            let mut commit = Commit { id, options, wait_timeout, directories: Default::default() };
+            commit.open(session, PROJECT, &LocalFiles).await?;
+            let operation = commit.ask(session, "").await?;
+            watch(session, &operation).await
+        }
+        Action::ImageUpdate(digest) => {
+            let Some(release) = RunningRelease::read(session, PROJECT).await? else { return Ok(()) };
+            let name = release.images()["worker"].split('@').next().unwrap().to_owned();
+            let mut updates = [("worker".to_owned(), format!("{name}{digest}"))].into();
+            session.warn(&Vec::from_iter(release.hold_back(&mut updates)))?;
+            if updates.is_empty() {
+                return Ok(());
+            }
+            let operation = release.ask(session, &updates, "").await?;
+            watch(session, &operation).await
         }
         Action::Other(arguments) => {
             let line = format!("quorate compose -p {PROJECT} {arguments}");
@@ -205,4 +237,17 @@ async fn run(session: &mut Session<'_>, action: Action) -> Result<(), CliError> 
             run_without_files(session, arguments).await
         }
     }
+}
+
+async fn watch(session: &mut Session<'_>, operation: &str) -> Result<(), CliError> {
+    unattended::watch(session, PROJECT, operation).await?;
+    CliError::if_any(unattended::report(session, PROJECT, operation).await?.unwrap_or_default().errors)
+}
+
+/// Returns the digest of a new image for the worker of any version, and makes that behave as it should.
+pub(super) fn publish_worker(sim: &Sim, versions: &[Version], number: u64, crashes: bool) -> String {
+    let digest = format!("{}{number:063x}", if crashes { CRASHING_DIGEST } else { "@sha256:a" });
+    let behaviour = Behaviour { exits: crashes.then_some((Duration::from_millis(600), 1)), ..Behaviour::default() };
+    versions.iter().for_each(|it| sim.set_behaviour(&format!("worker:{}{digest}", it.number), &behaviour));
+    digest
 }

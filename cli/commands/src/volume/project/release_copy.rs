@@ -17,6 +17,7 @@ use super::by_node;
 use crate::volume::{
     backups, claims,
     follow::{self, Goal, OperationFollower, Wait},
+    format,
     restore::name_claims,
     start::{self, ClaimGroup},
 };
@@ -194,6 +195,22 @@ pub async fn find_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Opt
     let listed = operations(session).await?;
     let find = |part: &CopyPart| listed.iter().find(|it| it.id == part.id && it.error.is_none()).cloned();
     Ok(copy.parts.iter().map(find).collect())
+}
+
+/// Warns if the backup target has data of a project only from another cluster, as that of a replaced machine.
+pub async fn warn_of_earlier_site(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
+    // Without a target there is nothing to restore, and one that is down has a problem of its own.
+    let listed = backups::list(session, None).await.unwrap_or_default();
+    let Some(last) = listed.last().filter(|_| listed.iter().all(|backup| backup.is_foreign)) else { return Ok(()) };
+    let (namespace, time) = (session.namespace(), format::timestamp(last.time));
+    let fact =
+        format!("the backup target has backups of namespace {namespace} from another cluster, the last of {time}");
+    let remedy = format!(
+        "`quorate compose -p {project} -n {namespace} restore --snapshot {:.8}` brings that data back, and \
+         `quorate restore site` on a new machine the whole site",
+        last.id
+    );
+    Ok(session.warn(&[format!("{fact}, and this one starts with empty data; {remedy}")])?)
 }
 
 /// Returns the IDs of the releases that the wanted backups of the session's namespace name.

@@ -10,6 +10,7 @@ use std::io::Read;
 
 use quorate_args::{compose::ComposeRestore, volume::OperationWaitArgs};
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
+use quorate_objects::compose::release::{CopyKind, CopyPart};
 use quorate_objects::{kinds::NAMESPACES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -28,7 +29,7 @@ use super::{Project, by_node, node_name};
 use crate::volume::{
     backups, format,
     namespace_restore::{refusals, restore_objects},
-    restore::{name_claims, replace},
+    restore::{name_claims, replace_once},
 };
 
 /// The backups from which a project is restored.
@@ -167,6 +168,7 @@ impl Restoration {
     }
 
     /// Restores the data, and prints where it is. A repeated call with the same `key` restores nothing twice.
+    /// Returns the copies of the data that it has replaced.
     ///
     /// # Errors
     /// Fails if a restore does.
@@ -175,8 +177,9 @@ impl Restoration {
         session: &mut Session<'_>,
         wait: OperationWaitArgs,
         key: RequestId,
-    ) -> Result<(), CliError> {
+    ) -> Result<Vec<CopyPart>, CliError> {
         let Self { name, plan, node, force, .. } = self.clone();
+        let mut replaced = Vec::new();
         // The separate volumes come first. A service that starts without one may write to it, and those files would stay.
         let separate = plan.separate.into_iter().map(|(claim, backup)| (backup, vec![claim]));
         for (snapshot, claims) in separate.chain(plan.restores.clone()) {
@@ -186,10 +189,15 @@ impl Restoration {
             };
             let mut undoable = claims.clone();
             undoable.retain(|claim| plan.replaced.contains(claim));
-            Box::pin(replace(session, &claims, &intent, &undoable, wait, key)).await?;
+            let id = Box::pin(replace_once(session, &claims, &intent, wait, key)).await?;
+            replaced.extend((!undoable.is_empty()).then_some(CopyPart {
+                kind: CopyKind::Replaced,
+                id,
+                claims: undoable,
+            }));
         }
         if wait.no_wait || !plan.unrestorable.is_empty() {
-            return Ok(());
+            return Ok(replaced);
         }
         let restored: Vec<String> = plan.restores.into_values().flatten().collect();
         let is_undoable = restored.iter().all(|claim| plan.replaced.contains(claim));
@@ -198,7 +206,7 @@ impl Restoration {
         for (node, claims) in by_node(volumes) {
             project.print_places(session, &claims, node.unwrap_or(format::NONE), is_undoable)?;
         }
-        Ok(())
+        Ok(replaced)
     }
 
     /// Says that a project is restored, and what follows. `runs` tells whether its services start by themselves.

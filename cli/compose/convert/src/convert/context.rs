@@ -51,7 +51,8 @@ pub(super) fn with_context<T>(
 ) -> Result<T> {
     let recorder = Recorder::new(options.file_system(system));
     let system: &dyn FileSystem = &recorder;
-    let Document { id, engine_name, root, directory, variables, budget, warnings } = load::load(options, system)?;
+    let Document { id, engine_name, root, directory, variables, secret_variables, budget, warnings } =
+        load::load(options, system)?;
     known_keys::check(&root)?;
     let context = Context {
         id,
@@ -61,7 +62,7 @@ pub(super) fn with_context<T>(
         files: Files { system, working_directory: &options.working_directory },
         recorder: &recorder,
         variables: &variables,
-        secret_variables: &options.secret_variables,
+        secret_variables: &secret_variables,
         budget,
         warnings,
         manifest_warnings: Vec::new(),

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     diagnostic::{Diagnostic, Result},
-    files::{FileKind, Files, Metadata, resolve},
+    files::{FileKind, Files, IS_LFS_POINTER, LFS_POINTER, Metadata, resolve},
     names::dns_label,
     node::Node,
     units,
@@ -217,6 +217,9 @@ pub(super) fn add(
         content.is_directory && !content.files.keys().any(|path| Path::new(path).starts_with(directory))
     };
     let mount_points = mount_points.iter().filter(is_missing).map(|point| (point, &empty));
+    if let Some((path, _)) = content.files.iter().find(|(_, (bytes, _))| bytes.starts_with(LFS_POINTER)) {
+        context.warn(node.report(format!("`{path}` {IS_LFS_POINTER}")));
+    }
     let (mut body, mut items, mut keys) = (json!({}), Value::Null, Vec::new());
     for (path, (bytes, mode)) in content.files.iter().chain(mount_points) {
         let mut key = key_for(path);

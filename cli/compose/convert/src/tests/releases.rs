@@ -92,10 +92,19 @@ fn no_value_of_a_variable_or_a_file_is_outside_secrets() {
 #[test]
 fn encrypted_variable_reaches_only_secrets() {
     let mut options = options();
-    options.environment.extend([("PIN".to_owned(), "horse".to_owned()), ("PHRASE".to_owned(), "a horse".to_owned())]);
-    options.secret_variables = ["PIN".to_owned(), "PHRASE".to_owned()].into();
+    for (file, names) in [(".env", "PIN=\nPHRASE="), ("db/variables", "LOGIN=")] {
+        options.secret_variables.insert(options.working_directory.join(file), crate::env_names(names));
+    }
+    let variables = crate::merge_env_files("URL=db://$PIN\nPIN=none\nWORD=horse", "PIN=$WORD\nPHRASE=a horse").unwrap();
     let convert = |text: &str| {
-        let files = [("compose.yaml", text), ("key", "horse"), ("key.age", "encrypted")];
+        let included = "services: {db: {image: i, hostname: $LOGIN}}";
+        let files = [
+            ("compose.yaml", text),
+            ("key", "horse"),
+            (".env", &variables),
+            ("db/compose.yaml", included),
+            ("db/variables", "LOGIN=horse"),
+        ];
         convert_files(&options, &files)
     };
     let keys = "command: serve --pin=$PIN\nenvironment: [A=$PHRASE, PIN]\nvolumes: ['./key:/key:ro']";
@@ -103,10 +112,21 @@ fn encrypted_variable_reaches_only_secrets() {
     for resource in project.resources().filter(|resource| resource.object["kind"] != "Secret") {
         assert!(!resource.object.to_string().contains("horse"), "{}", resource.object);
     }
-    for text in [web("labels: [pin=$PIN]"), web("hostname: $PIN")] {
+    let include = "include: [{path: db/compose.yaml, env_file: db/variables}]".to_owned();
+    for text in [web("labels: [pin=$PIN]"), web("hostname: $PIN"), web("labels: [url=$URL]"), include] {
         let error = convert(&text).unwrap_err();
         assert!(error.contains("to every viewer") && !error.contains("horse"), "{text}: {error}");
     }
+}
+
+#[test]
+fn plain_and_encrypted_variables_can_use_each_other() {
+    let merged = |plain: &str, secret: &str| {
+        let variables = crate::parse_env_file(crate::merge_env_files(plain, secret)?.as_bytes(), ".env")?;
+        Ok::<_, crate::Diagnostic>(Vec::from_iter(variables.into_values()).join(" "))
+    };
+    assert_eq!(merged("A=${C}1\nB='$C\n'\nC=none\nD=$A\nE=5", "C=x$E").unwrap(), "x51 $C\n x5 x51 5");
+    assert!(merged("A=$B", "B=1\nC=$A").unwrap_err().to_string().contains("encrypt that too"));
 }
 
 #[test]

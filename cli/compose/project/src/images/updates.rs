@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::record;
 
-use super::{
-    RECORD_KEY,
-    entry::{self, Entry, Origin},
-    node,
-};
+use super::{RECORD_KEY, entry::Entry, node, without_digest};
 
 /// An image that a tag has now.
 #[derive(Debug, Clone)]
@@ -32,20 +28,4 @@ pub(crate) async fn check(session: &Session<'_>, project: &str, deployed: &str) 
     let is_known = |path: &&String| recorded.is_none_or(|recorded| recorded.config.volumes.contains(path));
     let new_volume = pulled.config.volumes.iter().find(|path| !is_known(path)).cloned();
     Ok((pulled.digest.is_some() && reference != deployed).then_some(NewImage { reference, new_volume }))
-}
-
-/// Records that a tag means a reference now, so that the next `up` does not return to the earlier image.
-pub(crate) async fn remember(session: &Session<'_>, project: &str, reference: &str) -> Result<(), CliError> {
-    let mut entries: BTreeMap<String, Entry> = record::read(session, project, RECORD_KEY).await?;
-    let description = node::pull(session, reference).await?;
-    let known = entries.entry(without_digest(reference).to_owned()).or_default();
-    known.origin = Origin::Registry;
-    known.digest = entry::digest_of(reference);
-    known.id = description.id;
-    known.config = description.config;
-    Ok(record::write(session, project, RECORD_KEY, &entries).await?)
-}
-
-fn without_digest(reference: &str) -> &str {
-    reference.split_once('@').map_or(reference, |(name, _)| name)
 }

@@ -25,6 +25,8 @@ use serde_json::{Value, json};
 
 use crate::{definitions::Definitions, renew, write};
 
+const REPLICAS: &str = "/spec/replicas";
+
 /// The services of a release and their files. It is a stored format, so fields can only be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -120,8 +122,8 @@ impl Contents {
 
     /// Returns the image of each container.
     pub(crate) fn images(&self) -> BTreeMap<String, String> {
-        let containers = self.services.iter().flat_map(|service| service.pod_spec().containers());
-        containers.filter_map(|it| Some((it.name()?.to_owned(), it.image()?.to_owned()))).collect()
+        let images = self.services.iter().flat_map(ReleasedService::images);
+        images.map(|(container, image)| (container.to_owned(), image.to_owned())).collect()
     }
 
     /// Gives containers other images. `images` is by container.
@@ -223,11 +225,28 @@ impl ReleasedService {
         self.workload == other.workload && self.resources == other.resources && self.loaded_ids() == other.loaded_ids()
     }
 
+    pub(crate) fn has_same_resources(&self, other: &Self) -> bool {
+        self.resources == other.resources
+    }
+
     /// Returns whether its container stays stopped after a success.
     pub(crate) fn may_complete(&self) -> bool {
         let annotations = &self.workload["spec"]["template"]["metadata"]["annotations"];
         PodOptions::parse(annotations[container_options::ANNOTATION].as_str())
             .is_ok_and(|it| it.stays_completed(&self.name))
+    }
+
+    /// Returns the service with another number of pods, as a command may have set it.
+    pub(crate) fn with_replicas_of(mut self, other: &Self) -> Self {
+        if let Some((own, theirs)) = self.workload.pointer_mut(REPLICAS).zip(other.workload.pointer(REPLICAS)) {
+            own.clone_from(theirs);
+        }
+        self
+    }
+
+    /// Returns the image of each container.
+    pub(crate) fn images(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pod_spec().containers().filter_map(|it| it.name().zip(it.image()))
     }
 
     pub(crate) fn has_same_images(&self, other: &Self) -> bool {

@@ -13,7 +13,7 @@ use quorate_objects::{
     },
     kinds::PODS,
     object::Object,
-    pod::task,
+    pod::{run_state, task},
 };
 use quorate_policy::workload::rollout::{REVISION, ROLLED_BACK, ROLLED_OUT};
 use quorate_problems::pod::describe_exit;
@@ -30,6 +30,9 @@ const PROBATION: i64 = 3600;
 /// The seconds after its readiness in which a crash still fails a release.
 const FIRST_MINUTE: i64 = 60;
 
+/// The seconds since its last exit after which a container no longer counts as crashing.
+const STEADY_TIME: i64 = 30;
+
 /// The exit codes of a container that was told to stop, was killed, or has lost its node's power.
 const INTERRUPTIONS: [i64; 3] = [137, 143, 255];
 
@@ -40,6 +43,10 @@ pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &
     let observed = Release { finished_tasks, ..release.clone() };
     let failed = |cause: String| Release { outcome: Outcome::Failed, cause: Some(cause), ..observed.clone() };
     if let Some(ready_at) = release.ready_at {
+        // Otherwise a later rollback would pass over a release that has served for months, and give up its writes.
+        if now.as_second() - ready_at > FIRST_MINUTE && runs_steadily(objects, now) {
+            return Release { outcome: Outcome::Ready, cause: None, ..observed };
+        }
         let crash = early_crash(release, ready_at, objects).filter(|_| release.outcome == Outcome::Ready);
         return crash.map_or(observed.clone(), failed);
     }
@@ -58,14 +65,14 @@ pub(crate) fn is_settled(release: &Release, now: i64) -> bool {
     has_been_ready && !is_on_probation(release, now)
 }
 
-/// Returns whether a release counts as good, and a failure of one of its services would end that.
+/// Returns whether the outcome of a release that has started can still change while its workloads do not.
 pub(crate) fn is_on_probation(release: &Release, now: i64) -> bool {
     // The last look may come a little after the minute.
     let is_new = |ready_at: i64| now.abs_diff(ready_at) <= (FIRST_MINUTE + 15).unsigned_abs();
     match release.outcome {
         Outcome::Started => now.saturating_sub(release.time) < PROBATION,
-        Outcome::Ready => release.ready_at.is_some_and(is_new),
-        Outcome::Deploying | Outcome::Failed => false,
+        Outcome::Ready | Outcome::Failed => release.ready_at.is_some_and(is_new),
+        Outcome::Deploying => false,
     }
 }
 
@@ -83,6 +90,20 @@ fn failure(service: &ReleasedService, objects: &[Object], now: Timestamp) -> Opt
         return None;
     };
     Some(format!("service {name} {cause}"))
+}
+
+/// Returns whether a project has pods that should run, and each of their containers is ready and has not just exited.
+fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
+    let should_run = |pod: &&Object| pod.as_pod().is_active() && !task::has_finished(pod) && !run_state::is_stopped(pod);
+    let services: BTreeSet<&str> = objects.iter().filter_map(service_of).collect();
+    let pods = services.into_iter().flat_map(|service| readiness::pods(objects, Some(service))).filter(should_run);
+    let mut statuses = pods.flat_map(|pod| pod.as_pod().status().container_statuses()).peekable();
+    statuses.peek().is_some()
+        && statuses.all(|status| {
+            let exit = status.last_state().terminated();
+            let exited = exit.and_then(|exit| exit.as_json()["finishedAt"].as_str()?.parse::<Timestamp>().ok());
+            status.ready() && exited.is_none_or(|time| now.as_second() - time.as_second() >= STEADY_TIME)
+        })
 }
 
 /// Describes a crash of a pod that a release has started, in the minute after `ready_at`.
@@ -163,6 +184,21 @@ mod tests {
         assert_eq!(observed("web:2", "2"), Outcome::Ready);
         assert_eq!(observed("web:2", "1"), Outcome::Deploying);
         assert_eq!(observed("web:1", "2"), Outcome::Deploying);
+    }
+
+    #[test]
+    fn release_that_serves_steadily_after_an_early_crash_is_good() {
+        let failed = Release { outcome: Outcome::Failed, ready_at: Some(100), time: 90, ..Release::default() };
+        let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
+        let outcome = |exited: i64, now: i64| {
+            let exit = json!({"reason": "Error", "exitCode": 1, "finishedAt": time(exited).to_string()});
+            let status = json!({"name": "web", "ready": true, "lastState": {"terminated": exit}});
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "labels": {SERVICE_LABEL: "web"}},
+                "status": {"phase": "Running", "containerStatuses": [status]}});
+            observe(&failed, None, &[Object::from_value(pod).unwrap()], time(now)).outcome
+        };
+        assert_eq!(outcome(112, 170), Outcome::Ready);
+        assert_eq!([outcome(112, 150), outcome(165, 170)], [Outcome::Failed; 2]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The seconds between two looks at a release whose outcome can change while its workloads do not.
-const CHECK_INTERVAL: u32 = 10;
+pub(crate) const CHECK_INTERVAL: u32 = 10;
 
 /// Records the result of the current release's deployment, and passes it on.
 pub(crate) async fn conclude(
@@ -34,10 +34,12 @@ pub(crate) async fn conclude(
         Err(error) => (Outcome::Failed, Some(format!("{:.500}", summary(error)))),
     };
     journal.notes.borrow_mut().release = history.current().map(|current| current.id.clone());
+    let may_return = settings.is_unattended && contents.returns_on_failure;
+    journal.notes.borrow_mut().return_timeout = may_return.then_some(settings.wait_timeout);
     let recorded = async {
         history.end(session, outcome, cause).await?;
         history.forget_oldest(session).await?;
-        directories::settle(session, history).await
+        directories::settle(session, &history.project, &history.releases).await
     };
     if let Err(error) = Box::pin(recorded).await {
         session.warn(&[format!("failed to update the project's history: {}", error.because)])?;

@@ -423,15 +423,16 @@ async fn take_steps(
         }
 
         let startable: Vec<bool> = trackers.iter().map(|tracker| may_begin(tracker, &trackers)).collect();
+        let is_busy = startable.contains(&true) || trackers.iter().any(|tracker| is_running_task(tracker, &trackers));
+        let stage = if is_busy || last_write.elapsed() < PATIENCE { Stage::Working } else { Stage::AwaitingReadiness };
+        if std::mem::replace(&mut journal.progress.borrow_mut().stage, stage) != stage {
+            journal.save().await?;
+        }
         for (tracker, _) in trackers.iter_mut().zip(&startable).filter(|(_, is_startable)| **is_startable) {
             tracker.begin(session, journal, &objects, deadline).await?;
             last_write = Instant::now();
         }
         journal.notes.borrow_mut().has_written_all = trackers.iter().all(|tracker| tracker.has_begun);
-        if last_write.elapsed() >= PATIENCE {
-            journal.progress.borrow_mut().stage = Stage::AwaitingReadiness;
-            journal.save().await?;
-        }
         if !startable.contains(&true) {
             changes.wait(POLL_INTERVAL).await;
         }
@@ -534,6 +535,13 @@ fn is_done(tracker: &Tracker<'_>, all: &[Tracker<'_>], goal: Condition) -> bool 
     let edges = all.iter().flat_map(|other| &other.step.service.dependencies);
     let mut edges = edges.filter(|edge| edge.service == tracker.name()).peekable();
     edges.peek().is_some() && edges.all(|edge| !edge.is_required)
+}
+
+/// Returns whether a service is a task that has not ended, such as a migration, which no later operation may interrupt.
+fn is_running_task(tracker: &Tracker<'_>, all: &[Tracker<'_>]) -> bool {
+    let mut edges = all.iter().flat_map(|other| &other.step.service.dependencies);
+    let is_task = edges.any(|edge| edge.service == tracker.name() && edge.condition == Condition::Completed);
+    is_task && matches!(tracker.state.phase, Phase::Started | Phase::Ready)
 }
 
 /// Returns whether a service keeps another one from beginning.

@@ -38,6 +38,8 @@ pub(super) async fn supply(
     let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
     let mut decisions = Box::pin(decide_directories(session, converter, &order, &claims)).await?;
     if decisions.iter().any(|decision| decision.is_replaced) {
+        Box::pin(directories::make_room(session, &order.project.id.name)).await?;
+        let unwritten = decisions.iter().filter(|it| it.assumes_no_writes()).map(|it| it.claim.clone()).collect();
         let suffix = session.client.request_id().to_string();
         for decision in decisions.iter_mut().filter(|decision| decision.is_replaced) {
             let version = format!("{}.{suffix:.8}", first_version(&decision.claim));
@@ -49,7 +51,7 @@ pub(super) async fn supply(
                 .for_each(|cluster| cluster.add_version(&decision.claim, &version));
             decision.claim = version;
         }
-        order = Box::pin(converter.convert(session)).await?;
+        order = UpOrder { replaced_claims: unwritten, ..Box::pin(converter.convert(session)).await? };
     }
     // The copy of the data needs them too, after a user has deleted one to start afresh.
     storage::create_directories(&order.project)?;

@@ -9,7 +9,7 @@ use std::{
 use quorate_args::compose::DataCopyFlag;
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
-use quorate_compose::{Project, Service};
+use quorate_compose::{Project, Service, first_version, written_claims};
 use quorate_objects::{
     compose::release::{Outcome, Release, Source},
     kinds::{JOBS, PODS},
@@ -57,6 +57,8 @@ pub(crate) struct UpOrder {
     pub(super) origin: Origin,
     /// The claims that the client has just created. They have no data that a copy could save.
     pub(super) new_claims: BTreeSet<String>,
+    /// The claims of directories that get a successor because no container had written to them.
+    pub(super) replaced_claims: BTreeSet<String>,
 }
 
 impl UpOrder {
@@ -105,6 +107,7 @@ pub(crate) async fn perform(
     }
     Box::pin(rollout::fetch_images(session, &deployment.plan)).await?;
     let is_recorded = order.settings.is_release() && Box::pin(deployment.record(session, journal)).await?;
+    journal.progress.borrow_mut().has_changed = true;
     let Deployment { target, plan, mut history, definitions, .. } = deployment;
     let Target { project, settings, .. } = &target;
     let result = Box::pin(async {
@@ -133,6 +136,19 @@ pub(crate) async fn perform(
     match is_recorded {
         true => Box::pin(rollout::conclude(session, journal, &mut history, &target, result)).await?,
         false => result?,
+    }
+    let mut replaced = order.replaced_claims;
+    let specs = target.current.iter().flat_map(|it| &it.services).map(|it| &it.workload["spec"]["template"]["spec"]);
+    // After an interruption, the current release may already be this one.
+    let written: BTreeSet<&str> = specs.flat_map(written_claims).map(first_version).collect();
+    replaced.retain(|claim| written.contains(first_version(claim)));
+    let errors = Box::pin(directories::keep_late_writes(session, project, &replaced)).await?;
+    if settings.is_unattended {
+        let describe =
+            |it: &ApiError| format!("{}: {}; {}", it.what, it.because, it.hint.as_deref().unwrap_or_default());
+        session.warn(&Vec::from_iter(errors.iter().map(describe)))?;
+    } else {
+        CliError::if_any(errors)?;
     }
     Ok(target.project)
 }

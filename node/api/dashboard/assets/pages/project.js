@@ -18,7 +18,7 @@ import { addressesOf } from "./addresses.js";
 import { logsTab } from "./logs.js";
 import { isStale, observedPod, observedWorkload } from "./observed.js";
 import { namespaceButtons, projectButtons, volumeButtons } from "./project-actions.js";
-import { editTab, mayDeploy, releasesCard, useReleases } from "./releases.js";
+import { editTab, mayDeploy, releasesCard, sourceWarningsCard, useReleases } from "./releases.js";
 import { MAX_PODS, PROJECT_CHARTS, usageCard } from "./summary/usage.js";
 import { operationsCard, unprotectedCard, volumeColumns } from "./volumes.js";
 
@@ -125,6 +125,7 @@ export function projectPage(route) {
     links.length > 1 && tabs(links),
     showsEditor ? editTab(project) : showsLogs ? pending(podInformer) || logsTab(subject, pods) : [
       servicesCard(project, workloads, pods, mayReadLogs),
+      name && sourceWarningsCard(project),
       dataCard(project, claims),
       releasesCard(project, releases),
       operationsCard(volumes),

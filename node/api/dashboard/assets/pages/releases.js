@@ -65,6 +65,22 @@ export function useReleases({ namespace, name }) {
   return releases.filter(({ isArchived }) => !isArchived).sort((left, right) => right.number - left.number);
 }
 
+/** Shows the warnings of the last commit, which nobody has read on a terminal. @param {Project} project */
+export function sourceWarningsCard({ namespace, name }) {
+  const sources = useObjects(KINDS.configmaps, { namespace, labels: "quorate.dev/source" }).items;
+  const own = sources.filter(({ metadata }) => [name, `${name}.images`].some((source) => metadata.name === `quorate-source-${source}`));
+  const warnings = own.flatMap((/** @type {any} */ { data }) => {
+    try {
+      return JSON.parse(data.status).attempt?.warnings ?? [];
+    } catch {
+      return []; // `quorate problems` names a status that someone has damaged.
+    }
+  });
+  const columns = [{ title: "Warning", style: "wrap", cell: (/** @type {any} */ { text }) => text }];
+  const rows = warnings.map((text, index) => ({ text: String(text), metadata: { uid: String(index), name: String(index) } }));
+  return rows.length > 0 && card("Warnings of the last deployment", table("source-warnings", columns, rows));
+}
+
 /** @param {Project} project @param {Release} target @param {Release[]} releases */
 function rollBack(project, target, releases) {
   const chosen = { data: false };

@@ -18,6 +18,7 @@ use quorate_objects::{
     object::Object,
     record::{Record, RecordType as _},
     snapshot::Snapshot,
+    source::Grant,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -29,8 +30,8 @@ use quorate_proto::{
     rpc::{
         Response,
         project::{
-            MAX_ORDER, OperationProgress, ProjectAction, ProjectOperation, ProjectReport, ProjectRequest,
-            ProjectStatus, Stage, StartOperation,
+            MAX_ORDER, OperationKind, OperationProgress, ProjectAction, ProjectOperation, ProjectReport,
+            ProjectRequest, ProjectStatus, Stage, StartOperation,
         },
     },
 };
@@ -84,7 +85,10 @@ impl Shared {
         let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
         let record = ProjectRecord::find(&snapshot, namespace, project)?;
         let status = record.map(|record| visible_status(record, command, &caller.user(), &snapshot));
-        Ok(Response::Overview(Document(json!(status.unwrap_or_default()).to_string().into())))
+        let grant = Grant::find(&snapshot, namespace, project)?;
+        let source_settings = grant.map(|Grant { delegation, .. }| (delegation.uid, delegation.generation));
+        let status = ProjectStatus { source_settings, ..status.unwrap_or_default() };
+        Ok(Response::Overview(Document(json!(status).to_string().into())))
     }
 
     /// Waits until the project's record is later than `known`, or for [`MAX_WAIT`].
@@ -167,10 +171,12 @@ fn plan_start(
     status.operations.drain(..outdated.max(status.operations.len().saturating_sub(KEPT_OPERATIONS - 1)));
     status.operations.push(ProjectOperation {
         id,
+        tag: start.tag.clone(),
         kind: start.kind,
         requester: user.username.clone(),
         requested: now,
         starts: 0,
+        is_automatic: caller.operation().is_some(),
         progress,
     });
     let record = ProjectRecord {
@@ -194,7 +200,7 @@ fn check_start(request: &ProjectRequest, start: &StartOperation) -> Result<Strin
     if dns_label(&request.project) != request.project || request.namespace.contains('.') {
         return Err(invalid("its name and its namespace must be DNS labels"));
     }
-    if start.order.0.len() > MAX_ORDER || start.command.len() > MAX_DIGEST {
+    if start.order.0.len() > MAX_ORDER || start.command.len().max(start.tag.len()) > MAX_DIGEST {
         return Err(ApiError::new(Reason::TooLarge, FAILED, format!("the order exceeds {MAX_ORDER} bytes")));
     }
     String::from_utf8(start.order.0.to_vec()).map_err(|_| invalid("the order is no text"))
@@ -229,6 +235,17 @@ fn plan_cancellation(
     let Some(operation) = record.status.operations.last_mut().filter(|it| it.id == id && !it.has_ended()) else {
         return Ok(Txn::new());
     };
+    // The restores of the volumes would go on, and leave the data without its release.
+    let is_way_back =
+        matches!(operation.kind, OperationKind::Rollback | OperationKind::Restore | OperationKind::Recovery);
+    if is_way_back && operation.progress.stage == Stage::Working && !record.status.facts.held_services.is_empty() {
+        let error =
+            ApiError::new(Reason::Conflict, "failed to cancel the operation", "it is replacing the project's data");
+        return Err(error.hint(
+            "`quorate volume cancel` ends a restore in `quorate volume operations` that has replaced nothing yet; \
+             otherwise let it end, and it names the command that undoes it",
+        ));
+    }
     let what = format!("the {} has ended early", operation.kind.name());
     let cause = ApiError::new(Reason::Conflict, what, format!("{} has cancelled it", caller.user().username));
     // What it has written may still become ready, and then needs its routes. The new start shuts the present run out.

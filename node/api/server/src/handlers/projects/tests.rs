@@ -37,7 +37,14 @@ fn start(fixture: &Fixture, caller: &Caller, kind: OperationKind, number: u128) 
     let last = ProjectRecord::find(&snapshot, "shop", "web").unwrap();
     let after = last.and_then(|record| Some(record.operation()?.id.clone()));
     let order = Document("{}".into());
-    let start = StartOperation { request: RequestId(number << 64), kind, command: "a".into(), after, order };
+    let start = StartOperation {
+        request: RequestId(number << 64),
+        tag: String::new(),
+        kind,
+        command: "a".into(),
+        after,
+        order,
+    };
     let txn = plan_start(&request(), &start, caller, &snapshot, CLUSTER, 0).map_err(|error| error.reason)?;
     if !txn.writes.is_empty() {
         fixture.store.commit(&txn);
@@ -105,4 +112,17 @@ async fn steps_end_with_their_requester_and_only_they_write_a_release() {
 
     fixture.revoke("ann").await.unwrap();
     assert_eq!(fixture.api.access().authenticate_operation(&run).await.unwrap_err().reason, Reason::Unauthorized);
+}
+
+#[tokio::test]
+async fn operation_cannot_be_cancelled_while_it_replaces_the_data() {
+    let (fixture, root) = (finalized(), Caller::local("root"));
+    let run = start(&fixture, &root, OperationKind::Rollback, 1).unwrap();
+    let cancel =
+        || plan_cancellation(&request(), &run.operation, &root, &fixture.store.latest()).map_err(|it| it.reason);
+    assert!(cancel().is_ok());
+    let mut holding = record(&fixture);
+    holding.status.facts.held_services.insert("db".to_owned());
+    fixture.store.commit(&holding.write(&fixture.store.latest()).unwrap());
+    assert_eq!(cancel().err(), Some(Reason::Conflict));
 }

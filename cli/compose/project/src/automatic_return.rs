@@ -1,0 +1,190 @@
+//! The rollback that follows a failed release of a source, if its file has `on-failure: rollback-with-data`.
+//!
+//! The operation of the release asks for it, so it depends neither on the source nor on its server.
+//!
+//! Invariant: writes are given up only if the failed version has run, and only those of the last minutes.
+
+use std::time::Duration;
+
+use quorate_client::{error::CliError, session::Session};
+use quorate_commands::compose_state::inventory;
+use quorate_objects::{
+    compose::{
+        ONE_OFF_LABEL,
+        release::{DataCopy, Outcome, Release, Source},
+    },
+    kinds::PODS,
+    object::Object,
+    pod::task,
+};
+use quorate_proto::rpc::project::{OperationKind, ProjectFacts};
+use serde_json::json;
+
+use crate::{
+    journal::Journal,
+    release::History,
+    request::{Command, OrderType},
+    rollback::{self, COPY_IS_OLD, RollbackOrder},
+    settings::DEFAULT_TIMEOUT,
+    status,
+};
+
+/// The time beyond a release's timeout for which its copy may still replace the data.
+const MARGIN: Duration = Duration::from_secs(60);
+
+/// What follows a release.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision<'a> {
+    /// It has not failed.
+    Stay,
+    /// It has crashed once, and has failed for good only if that goes on.
+    Wait,
+    /// A user must decide, for this reason.
+    Refuse(&'static str),
+    /// The project returns to an earlier release, and to a copy from this Unix time if there is one.
+    Return(&'a Release, Option<(i64, DataCopy)>),
+}
+
+/// What an operation does about its release.
+pub(crate) enum Next {
+    Nothing,
+    LookAgain,
+    Ask(RollbackOrder),
+}
+
+/// Decides about the release of an operation, and says why.
+pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Next, CliError> {
+    let Some(timeout) = journal.notes.borrow().return_timeout else { return Ok(Next::Nothing) };
+    let history = History::read(session, project).await?;
+    let pods = inventory::list(session, project, &[&PODS]).await?;
+    let max_age = i64::try_from(timeout.saturating_add(MARGIN).as_secs()).unwrap_or(i64::MAX);
+    let decision = decide(&history.releases, &journal.facts.borrow(), &pods, max_age, session.clock.wall().as_second());
+    match decision {
+        Decision::Stay => Ok(Next::Nothing),
+        Decision::Wait => Ok(Next::LookAgain),
+        Decision::Refuse(because) => {
+            journal.notes.borrow_mut().return_timeout = None;
+            session.warn(&[format!("`on-failure` has no effect, because {because}")])?;
+            Ok(Next::Nothing)
+        }
+        Decision::Return(target, data) => {
+            let loss = data.as_ref().map(|(time, copy)| rollback::describe_loss(*time, copy, session));
+            let loss = loss.as_deref().unwrap_or("The data stays as it is.");
+            writeln!(session.console.err, "Returning to release {}, as `on-failure` asks. {loss}", target.number)?;
+            let data = data.map(|(time, copy)| (copy, time.saturating_add(max_age)));
+            Ok(Next::Ask(RollbackOrder::automatic(target, data, timeout.max(DEFAULT_TIMEOUT))))
+        }
+    }
+}
+
+/// Asks for the rollback, which ends the operation that asks. A user's operation that has come first takes its place.
+pub(crate) async fn ask(session: &Session<'_>, project: &str, order: &RollbackOrder) -> Result<(), CliError> {
+    let status = status::read(session, project, None).await?;
+    let command = Command::new(project, OperationKind::Rollback, &json!(order));
+    command.start(session, &status, OrderType::Rollback, order).await?;
+    Ok(())
+}
+
+/// `max_age` is the age in seconds up to which a copy may replace the data (pure).
+fn decide<'a>(releases: &'a [Release], facts: &ProjectFacts, pods: &[Object], max_age: i64, now: i64) -> Decision<'a> {
+    let Some((current, earlier)) = releases.split_last().filter(|(it, _)| it.outcome == Outcome::Failed) else {
+        return Decision::Stay;
+    };
+    let is_recent = |time: i64| (0..=max_age).contains(&now.saturating_sub(time));
+    let keeps_failing = |pod: &Object| pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some();
+    if current.has_served() && !pods.iter().any(keeps_failing) {
+        return if is_recent(current.time) { Decision::Wait } else { Decision::Stay };
+    }
+    let Some(index) = earlier.iter().rposition(Release::has_served) else {
+        return Decision::Refuse("no earlier release has served");
+    };
+    let (target, failed) = (&releases[index], &releases[index + 1..]);
+    let is_of_source =
+        |it: &Release| it.source == Source::ImageUpdate || it.source == Source::Up && it.commit.is_some();
+    if !failed.iter().all(is_of_source) {
+        return Decision::Refuse("the release before this one has failed too");
+    }
+    if !facts.verified_releases.contains(&target.id) {
+        return Decision::Refuse("the earlier release is unverified");
+    }
+    // The pods of an earlier failure may be gone.
+    let may_have_run = failed.len() > 1 || pods.iter().any(|pod| has_run_since(pod, current.time));
+    if !may_have_run || failed.iter().all(|release| release.data_before.is_none()) {
+        return Decision::Return(target, None);
+    }
+    match rollback::data_of(releases, target) {
+        Ok((time, copy)) if is_recent(time) => Decision::Return(target, Some((time, copy))),
+        Ok(_) => Decision::Refuse(COPY_IS_OLD),
+        Err(_) => Decision::Refuse("the data of the earlier release has no copy"),
+    }
+}
+
+/// Returns whether a pod of a service was created at a Unix time or later, and has had a process.
+fn has_run_since(pod: &Object, time: i64) -> bool {
+    let is_new = pod.creation_time().is_none_or(|created| created.as_second() >= time);
+    let mut statuses = pod.as_pod().status().container_statuses();
+    let has_run = statuses.any(|status| {
+        let mut exits = [status.state(), status.last_state()].into_iter().filter_map(|state| state.terminated());
+        status.state().running().is_some() || exits.any(|exit| exit.reason() != Some("ContainerCannotRun"))
+    });
+    is_new && has_run && pod.label(ONE_OFF_LABEL).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_objects::compose::release::{CopyKind, CopyPart};
+    use quorate_proto::clock::Timestamp;
+    use serde_json::Value;
+
+    use super::*;
+
+    const COPIED: i64 = 1000;
+
+    fn releases() -> Vec<Release> {
+        let part = CopyPart { kind: CopyKind::Checkpoint, id: "a".to_owned(), claims: Vec::new() };
+        let data_before = Some(DataCopy { parts: vec![part], left_out: Vec::new() });
+        let commit = Some("1a".to_owned());
+        vec![
+            Release { id: "1-a".to_owned(), number: 1, outcome: Outcome::Ready, ..Release::default() },
+            Release { number: 2, time: COPIED, outcome: Outcome::Failed, commit, data_before, ..Release::default() },
+        ]
+    }
+
+    /// Decides with a pod of the failed release, some seconds after its copy.
+    fn decision(releases: &[Release], state: &Value, age: i64) -> String {
+        let created = Timestamp::from_second(COPIED + 1).unwrap().to_string();
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "creationTimestamp": created},
+            "status": {"containerStatuses": [{"name": "web", "state": state}]}});
+        let facts = ProjectFacts { verified_releases: ["1-a".to_owned()].into(), ..ProjectFacts::default() };
+        match decide(releases, &facts, &[Object::from_value(pod).unwrap()], 360, COPIED + age) {
+            Decision::Return(_, data) => format!("return, with data: {}", data.is_some()),
+            other => format!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_the_writes_of_the_last_minutes_are_given_up() {
+        let exited = json!({"terminated": {"exitCode": 3, "reason": "Error"}});
+        assert_eq!(decision(&releases(), &exited, 360), "return, with data: true");
+        for age in [361, -1] {
+            assert!(decision(&releases(), &exited, age).contains("too old"), "{age}");
+        }
+    }
+
+    #[test]
+    fn version_that_has_never_run_costs_no_writes() {
+        for state in [json!({"waiting": {}}), json!({"terminated": {"reason": "ContainerCannotRun"}})] {
+            assert_eq!(decision(&releases(), &state, 86_400), "return, with data: false");
+        }
+    }
+
+    #[test]
+    fn single_crash_and_unverified_release_lead_to_no_return() {
+        let (mut releases, running) = (releases(), json!({"running": {}}));
+        releases[1].ready_at = Some(COPIED + 5);
+        assert_eq!([30, 400].map(|age| decision(&releases, &running, age)), ["Wait", "Stay"]);
+        releases[1].ready_at = None;
+        releases[0].id = "1-b".to_owned();
+        assert!(decision(&releases, &running, 30).contains("unverified"));
+    }
+}
