@@ -230,7 +230,20 @@ impl Story {
             Event::LostLeader => {
                 let Some(leader) = self.sim.leader() else { return };
                 self.note(&format!("the leader {leader} restarts"));
-                self.sim.stop(&leader).await;
+                // The daemon's end waits for its requests, which advance only while their commands are polled.
+                let mut ended = Vec::new();
+                let commands = async {
+                    while let Some(command) = self.commands.next().await {
+                        ended.push(command);
+                    }
+                    tokio::time::sleep(REST_TIMEOUT).await;
+                };
+                tokio::select! {
+                    biased;
+                    () = self.sim.stop(&leader) => {}
+                    () = commands => panic!("the daemon does not stop\n{}", self.log),
+                }
+                ended.iter().for_each(|(action, outcome)| self.review(action, outcome));
                 let pause = Duration::from_millis(self.random.random_range(0..4_000));
                 self.pass(pause).await;
                 self.sim.start(&leader).await;

@@ -94,7 +94,8 @@ fn failure(service: &ReleasedService, objects: &[Object], now: Timestamp) -> Opt
 
 /// Returns whether a project has pods that should run, and each of their containers is ready and has not just exited.
 fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
-    let should_run = |pod: &&Object| pod.as_pod().is_active() && !task::has_finished(pod) && !run_state::is_stopped(pod);
+    let should_run =
+        |pod: &&Object| pod.as_pod().is_active() && !task::has_finished(pod) && !run_state::is_stopped(pod);
     let services: BTreeSet<&str> = objects.iter().filter_map(service_of).collect();
     let pods = services.into_iter().flat_map(|service| readiness::pods(objects, Some(service))).filter(should_run);
     let mut statuses = pods.flat_map(|pod| pod.as_pod().status().container_statuses()).peekable();
