@@ -38,7 +38,8 @@ fn operation_outlives_its_client_and_can_be_joined_or_cancelled() {
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--cancel"), "{output:?}");
     thread::scope(|scope| {
         let watching = scope.spawn(|| cluster.run_ok("compose operation"));
-        cluster.run("compose up --wait-timeout 1s").assert_error(3, &["Joining the release"]);
+        let joined = cluster.run("compose up --wait-timeout 1s");
+        assert!(joined.code == Some(3) && joined.to_string().contains("Joining the release"), "{joined}");
         let _ = cluster.run_ok("compose exec -T db busybox touch /tmp/ready");
         assert!(watching.join().unwrap().contains("Release 1 is ready"));
     });
@@ -107,7 +108,9 @@ fn write_during_a_shipment_is_kept_and_earlier_versions_fit_a_quota() {
     }
 
     let _ = cluster.run_ok("compose exec -T web busybox touch /tmp/late");
-    up("fifth").assert_error(1, &["has written to volume", "compose rollback"]);
+    let refused = up("fifth");
+    let has_remedy = ["has written to volume", "compose rollback"].iter().all(|words| refused.stderr.contains(words));
+    assert!(refused.code == Some(1) && has_remedy, "{refused}");
     let _ = cluster.run_ok("compose rollback");
     assert_eq!(cluster.run_ok("compose exec -T web cat /site/state"), "late\n");
 }
