@@ -53,6 +53,7 @@ static NON_STORE_TARGETS: [Target; 32] = [
     Target { name: "restic", run: node::read_restic_output, seeds: node::restic_output_seeds },
     Target { name: "locations", run: node::parse_backup_location, seeds: node::backup_location_seeds },
     Target { name: "filelists", run: volume::compare_manifests, seeds: volume::manifest_seeds },
+    Target { name: "standby", run: quorate_standby::fuzz::target, seeds: quorate_standby::fuzz::seeds },
     Target { name: "archives", run: cli::rewrite_archive, seeds: cli::archive_seeds },
     Target { name: "layers", run: quorate_tar::fuzz::target, seeds: quorate_tar::fuzz::seeds },
     Target { name: "images", run: quorate_image::archive::fuzz::target, seeds: quorate_image::archive::fuzz::seeds },

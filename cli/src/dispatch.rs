@@ -1,12 +1,13 @@
 //! Command dispatch: runs the daemon and the commands of a node, and passes the others to the client.
 
-use std::{io, path::PathBuf, process::ExitCode};
+use std::{io, path::PathBuf, process::ExitCode, sync::Arc};
 
 use quorate_args::{
     Arguments, Backup, Cluster, Global, SetupStep, Verb, restore::RestoreCommand, site::SiteCommand, socket_url,
 };
 use quorate_client::{config, error::CliError, output::Console, transport};
 use quorate_dev::daemon::DaemonFunctions;
+use quorate_host::clock::SystemClock;
 use quorate_node::{daemon::maintenance::import_native_images, leader::voters::expected_voters};
 use quorate_proto::error::ApiError;
 use quorate_remote::{block_on, commands::provision::steps};
@@ -49,6 +50,9 @@ fn execute(arguments: Arguments, console: Console<'_>) -> Result<(), CliError> {
             // The daemon puts this line into a message of its own.
             writeln!(console.err, "{error}")?;
             Err(CliError::Exit(1))
+        }
+        Verb::StandbyFiles { source, directory } => {
+            Ok(quorate_standby::child::run(source, &directory, Arc::new(SystemClock::start()))?)
         }
         Verb::VolumeRelay { socket, .. } => Ok(quorate_volume::rsync::relay(&socket)?),
         verb => block_on(run_verb(&arguments.global, verb, console)),

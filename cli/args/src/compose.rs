@@ -18,7 +18,7 @@ use clap::{Args, Subcommand, ValueEnum};
 pub(crate) use self::inspect::spell_out_tail;
 pub use self::{
     containers::{ComposeCopy, ComposeExec, ComposeRun, ProcessFlags},
-    data::{ComposeBackup, ComposeMove, ComposeRestore},
+    data::{ComposeBackup, ComposeFailover, ComposeMove, ComposeRestore},
     inspect::{
         ComposeConfig, ComposeConvert, ComposeList, ComposeLogs, ComposePort, ComposePs, ComposeVersion, ConfigFormat,
         ContainerState, ListFormat, Since, Tail,
@@ -160,6 +160,8 @@ pub enum ComposeCommand {
     Restore(ComposeRestore),
     /// Move the project to another node, with its volumes, bind mounts and files
     Move(ComposeMove),
+    /// Start the project on its standby
+    Failover(ComposeFailover),
     /// Delete stopped services, and the finished pods of `run`
     Rm(ComposeRemove),
     /// Run a command in a running service
@@ -214,6 +216,7 @@ impl ComposeCommand {
             | Self::Backup(ComposeBackup { files, .. })
             | Self::Restore(ComposeRestore { files, .. })
             | Self::Move(ComposeMove { files, .. })
+            | Self::Failover(ComposeFailover { files, .. })
             | Self::Top(ComposeTop { files, .. })
             | Self::Stats(ComposeStats { files, .. })
             | Self::Images(ComposeImages { files, .. })

@@ -317,6 +317,15 @@ pub enum Verb {
         /// Its copy
         copy: PathBuf,
     },
+    /// Keep the copy of a standby, or read its volumes, as standard input requests
+    #[command(hide = true)]
+    StandbyFiles {
+        /// Read the volumes, and keep notes in the directory
+        #[arg(long)]
+        source: bool,
+        /// The directory of the copy or of the notes
+        directory: PathBuf,
+    },
     /// Connect rsync to the daemon's socket, as its remote shell
     #[command(hide = true)]
     VolumeRelay {

@@ -26,6 +26,8 @@ pub enum VolumeCommand {
     List(ListArgs),
     /// Move a volume and its pods to another node
     Move(MoveArgs),
+    /// Start the pods of a claim on its standby
+    Failover(FailoverArgs),
     /// Convert a local volume to a replicated one
     Migrate(MigrateArgs),
     /// Keep one copy of a replicated volume whose other copy is gone, even if it lacks writes
@@ -105,6 +107,28 @@ pub struct MigrateArgs {
     /// Also delete pods that no controller will recreate
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct FailoverArgs {
+    /// Claim as NAME or pvc/NAME
+    #[arg(value_name = "CLAIM", value_parser = claim)]
+    pub claim: String,
+    #[command(flatten)]
+    pub options: FailoverOptions,
+}
+
+/// Options of the commands that start pods on their standby.
+#[derive(Debug, Args)]
+pub struct FailoverOptions {
+    /// Also delete pods that no controller will recreate
+    #[arg(long)]
+    pub force: bool,
+    /// Give up the writes that the standby lacks without asking
+    #[arg(short, long)]
+    pub yes: bool,
     #[command(flatten)]
     pub wait: OperationWaitArgs,
 }

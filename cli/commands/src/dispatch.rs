@@ -115,6 +115,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::FsGroup { .. }
         | Verb::ReleaseVolumes
         | Verb::VolumeBlocks { .. }
+        | Verb::StandbyFiles { .. }
         | Verb::VolumeRelay { .. }
         | Verb::Check(_)
         | Verb::Kinds

@@ -19,7 +19,7 @@ use quorate_proto::{
     },
 };
 
-use crate::{problems::describe, resource::targets};
+use crate::{problems::describe, resource::targets, volume::standby};
 
 const FAILED: &str = "failed to predict the loss of a node";
 
@@ -38,7 +38,17 @@ pub async fn run(session: &mut Session<'_>, what: &[String], format: StatusOutpu
         return output::json(&output::decode_json::<serde_json::Value>(&document)?, session.console.out);
     }
     let loss: NodeLoss = output::decode_json(&document)?;
-    Ok(print(&loss, session.console.out)?)
+    print(&loss, session.console.out)?;
+    let standbys =
+        if loss.volumes.is_empty() { Vec::new() } else { standby::list_if_known(&session.client, None).await? };
+    for standby in standbys.iter().filter(|standby| standby.primary == loss.node) {
+        let cost = match &standby.copy {
+            Some(copy) => format!("a failover now would lose {} s of writes", copy.lag_seconds),
+            None => standby.to_string(),
+        };
+        writeln!(session.console.out, "Standby   {}: {cost}", standby::subject(standby))?;
+    }
+    Ok(())
 }
 
 /// Requests the verdict on all nodes. Returns `None` if the user may not see it.

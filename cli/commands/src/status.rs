@@ -139,6 +139,7 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
         print_lines("Health:", listed.as_ref().ok().map(describe_health).as_slice(), out)?;
         print_problems(listed, &overview, out)?;
         print_lines("Backups:", &summary.backups, out)?;
+        print_lines("Standby:", &summary.standbys, out)?;
         print_lines("Free space:", &summary.free_space, out)?;
         print_lines("Node loss:", loss.as_slice(), out)?;
     }

@@ -27,6 +27,7 @@ mod schedule;
 pub mod setup;
 mod sftp_login;
 pub mod site_backup;
+pub mod standby;
 mod start;
 pub mod target;
 mod verify;
@@ -44,6 +45,7 @@ pub(crate) async fn run(
     match command {
         VolumeCommand::List(arguments) => Box::pin(list::volumes(session, &arguments)).await,
         VolumeCommand::Move(arguments) => Box::pin(start::move_claim(session, arguments)).await,
+        VolumeCommand::Failover(arguments) => Box::pin(standby::fail_over(session, arguments, stdin)).await,
         VolumeCommand::Migrate(arguments) => Box::pin(start::migrate(session, arguments)).await,
         VolumeCommand::Promote(arguments) => Box::pin(promote::run(session, arguments)).await,
         VolumeCommand::Backup(arguments) => Box::pin(start::back_up(session, arguments)).await,

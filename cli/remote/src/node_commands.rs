@@ -41,6 +41,7 @@ pub(crate) fn refuse(verb: &Verb) -> Result<(), CliError> {
         Verb::FsGroup { .. } => ("fs-group", NODE),
         Verb::ReleaseVolumes => ("release-volumes", NODE),
         Verb::VolumeBlocks { .. } => ("volume-blocks", NODE),
+        Verb::StandbyFiles { .. } => ("standby-files", NODE),
         Verb::VolumeRelay { .. } => ("volume-relay", NODE),
         _ => return Ok(()),
     };

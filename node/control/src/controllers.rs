@@ -34,6 +34,7 @@ pub(crate) mod replicated_volume;
 pub(crate) mod resource_claim;
 pub(crate) mod resource_quota;
 pub(crate) mod standard_objects;
+pub(crate) mod standby;
 pub(crate) mod statefulset;
 pub(crate) mod taint_eviction;
 pub(crate) mod ttl;
@@ -143,6 +144,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&REPLICATEDVOLUMES), replicated_volume::reconcile),
     Controller::Cluster(replicated_volume::reconcile_replacement),
     Controller::Cluster(replicated_volume::reconcile_class),
+    Controller::Placing(standby::reconcile),
     Controller::Each(Scope::Kind(&NAMESPACES), backup_schedule::reconcile_namespace),
     Controller::Cluster(backup_schedule::reconcile_site),
     Controller::Each(Scope::Kind(&NODES), attach_detach::reconcile_node),

@@ -15,6 +15,7 @@ pub(crate) mod leader;
 mod machine;
 mod replication;
 pub(crate) mod reports;
+mod standbys;
 mod summary;
 mod tasks;
 pub(crate) mod volume_meter;
@@ -57,6 +58,8 @@ pub(crate) struct MetricsReader {
     pub local: LocalNode,
     /// The local agent, set once it has started.
     pub agent: Arc<OnceCell<Agent>>,
+    /// The node's standby copies.
+    pub standbys: quorate_operations::standby::Standbys,
     /// Source of the node list.
     pub snapshots: Snapshots,
     /// Transport to other nodes.

@@ -197,8 +197,8 @@ impl Services {
                 Some(calls) => calls.serve_peer(from, writer, reader).await,
                 None => Ok(()),
             },
-            (ConnectionClass::Data, StreamHeader::VolumeTransfer) => {
-                serve_transfer(&self.volume_host, from, writer, reader).await
+            (ConnectionClass::Data, StreamHeader::VolumeTransfer | StreamHeader::Standby) => {
+                serve_transfer(&self.volume_host, header, from, writer, reader).await
             }
             (ConnectionClass::Peer, StreamHeader::WorkerHeartbeats) => {
                 self.record_worker_heartbeats(&peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?);
@@ -377,15 +377,19 @@ impl Services {
     }
 }
 
-/// Serves the copy of a moving volume. A node that is still starting closes the stream, and the move's
-/// target tries again.
+/// Serves the copy of a moving volume, or a standby's primary. A node that is still starting closes the stream, and the
+/// other node tries again.
 async fn serve_transfer(
     host: &OnceCell<VolumeHost>,
+    header: StreamHeader,
     from: NodeId,
     writer: Writer,
     reader: Reader,
 ) -> Result<(), LinkError> {
     match host.get() {
+        Some(host) if header == StreamHeader::Standby => {
+            quorate_operations::standby::serve(host, from, writer, reader).await
+        }
         Some(host) => transfer::serve(host, from, writer, reader).await,
         None => Ok(()),
     }

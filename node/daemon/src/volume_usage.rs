@@ -6,6 +6,7 @@
 //! pod can cause that.
 
 mod listing;
+mod standbys;
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +34,7 @@ use quorate_task::{Next, Pass, PassResult, Runner, Task};
 use quorate_volume::{error::VolumeError, files, space::Space};
 use serde_json::json;
 
-pub(crate) use self::listing::list;
+pub(crate) use self::{listing::list, standbys::list as list_standbys};
 use crate::{
     local::faults::NodeFaults,
     metrics::{

@@ -22,6 +22,8 @@ pub enum Capability {
     SeparateVolumes,
     /// The controller that performs the operations on Compose projects, and its records.
     ProjectOperations,
+    /// Keeps standby copies of claims, and fails over to them.
+    Standbys,
 }
 
 impl Capability {
@@ -34,6 +36,7 @@ impl Capability {
             Self::PodSecurityExceptions => Release::new(0, 6, 0),
             Self::SeparateVolumes => Release::new(0, 6, 0),
             Self::ProjectOperations => Release::new(0, 6, 0),
+            Self::Standbys => Release::new(0, 6, 0),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     backup, claim, deletion, ingress, local_volume, namespace_limits, node, pod_security, record, release, replicas,
     replication,
     report::{CLUSTER_KIND, Report},
-    service, settings, source, volume,
+    service, settings, source, standby, volume,
     warnings::Warnings,
     workload,
 };
@@ -37,6 +37,7 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     record::report(inspector, &mut report);
     backup::report(inspector, &mut report);
     local_volume::report(inspector, &warnings, &mut report);
+    standby::report(inspector, &mut report);
     replication::report(inspector, &mut report);
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);

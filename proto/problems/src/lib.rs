@@ -29,6 +29,7 @@ pub mod service;
 mod settings;
 pub mod silence;
 pub mod source;
+mod standby;
 #[cfg(test)]
 mod tests;
 pub mod volume;

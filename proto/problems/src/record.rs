@@ -6,7 +6,9 @@ use quorate_objects::{
     upgrade::Upgrade,
 };
 use quorate_proto::rpc::problem::Subject;
-use quorate_storage::{backup_target::BackupTarget, replicated_volume::ReplicatedVolume, volume_operation::Operation};
+use quorate_storage::{
+    backup_target::BackupTarget, replicated_volume::ReplicatedVolume, standby::Standby, volume_operation::Operation,
+};
 
 use crate::report::{CLUSTER_KIND, Report};
 
@@ -28,5 +30,8 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     }
     for error in Record::<ReplicatedVolume>::list(snapshot).filter_map(Result::err) {
         add("ReplicationUnreadable", "a replicated volume cannot fail over", error);
+    }
+    for error in Record::<Standby>::list(snapshot).filter_map(Result::err) {
+        add("ReplicationUnreadable", "a standby is not refreshed", error);
     }
 }

@@ -80,6 +80,8 @@ pub enum OperationKind {
     Recovery,
     /// A move to another node.
     Move,
+    /// The start on a standby, which gives up the data on a lost node like [`Self::Recovery`].
+    Failover,
 }
 
 impl OperationKind {
@@ -92,6 +94,7 @@ impl OperationKind {
             Self::Rollback => "rollback",
             Self::Restore | Self::Recovery => "restore",
             Self::Move => "move",
+            Self::Failover => "failover",
         }
     }
 
@@ -99,7 +102,7 @@ impl OperationKind {
     #[must_use]
     pub const fn may_follow(self, stage: Stage) -> bool {
         match stage {
-            Stage::Working => matches!(self, Self::Recovery),
+            Stage::Working => matches!(self, Self::Recovery | Self::Failover),
             Stage::AwaitingReadiness => !matches!(self, Self::Creation | Self::Move),
             Stage::Observing | Stage::Ended => true,
         }

@@ -10,9 +10,11 @@ pub use self::backup::{
     BackedUpRelease, BackedUpVolume, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES,
     RestoredObjects, Schedule, SecretDocument, TargetCredentials, TargetSettings, TargetStatus, UnprotectedData,
 };
+pub use self::standby::{StandbyCopy, StandbyStatus};
 use crate::{codec::bounded_vec, ids::RequestId};
 
 mod backup;
+mod standby;
 
 /// Maximum number of volumes in one operation, all of which one transaction writes.
 pub const MAX_VOLUMES: usize = 16;
@@ -159,6 +161,11 @@ pub enum VolumeRequest {
         /// The namespace.
         namespace: String,
     },
+    /// Lists the standbys, with the lag that their nodes report. Response: an array of [`StandbyStatus`].
+    Standbys {
+        /// `None` selects all namespaces.
+        namespace: Option<String>,
+    },
 }
 
 impl VolumeRequest {
@@ -183,7 +190,8 @@ impl VolumeRequest {
             | Self::Snapshots { .. }
             | Self::Target
             | Self::Nodes
-            | Self::Writers { .. } => None,
+            | Self::Writers { .. }
+            | Self::Standbys { .. } => None,
         }
     }
 }
@@ -248,6 +256,13 @@ pub enum Intent {
     RestoreCheckpoint {
         /// The ID of the operation that has written the checkpoint.
         operation: String,
+        /// Whether pods without a controller may be deleted.
+        force: bool,
+    },
+    /// Starts the volumes on their standby. It is a move if their node is Ready.
+    Failover {
+        /// Whether the writes that the standby lacks may be given up, if that node is not Ready.
+        accepts_loss: bool,
         /// Whether pods without a controller may be deleted.
         force: bool,
     },
@@ -346,6 +361,9 @@ pub struct VolumeList {
     /// The data that no backup covers.
     #[serde(default)]
     pub unprotected: Option<Vec<UnprotectedData>>,
+    /// The standbys of the claims.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub standbys: Vec<StandbyStatus>,
 }
 
 /// One claim and its data.

@@ -15,6 +15,7 @@ pub mod in_place;
 pub mod persistent_volume;
 pub mod replicated_volume;
 pub mod single_writer;
+pub mod standby;
 pub mod stopping_pod;
 pub mod volume_backup;
 pub mod volume_copies;

@@ -103,6 +103,9 @@ pub struct Operation {
     /// The operation whose checkpoint this restore brings back, instead of a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checkpoint: Option<String>,
+    /// The standby whose copy this move or restore puts in place, instead of another copy or a backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<String>,
     /// The node that the user has named for a restore, which gives up the copies on nodes that are not Ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore_node: Option<NodeRef>,
@@ -352,6 +355,7 @@ impl Operation {
             sample: None,
             undoes: None,
             checkpoint: None,
+            standby: None,
             restore_node: None,
             namespace_identity: None,
         }
@@ -400,7 +404,13 @@ impl Operation {
             self.action,
             Action::Move { .. } | Action::Migrate { .. } | Action::Clone { .. } | Action::Checkpoint
         );
-        !is_between_disks && self.undoes.is_none() && self.checkpoint.is_none()
+        !is_between_disks && self.undoes.is_none() && self.checkpoint.is_none() && self.standby.is_none()
+    }
+
+    /// Returns whether the operation starts its claims on their standby, and gives up the data on their node.
+    #[must_use]
+    pub const fn is_failover(&self) -> bool {
+        self.standby.is_some() && matches!(self.action, Action::Restore { .. })
     }
 
     /// Returns whether the operation is a restore that gives a volume its data only if its path has no files.

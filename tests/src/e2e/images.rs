@@ -26,10 +26,19 @@ pub fn hello(directory: &Path) -> PathBuf {
 /// # Panics
 /// If the build fails.
 #[must_use]
-#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 pub fn guestbook(directory: &Path) -> PathBuf {
+    guestbook_with(directory, &[])
+}
+
+/// Like [`guestbook`], with further programs of this machine in the images.
+///
+/// # Panics
+/// If the build fails.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+pub fn guestbook_with(directory: &Path, programs: &[&str]) -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/compose/images");
     let archive = directory.join("images.tar");
-    let _ = CommandOutput::capture(Command::new(script).arg(&archive), b"").expect_success();
+    let _ = CommandOutput::capture(Command::new(script).arg(&archive).args(programs), b"").expect_success();
     archive
 }

@@ -139,7 +139,7 @@ volumes:
 /// Gives a host a `/srv` on its own disk.
 pub(crate) fn mount_own_srv(cluster: &DevCluster, host: &str) {
     let own = host_dir(host).join("srv");
-    fs::create_dir(&own).unwrap();
+    fs::create_dir_all(&own).unwrap();
     let _ = cluster.exec_on(host, &format!("mount --bind {} /srv", own.display())).expect_success();
 }
 

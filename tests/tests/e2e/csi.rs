@@ -3,7 +3,7 @@
 //! The pods start on a worker, which sees only its own Secrets and volumes. The database then moves
 //! to the member.
 
-mod api;
+pub(crate) mod api;
 mod fixture;
 mod sidecars;
 

@@ -73,6 +73,7 @@ mod service_routing;
 mod services;
 mod set_rollouts;
 mod setup;
+mod standby;
 mod stateful;
 mod static_registry;
 mod streaming;

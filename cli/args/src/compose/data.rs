@@ -1,9 +1,9 @@
-//! Arguments of the Compose commands that back up, restore and move a project's data.
+//! Arguments of the Compose commands that back up, restore, move and fail over a project's data.
 
 use clap::Args;
 
 use super::ComposeFiles;
-use crate::volume::OperationWaitArgs;
+use crate::volume::{FailoverOptions, OperationWaitArgs};
 
 #[derive(Debug, Args)]
 pub struct ComposeBackup {
@@ -45,4 +45,12 @@ pub struct ComposeMove {
     pub force: bool,
     #[command(flatten)]
     pub wait: OperationWaitArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct ComposeFailover {
+    #[command(flatten)]
+    pub(super) files: ComposeFiles,
+    #[command(flatten)]
+    pub options: FailoverOptions,
 }

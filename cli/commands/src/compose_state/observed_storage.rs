@@ -25,6 +25,7 @@ use quorate_storage::{
     in_place::{self, InPlace},
     persistent_volume,
     replicated_volume::{self, Slot},
+    standby,
 };
 
 use super::{
@@ -99,6 +100,7 @@ fn existing_claim(claim: &Object, project: &str, volumes: &[Object], pods: &[Obj
     ExistingClaim {
         is_own: claim.label(PROJECT_LABEL) == Some(project),
         role: claim.annotation(ROLE_ANNOTATION).map(ClaimRole::parse),
+        has_standby: standby::choice_of(claim).is_some(),
         is_bound: volume_name.is_some(),
         is_shared: claim.as_storage().is_shared(),
         node: node.map(str::to_owned),

@@ -1,4 +1,4 @@
-//! The summary of `quorate status`: applications, backups and free space.
+//! The summary of `quorate status`: applications, backups, standbys and free space.
 //!
 //! A part that the user may not read is left out. One that fails or is late says so, and delays no other.
 
@@ -14,7 +14,7 @@ use quorate_proto::{
 use quorate_storage::volume_space;
 use tokio::time::timeout;
 
-use crate::volume::{format, target};
+use crate::volume::{format, standby, target};
 
 /// Longest wait for a part. Without a quorum, some never arrive.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +26,7 @@ const MAX_NODES: usize = 5;
 pub(super) struct Summary {
     pub(super) applications: Vec<String>,
     pub(super) backups: Vec<String>,
+    pub(super) standbys: Vec<String>,
     pub(super) free_space: Vec<String>,
 }
 
@@ -40,9 +41,13 @@ impl Summary {
             let nodes = session.list(&NODES, &Filter { stale: true, ..Filter::default() }).await?;
             Ok(Vec::from_iter(describe_space(&nodes)))
         };
-        let (applications, backups, free_space) =
-            tokio::join!(lines(applications(session)), lines(backups), lines(free_space));
-        Self { applications, backups, free_space }
+        let standbys = async {
+            let listed = standby::list_if_known(&session.client, None).await?;
+            Ok(listed.iter().map(|it| format!("{}: {it}", standby::subject(it))).collect())
+        };
+        let (applications, backups, standbys, free_space) =
+            tokio::join!(lines(applications(session)), lines(backups), lines(standbys), lines(free_space));
+        Self { applications, backups, standbys, free_space }
     }
 }
 

@@ -20,6 +20,7 @@ use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::{
     in_place::{self, InPlace},
     persistent_volume,
+    volume_operation::create::allows_node,
 };
 use serde_json::Value;
 
@@ -46,16 +47,6 @@ pub(super) fn claim_names(workload: &Object) -> impl Iterator<Item = &str> {
 /// Returns whether a path belongs to a claim that is a volume in place. An invalid place has no paths.
 pub(super) fn is_in_claim(path: &str, claim: &Object) -> bool {
     matches!(InPlace::of(claim), Ok(Some(place)) if place.contains(path))
-}
-
-/// Returns whether the `nodeName`, the `nodeSelector` and the node affinity of a workload allow a node.
-pub(super) fn allows_node(workload: &Object, node: &Object) -> bool {
-    let Some(PodDefinition { spec, .. }) = PodDefinition::find(workload) else { return true };
-    let has_name = spec["nodeName"].as_str().is_none_or(|name| name.is_empty() || name == node.name());
-    let mut selector = spec["nodeSelector"].as_object().into_iter().flatten();
-    let has_labels = selector.all(|(label, value)| node.label(label) == value.as_str());
-    let affinity = spec.pointer("/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution");
-    has_name && has_labels && affinity.is_none_or(|required| persistent_volume::selects_node(required, node))
 }
 
 /// Names the bind mounts whose data stays on a node, also those of workloads without pods. With `move_volumes`, those

@@ -23,12 +23,15 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{VolumeRequest, VolumeSummary},
 };
-use quorate_storage::in_place::{self, InPlace};
+use quorate_storage::{
+    in_place::{self, InPlace},
+    volume_operation::create::allows_node,
+};
 use serde_json::Value;
 
 pub use self::{
     backup::back_up,
-    relocation::{Relocation, move_project},
+    relocation::{Relocation, check_failover, move_project},
     restoration::Restoration,
 };
 pub use super::backups::confirm;
@@ -129,7 +132,7 @@ impl Project {
         let describe = |path: &str| format!("service {service} mounts the host path {path}, which is in no volume");
         let left: Vec<String> = bind_mounts::data_paths(workload).filter(is_left).map(describe).collect();
         let has_pin_claim = bind_mounts::claim_names(workload).any(|claim| claim == PIN_CLAIM);
-        if !left.is_empty() || (!has_pin_claim && bind_mounts::allows_node(workload, target)) {
+        if !left.is_empty() || (!has_pin_claim && allows_node(workload, target)) {
             return left;
         }
 

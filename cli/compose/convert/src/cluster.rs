@@ -112,6 +112,8 @@ pub struct ExistingClaim {
     pub is_own: bool,
     /// Its role. Release 0.2 records none.
     pub role: Option<ClaimRole>,
+    /// Whether it asks for a standby, or opts out of one.
+    pub has_standby: bool,
     /// Whether it has a volume.
     pub is_bound: bool,
     /// Whether several nodes can mount it.

@@ -40,6 +40,7 @@ mod proxy;
 pub(crate) mod render;
 mod secret_variables;
 mod security;
+mod standby;
 mod storage;
 mod traefik;
 mod traefik_labels;
@@ -111,8 +112,10 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     keys::check_unread(&mut context, &groups)?;
 
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": context.id.namespace}});
-    let (volumes, mut storage) = storage.finish();
-    storage.uncopied = update::uncopied_claims(&mut context, &services, &volumes)?;
+    let (mut volumes, mut storage) = storage.finish();
+    let uncopied = context.root.at(&["x-quorate", "no-data-copy"]);
+    storage.uncopied = update::named_claims(&mut context, uncopied, &services, &volumes)?;
+    storage.has_standby = standby::apply(&mut context, &services, &mut volumes)?;
     storage.returns_on_failure = update::returns_data_on_failure(context.root)?;
     let Context { id, root, warnings, manifest_warnings, host_gateway, recorder, .. } = context;
     // A service of a disabled profile may still use the recorded node.

@@ -242,6 +242,9 @@ pub struct ServiceStorage {
     pub pinned_by: Option<String>,
     /// That node, if it is known before the service starts.
     pub node: Option<String>,
+    /// Whether it would stay on that node if the project's data moved.
+    #[serde(default)]
+    pub is_tied_to_node: bool,
 }
 
 /// The facts about a project's storage that `up` stores in the cluster.
@@ -267,4 +270,7 @@ pub struct ProjectStorage {
     pub uncopied: BTreeSet<String>,
     /// Whether a release that fails without a user is rolled back together with the data.
     pub returns_on_failure: bool,
+    /// Whether a second node keeps a copy of the data.
+    #[serde(default)]
+    pub has_standby: bool,
 }

@@ -1,16 +1,19 @@
-//! `quorate compose backup`, `restore` and `move`, which are volume operations on all claims of a project.
+//! `quorate compose backup`, `restore`, `move` and `failover`, which are volume operations on all claims of a project.
 
 use std::{io::Read, path::Path};
 
 use quorate_args::{
     compose::{ComposeMove, ComposeRestore},
-    volume::OperationWaitArgs,
+    volume::{FailoverOptions, OperationWaitArgs},
 };
 use quorate_client::{error::CliError, session::Session};
 pub(crate) use quorate_commands::volume::project::back_up;
 use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS},
-    volume::project::{Relocation, Restoration, print_undo},
+    volume::{
+        project::{Relocation, Restoration, check_failover, print_undo},
+        standby,
+    },
     volume_copy::{copy_pod::PodModel, transfer::Upload},
 };
 use quorate_compose::{Location, PROJECT_CLAIM, ProjectId};
@@ -19,8 +22,11 @@ use quorate_objects::{
     kinds::PERSISTENTVOLUMECLAIMS,
 };
 use quorate_proto::{
-    error::ApiError,
-    rpc::project::{OperationKind, ProjectStatus},
+    error::{ApiError, Reason},
+    rpc::{
+        project::{OperationKind, ProjectStatus},
+        volume::StandbyStatus,
+    },
 };
 use quorate_storage::in_place::InPlace;
 use serde::{Deserialize, Serialize};
@@ -54,7 +60,8 @@ pub(crate) async fn move_project(
     project: &str,
     arguments: &ComposeMove,
 ) -> Result<(), CliError> {
-    let order = Relocation { node: arguments.node.clone(), force: arguments.force, no_wait: arguments.wait.no_wait };
+    let (node, no_wait) = (arguments.node.clone(), arguments.wait.no_wait);
+    let order = Relocation { node, force: arguments.force, no_wait, standbys: Vec::new() };
     let command = Command::new(project, OperationKind::Move, &json!(order));
     let make = async |_: &mut Session<'_>, _: &ProjectStatus| Ok(Some(order.clone()));
     command.run(session, OrderType::Move, arguments.wait.timeout, arguments.wait, make).await
@@ -95,6 +102,65 @@ pub(crate) async fn restore(
     Box::pin(request::watch(session, project, &id, arguments.wait)).await
 }
 
+/// Starts a project on its standby: in a move if its node is Ready, and otherwise like a restore from the standby's copy.
+pub(crate) async fn fail_over(
+    session: &mut Session<'_>,
+    project: &str,
+    options: &FailoverOptions,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let what = format!("failed to fail project {project} over");
+    let mut command = Command::new(project, OperationKind::Failover, &json!(options.force));
+    let mut turn = command.look(session, None).await?;
+    let id = loop {
+        let status = match turn {
+            Turn::Joined(id) => break id,
+            Turn::Free(status) => status,
+        };
+        let standbys = Box::pin(due_standbys(session, project, &what)).await?;
+        let is_switch = standbys.iter().all(|standby| standby.is_primary_ready);
+        command.kind = if is_switch { OperationKind::Move } else { OperationKind::Failover };
+        if status.active().is_some_and(|other| !command.kind.may_follow(other.progress.stage)) {
+            turn = command.await_turn(session, options.wait.timeout).await?;
+            continue;
+        }
+        standby::announce(session, &standbys, options, &what, stdin)?;
+        let (force, no_wait) = (options.force, options.wait.no_wait);
+        let started = if is_switch {
+            let node = standbys.iter().find_map(|standby| standby.node.clone()).unwrap_or_default();
+            let standbys = standbys.into_iter().map(|standby| standby.claims).collect();
+            command.start(session, &status, OrderType::Move, &Relocation { node, force, no_wait, standbys }).await?
+        } else {
+            let restoration = Restoration::from_standbys(project, &standbys, force);
+            let matches_history = Box::pin(show_release(session, project, &restoration, &status)).await?;
+            let order = RestoreOrder { restoration, matches_history, no_wait };
+            command.start(session, &status, OrderType::Restore, &order).await?
+        };
+        match started {
+            Some(id) => break id,
+            None => turn = command.look(session, None).await?,
+        }
+    };
+    Box::pin(request::watch(session, project, &id, options.wait)).await
+}
+
+/// Returns the standbys of a project whose nodes are lost, or all of them if none is.
+async fn due_standbys(session: &Session<'_>, project: &str, what: &str) -> Result<Vec<StandbyStatus>, ApiError> {
+    let mut standbys = standby::list(&session.client, Some(session.namespace())).await?;
+    standbys.retain(|standby| standby.project.as_deref() == Some(project));
+    if standbys.is_empty() {
+        let hint = "`x-quorate: {standby: true}` gives it one; `quorate compose restore` brings it back from a backup";
+        return Err(ApiError::new(Reason::NotFound, what, "it has no standby").hint(hint));
+    }
+    if standbys.iter().any(|standby| !standby.is_primary_ready) {
+        standbys.retain(|standby| !standby.is_primary_ready);
+    }
+    for standby in &standbys {
+        Box::pin(check_failover(session, project, standby, what)).await?;
+    }
+    Ok(standbys)
+}
+
 /// Chooses the backups, and prints what the restore will do.
 async fn make_order(
     session: &mut Session<'_>,
@@ -104,6 +170,17 @@ async fn make_order(
 ) -> Result<RestoreOrder, CliError> {
     let local_node = Box::pin(site::observe(session, &project_id(session, project))).await?.local_node;
     let restoration = Box::pin(Restoration::plan(session, project, arguments, local_node.as_deref())).await?;
+    let matches_history = Box::pin(show_release(session, project, &restoration, status)).await?;
+    Ok(RestoreOrder { restoration, matches_history, no_wait: arguments.wait.no_wait })
+}
+
+/// Names the release that will run on the restored data. Returns the value for [`RestoreOrder::matches_history`].
+async fn show_release(
+    session: &mut Session<'_>,
+    project: &str,
+    restoration: &Restoration,
+    status: &ProjectStatus,
+) -> Result<bool, CliError> {
     let (history, has_services) = (History::read(session, project).await?, has_services(session, project).await?);
     if let Some(number) = restoration.release.as_deref().and_then(release::number_of) {
         writeln!(session.console.out, "Release {number} has written this data, and runs on it again")?;
@@ -114,8 +191,7 @@ async fn make_order(
     {
         session.warn(&[format!("release {} cannot be compared with what runs: {}", release.number, error.cause())])?;
     }
-    let matches_history = has_services || history.current().is_none();
-    Ok(RestoreOrder { restoration, matches_history, no_wait: arguments.wait.no_wait })
+    Ok(has_services || history.current().is_none())
 }
 
 fn project_id(session: &Session<'_>, project: &str) -> ProjectId {

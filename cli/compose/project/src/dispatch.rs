@@ -186,6 +186,9 @@ async fn run_on_project(
         ComposeCommand::Backup(arguments) => Box::pin(data::back_up(session, project, arguments)).await,
         ComposeCommand::Restore(arguments) => Box::pin(data::restore(session, project, arguments, stdin)).await,
         ComposeCommand::Move(arguments) => Box::pin(data::move_project(session, project, arguments)).await,
+        ComposeCommand::Failover(arguments) => {
+            Box::pin(data::fail_over(session, project, &arguments.options, stdin)).await
+        }
         ComposeCommand::Exec(arguments) => exec::run(session, options, project, arguments).await,
         ComposeCommand::Run(arguments) => Box::pin(crate::run::run(session, options, project, arguments)).await,
         ComposeCommand::Cp(arguments) => copy::run(session, project, arguments).await,

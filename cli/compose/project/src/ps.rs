@@ -10,7 +10,10 @@ use quorate_client::{
     output::TableWriter,
     session::{Filter, Session},
 };
-use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of};
+use quorate_commands::{
+    compose_state::inventory::{self, ROUTING_KINDS, WORKLOAD_KINDS, service_of},
+    volume::standby,
+};
 use quorate_compose::{ONE_OFF_LABEL, Options, PROJECT_LABEL, dns_label};
 use quorate_objects::{
     accessors::{Container, ContainerPort, ContainerStatus},
@@ -181,6 +184,11 @@ pub(crate) async fn run(
         template.print(&rows, session.console.out)?;
     } else {
         print_table(session, project, &entries).await?;
+        for standby in standby::list_if_known(&session.client, Some(session.namespace())).await? {
+            if standby.project.as_deref() == Some(project) {
+                writeln!(session.console.out, "\nStandby: {standby}")?;
+            }
+        }
         let is_filtered = !(arguments.names.is_empty() && arguments.status.is_empty() && arguments.filter.is_empty());
         if has_exited_service && !arguments.all && !is_filtered {
             writeln!(session.console.err, "note: -a also lists the services that have stopped or finished")?;

@@ -23,9 +23,14 @@ use quorate_proto::{
     kv::query::ReadConsistency,
     rpc::Propagation,
 };
-use quorate_storage::persistent_volume::SELECTED_NODE;
+use quorate_storage::{
+    persistent_volume::SELECTED_NODE,
+    standby::{STANDBY, STANDBY_NODE},
+};
 use serde_json::json;
 use tokio::time::Instant;
+
+const CANNOT_FAIL_OVER: &str = "cannot fail over";
 
 /// Checks that the node of each selected service exists, so that `up` does not wait for it in vain.
 pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<(), CliError> {
@@ -138,6 +143,13 @@ pub(crate) async fn commit(
     if cluster.record.as_ref() != Some(&project.storage.record) {
         record::write(session, &project.id.name, MOUNTS_KEY, &project.storage.record).await?;
     }
+    // A claim that the file no longer mounts would keep the standby alive.
+    if !project.storage.has_standby {
+        let patch = json!({"metadata": {"annotations": {STANDBY: null, STANDBY_NODE: null}}});
+        for name in cluster.claims.iter().filter(|(_, claim)| claim.is_own && claim.has_standby).map(|(name, _)| name) {
+            session.patch(&PERSISTENTVOLUMECLAIMS, name, &patch, false).await?;
+        }
+    }
     // `down -v` may run without the file, and must still delete only the volumes that the file defines.
     let patch = json!({"metadata": {"annotations": {ROLE_ANNOTATION: ClaimRole::Retained.to_string()}}});
     for (name, claim) in cluster.claims.iter().filter(|(_, claim)| claim.is_own) {
@@ -165,8 +177,18 @@ pub(crate) async fn print_summary(
     let cluster = observed_storage::storage(session, &project.id.name).await?;
     for service in services {
         let knows_images = service.images.iter().all(|image| images.contains_key(image));
-        let line = summary(service, &cluster, knows_images);
+        let mut line = summary(service, &cluster, knows_images);
+        if let Some(place) =
+            line.strip_suffix(CANNOT_FAIL_OVER).filter(|_| project.storage.has_standby && has_data(service))
+        {
+            line = format!("{place}has a standby");
+        }
         writeln!(session.console.out, "{}: {line}", service.name)?;
+    }
+    if project.storage.has_standby {
+        let guarantee = "a second node keeps a copy of the data; after the loss of its node, `quorate compose failover` \
+            starts the project there, without the writes of about the last 10 s";
+        writeln!(session.console.out, "standby: {guarantee}")?;
     }
     let unmounted = unmounted_claims(project, &cluster);
     if !unmounted.is_empty() {
@@ -174,6 +196,10 @@ pub(crate) async fn print_summary(
         writeln!(session.console.err, "note: no service mounts these volumes, which keep their data: {names}")?;
     }
     Ok(())
+}
+
+fn has_data(service: &Service) -> bool {
+    !service.claims.is_empty() || !service.storage.host_paths.is_empty()
 }
 
 /// Returns the project's claims that an edit of the file has left behind.
@@ -223,8 +249,8 @@ fn summary(service: &Service, cluster: &Cluster, knows_images: bool) -> String {
     let running_on = cluster.services.get(&service.name).and_then(|deployed| deployed.node.as_deref());
     let node = node.or(running_on).map_or_else(|| "its node".to_owned(), |node| format!("node {node}"));
     match &service.storage.pinned_by {
-        _ if has_local_data => format!("{data} on {node}; cannot fail over"),
-        Some(reason) => format!("{data}; stays on {node} because of {reason}; cannot fail over"),
+        _ if has_local_data => format!("{data} on {node}; {CANNOT_FAIL_OVER}"),
+        Some(reason) => format!("{data}; stays on {node} because of {reason}; {CANNOT_FAIL_OVER}"),
         None if knows_images => format!("{data}; can fail over"),
         None => format!("{data}; a failover loses the data in its image's VOLUME, if it has one"),
     }

@@ -183,6 +183,11 @@ pub enum ProjectAction {
         /// The new node.
         node: String,
     },
+    /// `failover`.
+    Failover {
+        /// Whether the user has agreed to give up the writes that the standby lacks.
+        accepts_loss: bool,
+    },
 }
 
 /// A subcommand of `quorate volume`. Each returns when its operation has ended.

@@ -587,6 +587,14 @@ impl VolumeBackend for StubBackend {
         false
     }
 
+    async fn standbys(
+        &self,
+        _snapshot: &Snapshot,
+        _namespace: Option<&str>,
+    ) -> Vec<quorate_proto::rpc::volume::StandbyStatus> {
+        Vec::new()
+    }
+
     async fn list(&self, _snapshot: &Snapshot, _namespace: Option<&str>) -> VolumeList {
         VolumeList::default()
     }

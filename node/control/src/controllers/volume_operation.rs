@@ -13,7 +13,7 @@ use quorate_proto::rpc::volume::Phase;
 use quorate_storage::volume_operation::{Action, Operation};
 
 use self::change::Change;
-pub(crate) use self::locks::reconcile_claim;
+pub(crate) use self::{change::time_left, locks::reconcile_claim, placement::consumers};
 use crate::{
     controllers::FitNodes,
     decision::{Decision, ReconcileContext},

@@ -11,6 +11,7 @@ use quorate_proto::rpc::{
     node_loss::{PodOutcome, VolumeLoss},
     problem::Subject,
 };
+use quorate_storage::standby::Standby;
 use quorate_storage::{csi, persistent_volume, replicated_volume::Slot};
 
 use super::rehearsal::{HORIZON, Rehearsal};
@@ -98,6 +99,10 @@ pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss],
         ties_pod && stranded.iter().any(is_claim)
     };
     let used = used_volumes(objects, pod).find(is_stranded)?;
+    if Standby::of_claim(objects, used.claim).is_some_and(|standby| standby.report.has_copy) {
+        let cause = format!("the standby of its claim {} takes over only on request", used.claim.name());
+        return Some(Setback::new(PodOutcome::DataOnNode, cause, "be ready to run `quorate compose failover`"));
+    }
     let cause = format!("the data of its claim {} is only on {lost}", used.claim.name());
     let hint = "use a claim of the class `replicated`, or be ready to run `quorate restore` from a backup";
     Some(Setback::new(PodOutcome::DataOnNode, cause, hint))

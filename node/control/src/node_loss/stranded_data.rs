@@ -14,6 +14,7 @@ use quorate_storage::{
     backup_target::BackupTarget,
     persistent_volume,
     replicated_volume::{ReplicatedVolume, Slot},
+    standby::Standby,
     volume_backup::{
         self,
         coverage::{self, Uncovered},
@@ -95,6 +96,12 @@ fn describe(objects: &Snapshot, volume: &Object, claim: &Object, now: Timestamp)
         }
         Err(missing) => (missing.cause.to_owned(), missing.hint.to_owned()),
     };
+    if let Some(standby) = Standby::of_claim(objects, claim)
+        && let Some(node) = standby.node.as_ref().filter(|_| standby.report.has_copy)
+    {
+        cause = format!("it has a standby on node {}, and {cause}", node.name);
+        hint = format!("after the loss, run `{}`", standby.failover_command());
+    }
     if Slot::of(volume).is_some() {
         cause = format!("no ready node has a current copy of it, and {cause}");
         "see the state of its copies with `quorate volume list`".clone_into(&mut hint);

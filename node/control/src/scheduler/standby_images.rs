@@ -2,7 +2,8 @@
 //!
 //! A registry may delete a pinned digest, and a loaded image has no registry. The image of every
 //! running pod is therefore kept on two nodes of its architecture. Nodes that run the template's pods
-//! count, and the others are chosen among the nodes to which the scheduler could move such a pod.
+//! count, and the others are chosen among the nodes to which the scheduler could move such a pod. The node
+//! that keeps the standby of a pod's claims gets its images too.
 //!
 //! Invariant: an image that was not loaded is offered only to members. It may be private, and a
 //! worker could neither serve it nor see the template that protects it from garbage collection.
@@ -20,6 +21,7 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 use quorate_proto::rpc::image::ImageName;
+use quorate_storage::{standby::Standby, volume_operation::create};
 
 use super::{filter::node_constraints::NodeConstraints, node_info::RegisteredNode};
 
@@ -76,7 +78,7 @@ pub fn standby_images(objects: &Snapshot) -> BTreeSet<StandbyImage> {
         }
     }
 
-    let mut needed = BTreeSet::new();
+    let mut needed = for_standby_nodes(objects, &loaded);
     for (key, group) in group_pods(objects, !loaded.is_empty()) {
         let members = group.nodes.values().filter(|role| **role == NodeRole::Member).count();
         // Read a copy, so that the snapshot does not keep the parsed form of the pod.
@@ -100,6 +102,26 @@ pub fn standby_images(objects: &Snapshot) -> BTreeSet<StandbyImage> {
             let missing = COPIES.saturating_sub(holders).min(candidates.len());
             if missing > 0 {
                 needed.insert(StandbyImage { id, is_loaded, missing, candidates });
+            }
+        }
+    }
+    needed
+}
+
+/// Returns the images of the pods whose claims have a standby, each for the node that keeps it.
+fn for_standby_nodes(objects: &Snapshot, loaded: &BTreeSet<String>) -> BTreeSet<StandbyImage> {
+    let mut needed = BTreeSet::new();
+    for (_, standby) in Standby::readable(objects) {
+        let node = standby.node.as_ref().and_then(|node| create::live_node(objects, node)).map(|node| &node.object);
+        let Some(node) = node.filter(|node| node.as_node().is_ready()) else { continue };
+        let architecture = node.as_node().architecture().unwrap_or_default();
+        let is_member = node_role::role(node) == NodeRole::Member;
+        // A task that has finished runs again when its pod is replaced.
+        let pods = standby.claims(objects).into_iter().flat_map(|claim| objects.pods_using_claim(&claim.object));
+        for id in pods.flat_map(|pod| images_in_use(&pod.object.unparsed(), architecture, objects)) {
+            let is_loaded = loaded.contains(&id);
+            if is_loaded || is_member {
+                needed.insert(StandbyImage { id, is_loaded, missing: 1, candidates: vec![node.name().to_owned()] });
             }
         }
     }

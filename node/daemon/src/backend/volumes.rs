@@ -15,7 +15,7 @@ use quorate_operations::{
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
-    rpc::volume::{BackupSnapshot, TargetCredentials, VolumeList},
+    rpc::volume::{BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
 };
 use quorate_storage::backup_target::{BackupTarget, location::Location, repository::BackupRepository};
 
@@ -65,6 +65,10 @@ impl VolumeBackend for NodeVolumeBackend {
 
     async fn list(&self, snapshot: &Snapshot, namespace: Option<&str>) -> VolumeList {
         volume_usage::list(&self.reports, snapshot, namespace).await
+    }
+
+    async fn standbys(&self, snapshot: &Snapshot, namespace: Option<&str>) -> Vec<StandbyStatus> {
+        volume_usage::list_standbys(&self.reports, snapshot, namespace).await
     }
 
     async fn check_target(

@@ -12,7 +12,7 @@ use std::{
 use async_trait::async_trait;
 use quorate_control::{StandbyImage, standby_images};
 use quorate_objects::{
-    kinds::{IMAGES, NODES, PODS},
+    kinds::{IMAGES, NODES, PODS, STANDBYS},
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
@@ -123,7 +123,7 @@ fn has_changed(seen: &Snapshot, snapshot: &Snapshot) -> bool {
     snapshot.differs_widely_from(seen)
         || snapshot
             .changes_since(seen)
-            .any(|change| [&PODS, &NODES, &IMAGES].iter().any(|kind| kind.matches_key(change.key)))
+            .any(|change| [&PODS, &NODES, &IMAGES, &STANDBYS].iter().any(|kind| kind.matches_key(change.key)))
 }
 
 fn placements(image: &StandbyImage) -> Vec<Placement> {

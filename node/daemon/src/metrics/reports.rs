@@ -24,7 +24,7 @@ use super::{
     MetricsReader, containers, daemon,
     exposition::Exposition,
     history::{self, History, Series},
-    machine, summary,
+    machine, standbys, summary,
     volume_meter::{self, VolumeMeter},
 };
 use crate::membership::registration;
@@ -123,9 +123,11 @@ impl NodeReports {
     async fn produce(&self, report: &NodeReport) -> Result<Bytes, Failure> {
         let pods = match report {
             NodeReport::Cadvisor | NodeReport::Resource | NodeReport::Summary => self.pods().await?,
-            NodeReport::Metrics | NodeReport::Probes | NodeReport::History { .. } | NodeReport::VolumeUsage { .. } => {
-                Vec::new()
-            }
+            NodeReport::Metrics
+            | NodeReport::Probes
+            | NodeReport::History { .. }
+            | NodeReport::VolumeUsage { .. }
+            | NodeReport::Standbys => Vec::new(),
         };
         let used_bytes = match report {
             NodeReport::VolumeUsage { namespace } if !self.reader.simulated => {
@@ -145,8 +147,10 @@ impl NodeReports {
         offload(|| {
             let text = match report {
                 NodeReport::Metrics => {
-                    daemon::collect(local, self.store.as_ref(), &snapshot, &self.task_registry, &volumes, now)?
-                        .encode()?
+                    let mut metrics =
+                        daemon::collect(local, self.store.as_ref(), &snapshot, &self.task_registry, &volumes, now)?;
+                    standbys::add(&mut metrics, &snapshot, &self.reader.standbys.copies(now));
+                    metrics.encode()?
                 }
                 NodeReport::Cadvisor => {
                     containers::cadvisor(&machine::read()?, &machine::block_devices(), &pods, now.as_second())
@@ -175,6 +179,7 @@ impl NodeReports {
                     report.to_string()
                 }
                 NodeReport::VolumeUsage { .. } => json!(used_bytes).to_string(),
+                NodeReport::Standbys => json!(self.reader.standbys.copies(now)).to_string(),
             };
             Ok(text.into())
         })

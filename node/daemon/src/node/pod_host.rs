@@ -18,6 +18,7 @@ use quorate_operations::{
     calls::{VolumeCalls, simulated},
     replicated::{HostMachine, Replicator},
     runner as steps,
+    standby::{self, Standbys},
 };
 use quorate_peer::Upstream;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState};
@@ -74,6 +75,7 @@ impl<'a> PodHost<'a> {
         let metrics = MetricsReader {
             local: local.clone(),
             agent: Arc::clone(&agent),
+            standbys: Standbys::default(),
             snapshots: snapshots.clone(),
             links: Arc::clone(links),
             clock: Arc::clone(&deps.clock),
@@ -110,7 +112,7 @@ impl<'a> PodHost<'a> {
         volume_calls: VolumeCalls,
         workers: Option<WorkerHub>,
     ) -> Result<(LocalOverlay, RouteProgress), StartError> {
-        let Self { agent, images, volume_host, self_test, snapshots, upstream, runner, .. } = self;
+        let Self { agent, images, metrics, volume_host, self_test, snapshots, upstream, runner, .. } = self;
         let NodeDeps { local, links, .. } = &deps;
         let (data_plane, proxy, network) = match &deps.pod_network {
             Some(setup) => {
@@ -217,6 +219,7 @@ impl<'a> PodHost<'a> {
             firewall,
             volume_calls,
             volume_host,
+            standbys: metrics.standbys,
             self_test,
             upstream,
             runner: runner.clone(),
@@ -288,6 +291,7 @@ struct AgentLaunch {
     firewall: Option<watch::Receiver<Enforced>>,
     volume_calls: VolumeCalls,
     volume_host: Arc<OnceCell<VolumeHost>>,
+    standbys: Standbys,
     self_test: SelfTest,
     upstream: Upstream,
     runner: Runner,
@@ -367,11 +371,14 @@ impl AgentLaunch {
                 agent: agent.clone(),
                 snapshots: self.agent_snapshots,
                 calls: self.volume_calls,
+                standbys: self.standbys,
+                random: Arc::clone(&deps.random),
                 links: Arc::clone(&deps.links),
                 clock: Arc::clone(&deps.clock),
             };
             let host = self.volume_host.get_or_init(|| std::future::ready(host)).await;
             steps::spawn(host.clone(), runner);
+            standby::spawn(host.clone(), runner);
         } else {
             spawn_simulated_steps(&deps, self.volume_calls, self.agent_snapshots, runner);
         }

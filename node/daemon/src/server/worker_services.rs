@@ -82,7 +82,9 @@ impl WorkerServices {
                 Ok(())
             }
             (StreamHeader::Image, _) => self.images.serve_peer(from, writer, reader).await,
-            (StreamHeader::VolumeTransfer, _) => serve_transfer(&self.volume_host, from, writer, reader).await,
+            (StreamHeader::VolumeTransfer | StreamHeader::Standby, _) => {
+                serve_transfer(&self.volume_host, header, from, writer, reader).await
+            }
             (StreamHeader::Report, _) if is_member => Box::pin(self.reports.serve_peer(writer, reader)).await,
             (StreamHeader::Upgrade, _) if is_member => self.upgrades.serve_peer(from, true, writer, reader).await,
             (StreamHeader::ApiRequest, _) if is_member => {

@@ -53,7 +53,8 @@ pub(crate) async fn list(reports: &NodeReports, snapshot: &Snapshot, namespace: 
         let usage = item.node.as_ref().and_then(|node| by_node.get(node));
         item.used_bytes = usage.zip(item.volume.as_ref()).and_then(|(usage, volume)| usage.get(volume).copied());
     }
-    VolumeList { items, unprotected: Some(offload(|| coverage::unprotected(snapshot, namespace))) }
+    let standbys = super::standbys::list(reports, snapshot, namespace).await;
+    VolumeList { items, unprotected: Some(offload(|| coverage::unprotected(snapshot, namespace))), standbys }
 }
 
 fn can_measure(snapshot: &Snapshot, node: &str) -> bool {

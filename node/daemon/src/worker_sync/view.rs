@@ -1,7 +1,7 @@
 //! The views of workers, derived incrementally from successive snapshots (pure).
 //!
 //! A view has a shared part, which the data plane needs and all workers get, and a private part: the
-//! worker's own Node, its pods, its volume operations, its replicated volumes and the objects that they
+//! worker's own Node, its pods, its volume operations, its replicated volumes, its standbys and the objects that they
 //! refer to. Other nodes' pods are shared only if a Service selects them or the cluster has a NetworkPolicy.
 //!
 //! Invariant: the shared part contains no Secret, no key and no pod's environment.
@@ -18,7 +18,7 @@ use quorate_objects::{
     kinds::{
         CLUSTERS, CONFIGMAPS, CONTROLLERREVISIONS, CSIDRIVERS, CSINODES, ENDPOINTSLICES, IMAGES, INGRESSCLASSES,
         INGRESSES, JOBS, Kind, NAMESPACES, NETWORKPOLICIES, NODES, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS,
-        REPLICATEDVOLUMES, RUNTIMECLASSES, SECRETS, SERVICES, VOLUMEOPERATIONS,
+        REPLICATEDVOLUMES, RUNTIMECLASSES, SECRETS, SERVICES, STANDBYS, VOLUMEOPERATIONS,
     },
     meta::selector::Selector,
     node_role::{self, NodeRole},
@@ -45,6 +45,7 @@ use quorate_storage::{
     in_place::HOST_PATH,
     persistent_volume,
     replicated_volume::ReplicatedVolume,
+    standby::Standby,
     volume_operation::{NodeRef, Operation},
 };
 
@@ -137,6 +138,12 @@ impl ViewBuilder {
                 let nodes =
                     change.before.into_iter().chain(change.after).flat_map(|record| replica_nodes(record, snapshot));
                 outdated.extend(nodes.filter_map(|node| registration::id_of(snapshot, &node)));
+            }
+            if STANDBYS.matches_key(change.key) {
+                let records = change.before.into_iter().chain(change.after);
+                for standby in records.filter_map(|record| Record::<Standby>::decode(snapshot, record).ok()?) {
+                    outdated.extend(standby.nodes().filter_map(|node| registration::id_of(snapshot, &node.name)));
+                }
             }
             // Most changes of an owner concern its status, which no view contains.
             if is_template_owner(change.key)
@@ -318,6 +325,13 @@ impl ViewBuilder {
             let replicated =
                 ReplicatedVolume::readable(untracked).filter(|(_, volume)| volume.involves(node.key.name()));
             pending.extend(replicated.map(|(record, _)| record));
+            let is_involved = |standby: &Standby| standby.nodes().any(|it| it.uid == node.object.uid());
+            for (record, standby) in Standby::readable(untracked).filter(|(_, standby)| is_involved(standby)) {
+                pending.push(record);
+                // The primary must see their holds, also while they have no pod.
+                pending
+                    .extend(standby.claims(tracked).into_iter().filter(|_| standby.primary.uid == node.object.uid()));
+            }
             let mut seen = BTreeSet::new();
             while let Some(stored) = pending.pop() {
                 let cached = self.cache.entry(stored.key.clone()).or_insert_with(|| private_entry(stored, untracked));

@@ -84,6 +84,8 @@ pub enum StreamHeader {
     VolumeTransfer,
     /// Asks a member for its part in the opening node's self-test.
     SelfTest,
+    /// A request of a primary to the node that keeps its standby copy.
+    Standby,
 }
 
 /// The node that this one follows: the leader for a replica, and its member for a worker. `None`

@@ -9,6 +9,7 @@
 pub(crate) mod replica;
 pub mod service;
 pub mod simulated;
+pub(crate) mod standby;
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,6 +31,7 @@ use thiserror::Error;
 use self::{
     replica::{ReplicaCall, ReplicaReply},
     service::{CallService, Tenant},
+    standby::{Role, StandbyCall},
 };
 
 /// Time that a worker waits for its member's answer.
@@ -95,6 +97,7 @@ enum Call {
     Report { id: String, phase: Phase, report: Report },
     Confirm { id: String },
     Replica(ReplicaCall),
+    Standby(StandbyCall),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +106,7 @@ enum Reply {
     Empty,
     Step(Box<Assignment>),
     Replica(ReplicaReply),
+    Standby(Role),
 }
 
 impl Reply {
@@ -113,7 +117,7 @@ impl Reply {
     fn into_step(self) -> Option<Assignment> {
         match self {
             Self::Step(assignment) => Some(*assignment),
-            Self::Empty | Self::Replica(_) => None,
+            Self::Empty | Self::Replica(_) | Self::Standby(_) => None,
         }
     }
 }

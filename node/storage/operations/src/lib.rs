@@ -2,7 +2,8 @@
 //!
 //! The leader's controller advances each operation's record. The [`runner`] of a node and the
 //! [`repository_manager`] of the leader run the steps that fall to them, and the crate `quorate_volume` moves the
-//! bytes. [`site`] backs up the cluster's objects and images, and [`replicated`] keeps a node's copies.
+//! bytes. [`site`] backs up the cluster's objects and images, [`replicated`] keeps a node's copies, and [`standby`]
+//! copies ordinary volumes to a second node.
 //!
 //! Invariant: a step starts only on a record that [`calls`] has just read from the quorum.
 
@@ -19,6 +20,7 @@ pub mod runner;
 #[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
 pub mod site;
+pub mod standby;
 mod step;
 mod target;
 pub mod transfer;

@@ -5,7 +5,7 @@
 //! Invariant: each step can be repeated after a power cut at any point, and its effects are durable
 //! when it returns.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::compose::release::KEPT_FILES;
 use quorate_objects::kinds::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
@@ -31,6 +31,7 @@ use quorate_volume::{
 
 use super::{
     backup, file_systems,
+    standby::steps as standby,
     step::{Place, Step, StepError, mounts, volume_name},
     transfer::RemoteVolume,
 };
@@ -84,9 +85,13 @@ async fn run_phase(step: &Step) -> Result<StepResult, StepError> {
     check_identities(step).await?;
     match (&step.operation.action, step.operation.phase) {
         (Action::Move { .. }, Phase::Copying) => Box::pin(copy_live(step)).await?,
-        (Action::Move { .. }, Phase::Stopping) => Box::pin(release_source(step, &step.local_volumes()?)).await?,
+        (Action::Move { .. }, Phase::Stopping) => {
+            Box::pin(release_source(step, &step.local_volumes()?)).await?;
+            Box::pin(standby::send_last_round(step)).await?;
+        }
         (Action::Move { .. }, Phase::Finishing) => Box::pin(finish_move(step)).await?,
         (Action::Move { target, .. }, Phase::Cleaning) => {
+            Box::pin(standby::seed(step)).await;
             Box::pin(withdraw(step, &source_marker(&step.operation.id), target.as_ref())).await?;
         }
         (Action::Move { .. }, Phase::Aborting) => {
@@ -118,9 +123,13 @@ async fn copy_live(step: &Step) -> Result<(), StepError> {
     if step.local_volumes()?.is_empty() {
         return Ok(());
     }
-    rsync::check_installed()?;
     check_local_disk(step).await?;
-    let places = step.local_places().await?;
+    let copied = Box::pin(standby::await_copied_volumes(step)).await?;
+    let mut places = step.local_places().await?;
+    places.retain(|(name, _)| !copied.contains(*name));
+    if !places.is_empty() {
+        rsync::check_installed()?;
+    }
     let sources: Vec<_> = places.iter().map(|(name, _)| remote_volume(step, name)).collect();
     let mirrors: Vec<_> = sources.iter().zip(&places).map(|(source, (_, place))| mirror_of(place, source)).collect();
     Ok(mirror::converge(&mirrors, &|progress: Progress| step.progress(progress)).await?)
@@ -140,7 +149,14 @@ async fn release_source(step: &Step, names: &[String]) -> Result<(), StepError> 
 async fn finish_move(step: &Step) -> Result<(), StepError> {
     let marker = target_marker(&step.operation.id);
     check_local_disk(step).await?;
-    for (name, place) in step.local_places().await? {
+    let (places, mut begun) = (step.local_places().await?, BTreeSet::new());
+    for (name, place) in &places {
+        // The installation of a volume in place takes the staged entries one by one, once it has marked the volume.
+        let is_marked = place.layout.marker(name).await?.as_ref() == Some(&marker);
+        begun.extend(is_marked.then(|| (*name).to_owned()));
+    }
+    let copied = Box::pin(standby::stage(step, &begun)).await?;
+    for (name, place) in places.into_iter().filter(|(name, _)| !copied.contains(*name)) {
         if !place.layout.is_installed(&place.work, name, &marker).await? {
             let source = remote_volume(step, name);
             mirror_of(&place, &source).pass(Activity::Quiet, &|progress: Progress| step.progress(progress)).await?;
@@ -195,7 +211,13 @@ impl Migration {
     }
 
     fn mirror(&self) -> Mirror<'_> {
-        Mirror { work: &self.place.work, name: &self.original.name, source: &self.original, is_durable: true }
+        Mirror {
+            work: &self.place.work,
+            name: &self.original.name,
+            source: &self.original,
+            is_durable: true,
+            updater: None,
+        }
     }
 }
 
@@ -249,7 +271,7 @@ fn remote_volume<'a>(step: &'a Step, name: &'a str) -> RemoteVolume<'a> {
 }
 
 fn mirror_of<'a>(place: &'a Place, source: &'a RemoteVolume<'a>) -> Mirror<'a> {
-    Mirror { work: &place.work, name: source.name, source, is_durable: true }
+    Mirror { work: &place.work, name: source.name, source, is_durable: true, updater: None }
 }
 
 /// Deletes the copies of a move that are not authoritative. If the node with the others has left the
@@ -317,6 +339,7 @@ async fn stage_restore(step: &Step) -> Result<StepResult, StepError> {
     let spared = Box::pin(spare_files(step)).await?;
     match (&step.operation.undoes, &step.operation.checkpoint) {
         _ if spared.len() == step.operation.volumes.len() => {}
+        _ if step.operation.is_failover() => drop(Box::pin(standby::stage(step, &BTreeSet::new())).await?),
         (Some(undone), _) => Box::pin(recall(step, undone)).await?,
         (None, Some(id)) => Box::pin(checkpoint::stage(step, id)).await?,
         (None, None) => Box::pin(download(step)).await?,
@@ -361,6 +384,7 @@ async fn recall(step: &Step, undone: &str) -> Result<(), StepError> {
 
 /// Puts the staged copies in place, and keeps the data that they replace. The claims stay held until all of them are.
 async fn finish_restore(step: &Step) -> Result<StepResult, StepError> {
+    Box::pin(standby::give_up_copy(step)).await?;
     // Another program may have written to a separate volume during the download.
     let spared = Box::pin(spare_files(step)).await?;
     let marker = restored_marker(&step.operation.id);

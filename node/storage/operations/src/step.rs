@@ -11,10 +11,11 @@ use quorate_agent::{Agent, VolumeUserError};
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, record::RecordError, snapshot::Snapshot};
 use quorate_offload::FairSlots;
 use quorate_peer::PeerTransport;
-use quorate_proto::{clock::Clock, ids::NodeId, rpc::volume::Progress};
+use quorate_proto::{clock::Clock, ids::NodeId, random::Random, rpc::volume::Progress};
 use quorate_runtime::ReplicatedMounts;
 use quorate_storage::{
     in_place::InPlace,
+    standby::TRACK_WRITES,
     volume_backup,
     volume_operation::{Operation, OperationVolume},
 };
@@ -29,6 +30,7 @@ use tokio::sync::watch;
 use super::{
     calls::{CallError, Report, RepositoryAccess, VolumeCalls},
     replicated::{HostMachine, MachineError},
+    standby::Standbys,
 };
 
 /// Time for which a restore retries a target that it has not reached yet, and any transfer since its last progress.
@@ -49,6 +51,10 @@ pub struct VolumeHost {
     pub calls: VolumeCalls,
     /// Carries the copies of moving volumes.
     pub links: Arc<dyn PeerTransport>,
+    /// The node's part in standbys.
+    pub standbys: Standbys,
+    /// The source of seeds.
+    pub random: Arc<dyn Random>,
     /// The cluster's clock.
     pub clock: Arc<dyn Clock>,
     /// The replicated volumes that this node has mounted.
@@ -65,6 +71,11 @@ impl VolumeHost {
     /// Returns the latest snapshot, which may be stale.
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.snapshots.borrow())
+    }
+
+    /// Returns whether this node may trace the writes to its disks.
+    pub(crate) fn tracks_writes(&self) -> bool {
+        self.snapshot().node_by_id(self.own).is_some_and(|node| node.object.annotation(TRACK_WRITES) != Some("false"))
     }
 }
 
@@ -208,7 +219,8 @@ impl Step {
 
     /// Returns the directories in which new data for a volume is staged and put in place.
     pub(crate) async fn place(&self, volume: &OperationVolume) -> Result<Place, StepError> {
-        if let Some(place) = &volume.in_place {
+        // A standby's files are linked into place, so they are staged on the disk that has them.
+        if let Some(place) = volume.in_place.as_ref().filter(|_| self.operation.standby.is_none()) {
             let undone = self.operation.undoes.as_deref();
             let beside = Box::pin(self.layout.open_beside(&self.work, volume_name(volume)?, place, undone)).await?;
             if let Some((layout, work)) = beside {
@@ -240,7 +252,8 @@ impl Step {
             let path = mounts::find(&self.host.replicated_mounts, name)?.data;
             return Ok(Original { is_replicated: true, ..Original::local(name, path) });
         }
-        Ok(local_original(&self.layout, &self.work, name, volume.in_place.as_ref()).await?)
+        let original = local_original(&self.layout, &self.work, name, volume.in_place.as_ref()).await?;
+        Ok(Original { tracks_writes: self.host.tracks_writes(), ..original })
     }
 
     /// Shows the step's progress, and ends a wait. It can be called at any rate.
@@ -278,6 +291,7 @@ impl Step {
         loop {
             let finish = async { capture.finish().await.map_err(StepError::from) };
             let finished = Box::pin(freeze::while_frozen(self, claims, limit, finish)).await?;
+            capture.stop_traces().await;
             if let Some(((), frozen)) = finished {
                 return Ok(frozen);
             }

@@ -21,13 +21,16 @@ use crate::{
     files,
     layout::{WorkDir, checkpoint::EarlierCopy, in_place},
     manifest::{self, Activity, still::StillDirectory},
-    mirror::{self, Mirror, OnProgress, Source},
+    mirror::{self, Mirror, OnProgress, Source, blocks::Method, updater::Updater},
     rsync::{self, Route},
     space,
 };
 
 /// Cloning more files than this takes longer than comparing them with a live copy.
 const MAX_REFLINKED_FILES: u64 = 20_000;
+
+/// The number of short passes that may follow those which compare whole files.
+const MAX_TRACED_PASSES: usize = 3;
 
 /// The exit code of `mount` if the kernel refuses.
 const MOUNT_FAILED: i32 = 32;
@@ -47,13 +50,23 @@ pub struct Original {
     pub still: Vec<StillDirectory>,
     /// A copy on the file system of the capture, with which it shares the files that have not changed.
     pub earlier: Option<EarlierCopy>,
+    /// Whether the writes to its disk may be traced.
+    pub tracks_writes: bool,
 }
 
 impl Original {
     /// Describes a volume in the node's own directory for volumes.
     #[must_use]
     pub fn local(name: &str, path: PathBuf) -> Self {
-        Self { name: name.to_owned(), path, is_replicated: false, in_place: None, still: Vec::new(), earlier: None }
+        Self {
+            name: name.to_owned(),
+            path,
+            is_replicated: false,
+            in_place: None,
+            still: Vec::new(),
+            earlier: None,
+            tracks_writes: true,
+        }
     }
 
     /// Brings the directory up to date, if it is the copy of a list of files. Each scan does that too.
@@ -88,12 +101,19 @@ impl Source for Original {
 pub struct Capture<'a> {
     work: &'a WorkDir,
     originals: &'a [Original],
+    /// One for each original.
+    updaters: Vec<Updater>,
     uses_reflinks: bool,
     /// Whether a freeze has expired.
     is_repeated: bool,
 }
 
 impl<'a> Capture<'a> {
+    fn new(work: &'a WorkDir, originals: &'a [Original], uses_reflinks: bool) -> Self {
+        let updaters = originals.iter().map(|_| Updater::default()).collect();
+        Self { work, originals, updaters, uses_reflinks, is_repeated: false }
+    }
+
     /// Does all that can be done while the pods run. It discards what an earlier attempt has left.
     ///
     /// # Errors
@@ -107,7 +127,7 @@ impl<'a> Capture<'a> {
         'a: 'p,
     {
         Box::pin(async move {
-            let mut capture = Self { work, originals, uses_reflinks: false, is_repeated: false };
+            let mut capture = Self::new(work, originals, false);
             capture.reset().await?;
             space::check(work, 0).await?;
             let mut shares_file_system = !work.is_replicated();
@@ -143,6 +163,7 @@ impl<'a> Capture<'a> {
             if mem::replace(&mut self.is_repeated, true) {
                 return Err(VolumeError::FreezeTooShort(limit));
             }
+            self.stop_traces().await;
             // The programs of the expired freeze have been killed, but may still be in a write.
             self.work.await_programs().await?;
             if mem::take(&mut self.uses_reflinks) {
@@ -224,7 +245,32 @@ impl<'a> Capture<'a> {
 
     async fn converge(&self, on_progress: OnProgress<'_>) -> Result<(), VolumeError> {
         rsync::check_installed()?;
-        mirror::converge(&self.mirrors(), on_progress).await
+        self.switch_to(Method::WholeAndTrace).await;
+        mirror::converge(&self.mirrors(), on_progress).await?;
+        // A long pass gives further files the time to change, and the frozen pass would have to read those whole.
+        for _ in 0..MAX_TRACED_PASSES {
+            if !self.switch_to(Method::Trace).await {
+                break;
+            }
+            self.pass(Activity::Live).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a traced file has been compared whole since the last call.
+    async fn switch_to(&self, method: Method) -> bool {
+        let mut is_behind = false;
+        for (updater, _) in self.updaters.iter().zip(self.originals).filter(|(_, original)| original.tracks_writes) {
+            is_behind |= updater.switch_to(method).await;
+        }
+        is_behind
+    }
+
+    /// Ends the traces of the disks. That takes a moment, so it belongs after the thaw.
+    pub async fn stop_traces(&self) {
+        for updater in &self.updaters {
+            updater.stop().await;
+        }
     }
 
     async fn pass(&self, activity: Activity) -> Result<(), VolumeError> {
@@ -234,10 +280,17 @@ impl<'a> Capture<'a> {
         Ok(())
     }
 
-    fn mirrors(&self) -> Vec<Mirror<'a>> {
-        let work = self.work;
-        let mirror = |source: &'a Original| Mirror { work, name: &source.name, source, is_durable: false };
-        self.originals.iter().map(mirror).collect()
+    fn mirrors(&self) -> Vec<Mirror<'_>> {
+        let (work, pairs) = (self.work, self.originals.iter().zip(&self.updaters));
+        pairs
+            .map(|(source, updater)| Mirror {
+                work,
+                name: &source.name,
+                source,
+                is_durable: false,
+                updater: Some(updater),
+            })
+            .collect()
     }
 
     async fn has_few_files(&self) -> Result<bool, VolumeError> {
@@ -279,7 +332,7 @@ mod tests {
             }
             // Where the file system has no reflinks, `cp` copies.
             let capture = if uses_reflinks {
-                Capture { work: &work, originals: &originals, uses_reflinks, is_repeated: false }
+                Capture::new(&work, &originals, uses_reflinks)
             } else {
                 Capture::prepare(&work, &originals, &|_| {}).await.unwrap()
             };
@@ -305,7 +358,7 @@ mod tests {
         let originals = [Original::local("a", path)];
         let limit = Duration::from_secs(600);
 
-        let mut capture = Capture { work: &work, originals: &originals, uses_reflinks: true, is_repeated: false };
+        let mut capture = Capture::new(&work, &originals, true);
         capture.finish().await.unwrap();
         capture.prepare_again(limit, &|_| {}).await.unwrap();
         fs::write(&rows, "2").unwrap();

@@ -9,6 +9,7 @@
 
 pub mod blocks;
 mod plan;
+pub mod updater;
 
 use std::{
     fs::{self, File},
@@ -19,7 +20,10 @@ use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use quorate_proto::rpc::volume::Progress;
 
-use self::plan::{IN_PLACE_SIZE, Plan};
+use self::{
+    plan::{IN_PLACE_SIZE, Plan},
+    updater::{Update, Updater},
+};
 use crate::{
     error::VolumeError,
     files,
@@ -70,6 +74,8 @@ pub struct Mirror<'a> {
     pub source: &'a dyn Source,
     /// Whether each pass is synced. Without that, passes cannot be resumed after a power cut.
     pub is_durable: bool,
+    /// What updates the large files of a local volume, if it outlasts a pass.
+    pub updater: Option<&'a Updater>,
 }
 
 /// The work of a pass.
@@ -198,7 +204,8 @@ impl Mirror<'_> {
             && let Selection::Listed { list, is_in_place: true, .. } = &selection
         {
             let staged = self.work.staged(self.name)?;
-            match Box::pin(blocks::update(self.work, &volume, &staged, list, activity, on_bytes)).await {
+            let (update, plain) = (Update { volume: &volume, copy: &staged, list, activity }, Updater::default());
+            match Box::pin(self.updater.unwrap_or(&plain).update(self.work, update, on_bytes)).await {
                 Ok(()) => return Ok(true),
                 // rsync copes with files that vanish or shrink, and with kernels before 5.6.
                 Err(error) => tracing::warn!(%error, "failed to update large files by block; copying them whole"),

@@ -38,6 +38,7 @@ pub struct Program {
     pub(crate) grace: Duration,
     pub(crate) has_own_group: bool,
     has_low_priority: bool,
+    is_killable: bool,
     lock: Option<PathBuf>,
 }
 
@@ -69,6 +70,7 @@ impl Program {
             grace: Duration::ZERO,
             has_own_group: true,
             has_low_priority: false,
+            is_killable: false,
             lock: None,
         }
     }
@@ -198,6 +200,12 @@ impl Program {
         self
     }
 
+    /// Lets the kernel kill the program when memory is short, even if it spares the daemon.
+    pub const fn killable(mut self) -> Self {
+        self.is_killable = true;
+        self
+    }
+
     /// Makes the program and its children hold a shared `flock` on `file`, if there is one. It shows a
     /// restarted daemon that they still run.
     pub fn shared_lock(mut self, file: Option<PathBuf>) -> Self {
@@ -290,7 +298,7 @@ impl Program {
             words.extend(["nice", "-n", "10", "ionice", "--ignore", "-c", "2", "-n", "7"].map(OsString::from));
         }
         // The memory of these programs grows with a tenant's files, so the kernel must be able to kill them.
-        let handles_volumes = self.has_low_priority || self.lock.is_some();
+        let handles_volumes = self.is_killable || self.has_low_priority || self.lock.is_some();
         if handles_volumes && is_protected_from_oom_killer() {
             words.extend(["choom", "-n", "0", "--"].map(OsString::from));
         }

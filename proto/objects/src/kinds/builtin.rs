@@ -474,6 +474,13 @@ builtin_kinds! {
         namespaced: false, access: Internal,
     }
 
+    /// The standby copies of claims. See [`quorate_storage::standby`].
+    STANDBYS {
+        group: "quorate.dev", version: "v1", kind: "Standby",
+        plural: "standbys", singular: "standby", short: [],
+        namespaced: false, access: Internal,
+    }
+
     /// The status of Compose projects. See [`crate::compose::project`].
     COMPOSEPROJECTS {
         group: "quorate.dev", version: "v1", kind: "ComposeProject",

@@ -184,6 +184,8 @@ fn object_usage(hard: &ResourceList, kind: &Kind, object: &Object) -> ResourceLi
         let size = |amounts| ResourceList::from_quantities(amounts).get("storage").unwrap_or_default();
         // Lowering a request frees nothing while the driver may still allocate the earlier one.
         let requested = size(object.as_claim().requests()).max(size(object.as_claim().allocated_resources()));
+        let copies = if quorate_storage::standby::choice_of(object) == Some(true) { 2 } else { 1 };
+        let requested = requested.saturating_mul(copies);
         amounts.add("requests.storage", requested);
         if let Some(class) = object.as_storage().class_name() {
             amounts.add(&format!("{class}{STORAGE_CLASS_INFIX}requests.storage"), requested);

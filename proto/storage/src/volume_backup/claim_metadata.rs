@@ -15,6 +15,7 @@ use super::{
 use crate::{
     in_place::{HOST_FILES, HOST_PATH},
     persistent_volume::{HOLD, LOCK},
+    standby::LEFT_DATA,
 };
 
 /// Maximum size of the recorded keys and values in JSON. restic takes them as an argument, and lists them with
@@ -22,12 +23,13 @@ use crate::{
 const MAX_BYTES: usize = 8 << 10;
 
 /// The annotations that describe one claim's volume or history, and would be false on another claim.
-const STATE: [&str; 10] = [
+const STATE: [&str; 11] = [
     FAILURE,
     KEPT_COPY,
     POPULATION_SOURCE,
     HOLD,
     LAST_BACKUP,
+    LEFT_DATA,
     LOCK,
     RESTORED_FROM,
     RESTORES,

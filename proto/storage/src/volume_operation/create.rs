@@ -24,11 +24,13 @@ pub use self::{
     },
     error::CreateError,
     hold::{Hold, held_reason},
-    pods::{check_movable_pods, check_replaceable_pods, pods_using},
+    pods::{allows_node, check_movable_pods, check_replaceable_pods, pods_using},
     replicas::{check_migration, only_current_copy_on, replication_of, switch_target},
 };
 use super::{Action, NodeRef, Operation, OperationVolume, Origin};
-use crate::{backup_target::BackupTarget, in_place, persistent_volume, volume_backup::restores, volume_space};
+use crate::{
+    backup_target::BackupTarget, in_place, persistent_volume, standby::Standby, volume_backup::restores, volume_space,
+};
 
 mod claims;
 mod error;
@@ -231,6 +233,43 @@ impl NewOperation {
         Ok(Operation { snapshot: Some(backup), restore_node, ..operation })
     }
 
+    /// Constructs the start of a claim and its companions on their standby: a move if their node is Ready, and otherwise a
+    /// restore from the standby's copy.
+    ///
+    /// # Errors
+    /// Fails if the claim has no standby node, if its pods cannot run there, or if writes would be lost without consent.
+    pub fn failover(
+        self,
+        snapshot: &Snapshot,
+        namespace: &str,
+        claims: &[String],
+        accepts_loss: bool,
+        force: bool,
+    ) -> Result<Operation, CreateError> {
+        let first = find_claim(snapshot, namespace, claims.first().ok_or(CreateError::NoClaims)?)?;
+        let missing = || CreateError::NoStandby { claim: first.name().to_owned() };
+        let standby = Standby::of_claim(snapshot, first).ok_or_else(missing)?;
+        let target = &standby.node.as_ref().and_then(|node| live_node(snapshot, node)).ok_or_else(missing)?.object;
+        let names = [standby.claim_names(), standby.left_out.clone()].concat();
+        if live_node(snapshot, &standby.primary).is_some_and(|primary| primary.object.as_node().is_ready()) {
+            return self.move_volumes(snapshot, namespace, &names, Some(target.name()), force);
+        }
+        if !accepts_loss {
+            return Err(CreateError::PrimaryLost { node: standby.primary.name });
+        }
+        let claims = find_claims(snapshot, namespace, &names)?;
+        let restore_node = find_restore_node(snapshot, target.name())?;
+        check_not_terminating(&claims)?;
+        check_movable_pods(snapshot, &claims, Some(target))?;
+        check_replaceable_pods(snapshot, &claims, force)?;
+        let volumes = claims.into_iter().map(operation_volume).collect();
+        let operation =
+            self.construct(snapshot, Some(namespace), Action::Restore { force, minimum_nodes: 0 }, volumes)?;
+        let operation = Operation { standby: Some(standby.name), restore_node: Some(restore_node), ..operation };
+        check_queue(snapshot, &operation)?;
+        Ok(operation)
+    }
+
     /// Constructs the restore that brings back the data which the restore `undone` has replaced.
     ///
     /// # Errors
@@ -326,15 +365,25 @@ impl NewOperation {
         action: Action,
         volumes: Vec<OperationVolume>,
     ) -> Result<Operation, CreateError> {
+        let operation = self.construct(snapshot, namespace, action, volumes)?;
+        check_queue(snapshot, &operation)?;
+        Ok(operation)
+    }
+
+    fn construct(
+        self,
+        snapshot: &Snapshot,
+        namespace: Option<&str>,
+        action: Action,
+        volumes: Vec<OperationVolume>,
+    ) -> Result<Operation, CreateError> {
         let limit = if matches!(action, Action::Move { .. }) { MAX_MOVED_VOLUMES } else { MAX_VOLUMES };
         if volumes.len() > limit {
             return Err(CreateError::TooManyVolumes { limit });
         }
         let cluster = cluster_id(snapshot).ok_or(CreateError::NoCluster)?;
         let operation = Operation::new(self.id, cluster, namespace.map(str::to_owned), action, self.now);
-        let operation = Operation { volumes, ..operation };
-        check_queue(snapshot, &operation)?;
-        Ok(operation)
+        Ok(Operation { volumes, ..operation })
     }
 }
 
@@ -448,6 +497,8 @@ fn repeats(new: &Operation, other: &Operation) -> bool {
         return false;
     }
     match (&new.action, &other.action) {
+        // It ends the restore that waits for the lost node.
+        _ if new.is_failover() && !other.is_failover() => false,
         // Retention would delete the scheduled backup, and it may predate the user's last change.
         (Action::Backup { is_scheduled: false }, Action::Backup { is_scheduled: true })
         | (Action::SiteBackup { is_scheduled: false }, Action::SiteBackup { is_scheduled: true }) => false,

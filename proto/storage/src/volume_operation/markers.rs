@@ -37,6 +37,12 @@ pub fn record(volume: &mut Object, marker: &str) {
     volume.set(&["metadata", "annotations", COPY_MARKERS], listed);
 }
 
+/// Returns the marker that an operation has last given a volume's copy.
+#[must_use]
+pub fn latest(volume: &Object) -> Option<&str> {
+    recorded(volume).last()
+}
+
 /// Declares every copy stale that the volume has had so far.
 pub fn outdate_copies(volume: &mut Object) {
     let markers: Vec<String> = recorded(volume).chain([UNMARKED]).map(str::to_owned).collect();

@@ -19,13 +19,13 @@ const CREDENTIALS: [(&str, &str); 3] =
 
 /// Every method fails with the output of curl, which includes the body of an error.
 #[derive(Clone)]
-pub(super) struct Api {
+pub(crate) struct Api {
     /// Has a file for each of [`CREDENTIALS`], named by its key.
     directory: PathBuf,
 }
 
 impl Api {
-    pub(super) fn new(cluster: &DevCluster) -> Self {
+    pub(crate) fn new(cluster: &DevCluster) -> Self {
         let kubeconfig = cluster.run_ok("kubeconfig");
         for (_, key) in CREDENTIALS {
             let encoded = kubeconfig.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "));
@@ -35,7 +35,7 @@ impl Api {
         Self { directory: cluster.directory().to_owned() }
     }
 
-    pub(super) fn get_text(&self, path: &str) -> Result<String, String> {
+    pub(crate) fn get_text(&self, path: &str) -> Result<String, String> {
         self.request("GET", path, None)
     }
 

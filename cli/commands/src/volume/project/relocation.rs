@@ -4,13 +4,16 @@
 //! start after the move.
 
 use quorate_args::volume::OperationWaitArgs;
-use quorate_client::{error::CliError, session::Session};
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+};
 use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{Intent, MAX_VOLUMES, VolumeSummary},
+    rpc::volume::{Intent, MAX_VOLUMES, StandbyStatus, VolumeSummary},
 };
-
+use quorate_storage::volume_operation::create::allows_node;
 use serde::{Deserialize, Serialize};
 
 use super::{Project, by_node, node_name, release_copy};
@@ -34,6 +37,9 @@ pub struct Relocation {
     pub force: bool,
     /// Whether it ends once the moves of the volumes are recorded.
     pub no_wait: bool,
+    /// The claims of each standby to which the project switches. A user needs no right to choose a node for that.
+    #[serde(default)]
+    pub standbys: Vec<Vec<String>>,
 }
 
 /// Moves the claims of a project in the session's namespace to a node. Its services follow them.
@@ -44,6 +50,9 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
     let node = node_name(&arguments.node);
     let wait = OperationWaitArgs { no_wait: arguments.no_wait, ..OperationWaitArgs::default() };
     Box::pin(await_earlier_moves(session, name, node, wait)).await?;
+    if !arguments.standbys.is_empty() {
+        return Box::pin(switch(session, name, arguments, wait)).await;
+    }
     let what = format!("failed to move project {name} to node/{node}");
     let project = Box::pin(Project::load_existing(session, name, &what)).await?;
     let nodes = super::list_nodes(session).await.map_err(|error| match error.reason {
@@ -69,7 +78,10 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
     for (source, claims) in &sources {
         let Some(source) = nodes.iter().find(|it| Some(it.name()) == *source && it.as_node().is_ready()) else {
             let because = format!("the node of {} is not Ready, or was deleted", name_claims(claims));
-            let hint = format!("if that machine is lost for good, run `quorate compose restore --node {node}`");
+            let hint = format!(
+                "if that machine is lost for good, run `quorate compose failover` if the project has a standby, and \
+                 otherwise `quorate compose restore --node {node}`"
+            );
             return Err(ApiError::new(Reason::Conflict, what, because).hint(hint).into());
         };
         source_nodes.push(source);
@@ -113,6 +125,58 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
     Ok(writeln!(session.console.out, "Project {name} has moved to node/{node}.")?)
 }
 
+/// Moves the claims of a project to their standbys, unless an interrupted attempt has.
+async fn switch(
+    session: &mut Session<'_>,
+    name: &str,
+    arguments: &Relocation,
+    wait: OperationWaitArgs,
+) -> Result<(), CliError> {
+    let project = Box::pin(Project::load(session, name)).await?;
+    let has_arrived =
+        |claim: &String| project.volume(claim).is_some_and(|it| it.node.as_ref() == Some(&arguments.node));
+    let remaining = arguments.standbys.iter().filter(|claims| !claims.iter().any(has_arrived));
+    let namespace = session.namespace().to_owned();
+    let groups = remaining.map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.clone() });
+    let intent = Intent::Failover { accepts_loss: false, force: arguments.force };
+    let follower = OperationFollower::new(Goal::Success, Wait::start(wait));
+    Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;
+    if arguments.no_wait {
+        return Ok(());
+    }
+    project.print_places(session, &arguments.standbys.concat(), &arguments.node, false)?;
+    Ok(writeln!(session.console.out, "Project {name} has moved to node/{}.", arguments.node)?)
+}
+
+/// Fails if a service that uses the data of a standby could not start on its node. A user who may not see the nodes
+/// gets only the cluster's checks of the pods.
+///
+/// # Errors
+/// Also fails if the project cannot be read.
+pub async fn check_failover(
+    session: &Session<'_>,
+    name: &str,
+    standby: &StandbyStatus,
+    what: &str,
+) -> Result<(), ApiError> {
+    let nodes = match super::list_nodes(session).await {
+        Err(error) if error.reason == Reason::Forbidden => return Ok(()),
+        listed => listed?,
+    };
+    let Some(target) = nodes.iter().find(|node| Some(node.name()) == standby.node.as_deref()) else { return Ok(()) };
+    let workloads = inventory::list(session, name, inventory::WORKLOAD_KINDS).await?;
+    let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+    let project = Project { workloads, claims, ..Project::default() };
+    let uses_data =
+        |workload: &&Object| bind_mounts::claim_names(workload).any(|used| standby.claims.iter().any(|it| it == used));
+    let affected = project.workloads.iter().filter(uses_data);
+    let obstacles: Vec<String> = affected.flat_map(|workload| project.obstacles(workload, target)).collect();
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::new(Reason::Conflict, what, obstacles.join("\n")).hint(OBSTACLE_HINT))
+}
+
 /// Follows the moves of a project's claims to `node` that an interrupted attempt has begun.
 async fn await_earlier_moves(
     session: &mut Session<'_>,
@@ -136,7 +200,7 @@ fn find_obstacles(project: &Project, sources: &[&Object], target: &Object) -> Ve
             // Without volumes, host paths are all the data that the project has.
             return bind_mounts::data_paths(workload).next().is_some();
         }
-        sources.iter().any(|source| bind_mounts::allows_node(workload, source))
+        sources.iter().any(|source| allows_node(workload, source))
     };
     project.workloads.iter().filter(is_affected).flat_map(|workload| project.obstacles(workload, target)).collect()
 }

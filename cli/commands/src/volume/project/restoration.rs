@@ -15,7 +15,7 @@ use quorate_objects::{kinds::NAMESPACES, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
-    rpc::volume::{BackupSnapshot, Intent, RestoredObjects},
+    rpc::volume::{BackupSnapshot, Intent, RestoredObjects, StandbyStatus},
 };
 use quorate_storage::volume_backup::{
     namespace_identity::NAMESPACE_IDENTITY,
@@ -60,6 +60,9 @@ pub struct Restoration {
     pub release: Option<String>,
     /// Whether the restored Compose files need not be those of that release.
     pub has_other_files: bool,
+    /// The claims of each standby that takes over, instead of a backup.
+    #[serde(default)]
+    standbys: Vec<Vec<String>>,
 }
 
 fn failed(name: &str) -> String {
@@ -115,7 +118,25 @@ impl Restoration {
             release: releases.find(|release| release.project == name).map(|release| release.id.clone()),
             has_other_files: plan.has_other_files(&sources.volumes),
             plan,
+            standbys: Vec::new(),
         })
+    }
+
+    /// Describes the start of a project on the standbys of its lost nodes.
+    #[must_use]
+    pub fn from_standbys(name: &str, standbys: &[StandbyStatus], force: bool) -> Self {
+        let newest = standbys.iter().filter_map(|standby| standby.copy.as_ref()).max_by_key(|copy| copy.time);
+        Self {
+            name: name.to_owned(),
+            plan: Plan { gives_up_node: true, ..Plan::default() },
+            node: None,
+            force,
+            site_backup: None,
+            namespace: None,
+            release: newest.and_then(|copy| copy.release.clone()),
+            has_other_files: false,
+            standbys: standbys.iter().map(|standby| standby.claims.clone()).collect(),
+        }
     }
 
     /// Returns whether the data on a node that is not Ready is given up.
@@ -127,7 +148,7 @@ impl Restoration {
     /// Returns whether one operation replaces all the data, so that its failure leaves everything as it was.
     #[must_use]
     pub fn is_atomic(&self) -> bool {
-        self.plan.restores.len() + self.plan.separate.len() == 1
+        self.plan.restores.len() + self.plan.separate.len() + self.standbys.len() == 1
     }
 
     /// Asks for a confirmation.
@@ -178,7 +199,10 @@ impl Restoration {
         wait: OperationWaitArgs,
         key: RequestId,
     ) -> Result<Vec<CopyPart>, CliError> {
-        let Self { name, plan, node, force, .. } = self.clone();
+        let Self { name, plan, node, force, standbys, .. } = self.clone();
+        for claims in &standbys {
+            Box::pin(replace_once(session, claims, &Intent::Failover { accepts_loss: true, force }, wait, key)).await?;
+        }
         let mut replaced = Vec::new();
         // The separate volumes come first. A service that starts without one may write to it, and those files would stay.
         let separate = plan.separate.into_iter().map(|(claim, backup)| (backup, vec![claim]));
@@ -199,7 +223,7 @@ impl Restoration {
         if wait.no_wait || !plan.unrestorable.is_empty() {
             return Ok(replaced);
         }
-        let restored: Vec<String> = plan.restores.into_values().flatten().collect();
+        let restored: Vec<String> = plan.restores.into_values().chain(standbys).flatten().collect();
         let is_undoable = restored.iter().all(|claim| plan.replaced.contains(claim));
         let project = Box::pin(Project::load(session, &name)).await?;
         let volumes = project.volumes.iter().filter(|volume| restored.contains(&volume.claim));

@@ -33,7 +33,7 @@ impl PathChoices {
     pub(super) fn read(context: &mut Context<'_>) -> Result<Self> {
         let root = context.root;
         let Some(extension) = root.get("x-quorate") else { return Ok(Self::default()) };
-        known_keys::check_map(extension, "paths no-data-copy on-failure")?;
+        known_keys::check_map(extension, "paths no-data-copy on-failure standby")?;
         let mounted = mounted_paths(context)?;
         let mut choices = BTreeMap::new();
         for (given, node) in extension.entries_of("paths")? {

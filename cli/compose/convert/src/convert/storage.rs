@@ -272,6 +272,7 @@ impl<'a> Storage<'a> {
         if let Some(node) = named_node {
             storage.node = Some(node.to_owned());
             storage.pinned_by = Some("its constraints".to_owned());
+            storage.is_tied_to_node = true;
         }
         let anchor = tie.and_then(|tie| tie.anchor.as_ref());
         if self.layout.unpinned.contains(group.name()) {
@@ -295,6 +296,7 @@ impl<'a> Storage<'a> {
             }
         }
         storage.pinned_by = Some(anchor.subject.clone());
+        storage.is_tied_to_node = true;
         Ok(storage)
     }
 

@@ -96,16 +96,16 @@ pub(super) fn returns_data_on_failure(root: &Node) -> Result<bool> {
     })
 }
 
-/// Returns the claims of the volumes and directories in `x-quorate.no-data-copy`.
-pub(super) fn uncopied_claims(
+/// Returns the claims of the volumes and directories that a list such as `x-quorate.no-data-copy` names.
+pub(super) fn named_claims(
     context: &mut Context<'_>,
+    list: Option<&Node>,
     services: &[Service],
     volumes: &[Resource],
 ) -> Result<BTreeSet<String>> {
     let root = context.root;
-    let Some(extension) = root.get("x-quorate") else { return Ok(BTreeSet::new()) };
-    let mut uncopied = BTreeSet::new();
-    for node in extension.items_of("no-data-copy")? {
+    let mut claims = BTreeSet::new();
+    for node in list.map(Node::items).transpose()?.unwrap_or_default() {
         let given = node.text()?;
         let path =
             given.starts_with(['.', '/', '~']).then(|| file_mount::local_path(context, given, node)).transpose()?;
@@ -120,12 +120,12 @@ pub(super) fn uncopied_claims(
                 ClaimOrigin::Bind { directory } => is_below(directory),
                 ClaimOrigin::Nfs | ClaimOrigin::Anonymous { .. } => false,
             };
-            uncopied.extend(is_named.then(|| mount.claim.clone()));
+            claims.extend(is_named.then(|| mount.claim.clone()));
         }
         for metadata in volumes.iter().map(|volume| &volume.object["metadata"]) {
             let is_named = metadata["annotations"][HOST_PATH].as_str().is_some_and(|it| is_below(Path::new(it)));
-            uncopied.extend(metadata["name"].as_str().filter(|_| is_named).map(str::to_owned));
+            claims.extend(metadata["name"].as_str().filter(|_| is_named).map(str::to_owned));
         }
     }
-    Ok(uncopied)
+    Ok(claims)
 }

@@ -66,6 +66,33 @@ fn volume_opts_out_of_the_copy_by_its_name() {
 }
 
 #[test]
+fn standby_annotates_the_claims_and_refuses_what_could_not_take_over() {
+    let file = |keys: &str, standby: &str| {
+        let service = web(&format!("volumes: ['db:/db', 'cache:/cache']\n{keys}"));
+        format!("{service}volumes: {{db: {{}}, cache: {{}}}}\nx-quorate: {{standby: {standby}}}\n")
+    };
+    let annotations = |standby: &str, claim: &str| {
+        let project = project(&file("", standby));
+        let annotations = &find(&project, "PersistentVolumeClaim", claim).unwrap()["metadata"]["annotations"];
+        ["quorate.dev/standby", "quorate.dev/standby-node"]
+            .map(|key| annotations[key].as_str().unwrap_or("-").to_owned())
+    };
+    assert_eq!(annotations("true", "db"), ["true", "-"]);
+    assert_eq!(annotations("false", "db"), ["-", "-"]);
+    assert_eq!(annotations("{node: n2, exclude: [cache]}", "db"), ["true", "n2"]);
+    assert_eq!(annotations("{exclude: [cache]}", "cache"), ["false", "-"]);
+    for (keys, standby, expected) in [
+        ("", "{exclude: [cahce]}", "`cahce` is not defined"),
+        ("", "{nodes: n2}", "nodes"),
+        ("", "yes please", "true"),
+        ("devices: [/dev/ttyUSB0]", "true", "could never take over"),
+        ("deploy: {placement: {constraints: [node.hostname==n1]}}", "true", "stays on its node for its constraints"),
+    ] {
+        assert!(error(&file(keys, standby)).contains(expected), "{}", error(&file(keys, standby)));
+    }
+}
+
+#[test]
 fn interpolated_password_is_only_in_a_secret() {
     let text = web("environment: {URL: 'db://app:${DB_PASSWORD}@db'}\ncommand: [serve, '--password=${DB_PASSWORD}']");
     let project = convert_files(&options(), &[("compose.yaml", &text), (".env", "DB_PASSWORD=hunter2")]).unwrap();

@@ -66,6 +66,8 @@ fn compose_arguments(name: &str, action: ProjectAction) -> Result<ComposeArgs, C
             words.extend(node.map(|node| format!("--node={node}")));
         }
         ProjectAction::Move { node } => words.extend(owned(&["move", "--", &node])),
+        ProjectAction::Failover { accepts_loss: true } => words.extend(owned(&["failover", "--yes"])),
+        ProjectAction::Failover { accepts_loss: false } => words.extend(owned(&["failover"])),
     }
     parse::<ComposeLine>(words).map(|line| line.arguments)
 }

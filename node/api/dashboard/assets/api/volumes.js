@@ -23,6 +23,18 @@ import { command, json } from "./client.js";
  * @property {string | null} operation
  */
 
+/**
+ * @typedef {object} Standby A `StandbyStatus`.
+ * @property {string} namespace
+ * @property {string | null} project
+ * @property {string[]} claims
+ * @property {string} primary
+ * @property {boolean} isPrimaryReady
+ * @property {string | null} node
+ * @property {{time: number, lagSeconds: number} | null} copy
+ * @property {string | null} fault
+ */
+
 /** @typedef {{namespace: string | null, object: string, reason: string}} UnprotectedData `object` is `KIND/NAME`. */
 
 /**
@@ -50,9 +62,9 @@ const TIMEOUT = 15_000;
 /** @param {string} namespace */
 function useVolumeList(namespace) {
   return usePoll(`volume list ${namespace}`, POLL_INTERVAL, async () => {
-    /** @type {{items: Volume[], unprotected?: UnprotectedData[] | null}} */
-    const { items, unprotected } = await json(`/dashboard/volumes?namespace=${encodeURIComponent(namespace)}`, { signal: AbortSignal.timeout(TIMEOUT) });
-    return { volumes: new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume])), unprotected };
+    /** @type {{items: Volume[], unprotected?: UnprotectedData[] | null, standbys?: Standby[]}} */
+    const { items, unprotected, standbys } = await json(`/dashboard/volumes?namespace=${encodeURIComponent(namespace)}`, { signal: AbortSignal.timeout(TIMEOUT) });
+    return { volumes: new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume])), unprotected, standbys };
   }).value;
 }
 
@@ -72,6 +84,9 @@ export const useBackups = (namespace) => useListing(namespace, "snapshots", BACK
  * @returns {UnprotectedData[]}
  */
 export const useUnprotected = (namespace) => useVolumeList(namespace)?.unprotected ?? [];
+
+/** @param {{namespace: string, name: string}} project An empty name stands for the claims outside projects. @returns {Standby[]} */
+export const useStandbys = ({ namespace, name }) => (useVolumeList(namespace)?.standbys ?? []).filter(({ project }) => (project ?? "") === name);
 
 /**
  * Returns a function that finds the volume of a claim. It finds none for other classes, and none if the

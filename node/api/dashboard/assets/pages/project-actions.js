@@ -5,14 +5,14 @@ import { may } from "../api/access.js";
 import { command } from "../api/client.js";
 import { useObjects } from "../api/informer.js";
 import { KINDS } from "../api/kinds.js";
-import { useBackups } from "../api/volumes.js";
+import { useBackups, useStandbys } from "../api/volumes.js";
 import { nodeStatus } from "../model/status.js";
 import { ask } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 import { button, checkbox, dropdown, failure } from "../ui/widgets.js";
 
 /** @import { KubeObject } from "../api/kinds.js" */
-/** @import { Volume } from "../api/volumes.js" */
+/** @import { Standby, Volume } from "../api/volumes.js" */
 /** @import { Project } from "../model/project.js" */
 /** @import { Action } from "../ui/dialog.js" */
 /**
@@ -130,14 +130,27 @@ function deleteProject(title, volumes, request) {
   confirm({ title: `Delete ${title}?`, verb: "Delete", isDestructive: true, body }, () => request({ delete: chosen }));
 }
 
+/** @param {string} title @param {Standby[]} standbys @param {(action: object) => object} request */
+function failOver(title, standbys, request) {
+  const lost = standbys.filter(({ isPrimaryReady }) => !isPrimaryReady);
+  const body = () => lost.length === 0
+    ? h("p", null, "Its pods stop, send their last changes, and start on the standby. Nothing is lost.")
+    : lost.map(({ primary, node, copy }) => h("p", null,
+      `Node ${primary} is not Ready. The standby on ${node} has every write up to ${new Date(1000 * (copy?.time ?? 0)).toLocaleString()}. `,
+      `Later writes are lost to the project, and stay on ${primary}.`));
+  confirm({ title: `Fail ${title} over?`, verb: "Fail over", isDestructive: true, body }, () => request({ failover: { acceptsLoss: lost.length > 0 } }));
+}
+
 /** @param {Project} project @param {KubeObject[]} workloads @param {Volume[]} volumes */
 export function projectButtons({ namespace, name }, workloads, volumes) {
   const title = `project ${name}`;
   const request = (/** @type {object | string} */ action) => ({ project: { namespace, name, action } });
   const lifecycle = Object.entries(LIFECYCLE).map(([action, [verb, effect]]) =>
     button(verb, () => confirm({ title: `${verb} ${title}?`, verb, isDestructive: action !== "start", body: () => h("p", null, effect) }, () => request(action))));
+  const standbys = useStandbys({ namespace, name }).filter(({ copy }) => copy);
   return [
     workloads.length > 0 && may({ verb: "patch", group: "apps", resource: "deployments", namespace }) && lifecycle,
+    standbys.length > 0 && may({ verb: "delete", group: "", resource: "pods", namespace }) && button("Fail over", () => failOver(title, standbys, request)),
     dataButtons({
       title, namespace, volumes, restoresElsewhere: true,
       backup: request("backup"),

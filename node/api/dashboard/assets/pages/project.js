@@ -20,7 +20,7 @@ import { isStale, observedPod, observedWorkload } from "./observed.js";
 import { namespaceButtons, projectButtons, volumeButtons } from "./project-actions.js";
 import { editTab, mayDeploy, releasesCard, sourceWarningsCard, useReleases } from "./releases.js";
 import { MAX_PODS, PROJECT_CHARTS, usageCard } from "./summary/usage.js";
-import { operationsCard, unprotectedCard, volumeColumns } from "./volumes.js";
+import { operationsCard, standbyCard, unprotectedCard, volumeColumns } from "./volumes.js";
 
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
 /** @import { Container, Project } from "../model/project.js" */
@@ -127,6 +127,7 @@ export function projectPage(route) {
       servicesCard(project, workloads, pods, mayReadLogs),
       name && sourceWarningsCard(project),
       dataCard(project, claims),
+      standbyCard(project),
       releasesCard(project, releases),
       operationsCard(volumes),
       unprotectedCard(namespace, ({ object }) => !foreign.has(object.split("/")[1])),

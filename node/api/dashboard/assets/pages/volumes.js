@@ -1,7 +1,7 @@
 // @ts-check
 // The node, usage, copies, backups and operations of provisioned volumes, in lists and in summaries.
 
-import { useOperations, useUnprotected, useVolumes } from "../api/volumes.js";
+import { useOperations, useStandbys, useUnprotected, useVolumes } from "../api/volumes.js";
 import { bytes } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
@@ -118,6 +118,20 @@ export function unprotectedCard(namespace, isShown = () => true) {
   ];
   if (!namespace) columns.splice(1, 0, { title: "Namespace", style: "minor", value: (data) => data.namespace ?? "" });
   return rows.length > 0 && card("Not protected by backups", table("unprotected", columns, rows));
+}
+
+/** @param {{namespace: string, name: string}} project */
+export function standbyCard(project) {
+  const rows = useStandbys(project);
+  /** @type {import("../ui/table.js").Column[]} */
+  const columns = [
+    { title: "Data on", value: (standby) => standby.primary },
+    { title: "Copy on", value: (standby) => standby.node ?? "none" },
+    { title: "Behind", value: (standby) => (standby.copy ? `${standby.copy.lagSeconds} s` : "no copy") },
+    { title: "Volumes", style: "wrap", value: (standby) => standby.claims.join(", ") },
+    { title: "Fault", style: "wrap", value: (standby) => standby.fault ?? "" },
+  ];
+  return rows.length > 0 && card("Standby", table("standbys", columns, rows));
 }
 
 /**

@@ -11,9 +11,9 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
     // No claim is named, because an operation extends to the claims that share a pod.
     let on_claims = |verb, namespace: &str| Attributes::new(verb, "", "persistentvolumeclaims").on(namespace, "");
     match request {
-        VolumeRequest::List { namespace } | VolumeRequest::Operations { namespace, .. } => {
-            on_claims("list", namespace.as_deref().unwrap_or_default())
-        }
+        VolumeRequest::List { namespace }
+        | VolumeRequest::Standbys { namespace }
+        | VolumeRequest::Operations { namespace, .. } => on_claims("list", namespace.as_deref().unwrap_or_default()),
         VolumeRequest::Snapshots { namespace, .. } => on_claims("list", namespace),
         VolumeRequest::Writers { namespace } => Attributes::new("create", "", "pods").on(namespace, ""),
         VolumeRequest::Start { namespace, .. }
@@ -94,11 +94,13 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
 pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
     let path = match request {
         VolumeRequest::List { .. } => "list".to_owned(),
+        VolumeRequest::Standbys { .. } => "standbys".to_owned(),
         VolumeRequest::Operations { .. } => "operations".to_owned(),
         VolumeRequest::Snapshots { .. } => "snapshots".to_owned(),
         VolumeRequest::Start { claims, intent, .. } => {
             let action = match intent {
                 Intent::Move { .. } => "move",
+                Intent::Failover { .. } => "failover",
                 Intent::Backup => "backup",
                 Intent::Checkpoint { .. } => "checkpoint",
                 Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::RestoreCheckpoint { .. } => "restore",

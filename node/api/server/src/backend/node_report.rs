@@ -25,6 +25,8 @@ pub enum NodeReport {
         /// Selects the volumes whose claims are in this namespace.
         namespace: Option<String>,
     },
+    /// The whole copies that the node keeps as a standby, by the name of their record.
+    Standbys,
 }
 
 impl NodeReport {
@@ -46,7 +48,7 @@ impl NodeReport {
         match self {
             Self::Cadvisor | Self::Resource | Self::Probes => Some("metrics"),
             Self::Summary => Some("stats"),
-            Self::Metrics | Self::History { .. } | Self::VolumeUsage { .. } => None,
+            Self::Metrics | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys => None,
         }
     }
 
@@ -55,7 +57,7 @@ impl NodeReport {
             Self::Metrics | Self::Cadvisor | Self::Resource | Self::Probes => {
                 "text/plain; version=0.0.4; charset=utf-8"
             }
-            Self::Summary | Self::History { .. } | Self::VolumeUsage { .. } => "application/json",
+            Self::Summary | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys => "application/json",
         }
     }
 }

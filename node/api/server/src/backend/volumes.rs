@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     error::ApiError,
-    rpc::volume::{BackupSnapshot, TargetCredentials, VolumeList},
+    rpc::volume::{BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
 };
 use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 
@@ -35,6 +35,9 @@ pub trait VolumeBackend: Send + Sync + 'static {
 
     /// Lists the claims of one namespace or of all, with the usage that their nodes report in time.
     async fn list(&self, snapshot: &Snapshot, namespace: Option<&str>) -> VolumeList;
+
+    /// Lists the standbys of one namespace or of all, with the copies that their nodes report in time.
+    async fn standbys(&self, snapshot: &Snapshot, namespace: Option<&str>) -> Vec<StandbyStatus>;
 
     /// Opens a backup target, and initialises it if it is empty and `snapshot` has no target with its ID. Returns the
     /// record of the site's repository.

@@ -155,6 +155,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | VolumeRequest::Snapshots { .. }
             | VolumeRequest::Target
             | VolumeRequest::Nodes
+            | VolumeRequest::Standbys { .. }
             | VolumeRequest::Writers { .. },
         )
         | Request::Image(

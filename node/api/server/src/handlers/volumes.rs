@@ -93,6 +93,11 @@ impl Shared {
                 }
                 respond(&list)
             }
+            VolumeRequest::Standbys { namespace } => {
+                // The lag matters most while the cluster has lost a node, and perhaps its quorum.
+                let snapshot = self.objects.snapshot(ReadConsistency::Stale).await?;
+                respond(&self.cluster.volumes().standbys(&snapshot, namespace.as_deref()).await)
+            }
             VolumeRequest::Start { request, namespace, claims, intent } => {
                 check_namespace(&namespace)?;
                 check_claims(&claims)?;
@@ -201,6 +206,12 @@ impl Shared {
                     created.map(|operation| Operation { origin, ..operation })
                 };
                 self.create_operation(NOT_MOVED, request, Some(namespace), construct).await
+            }
+            Intent::Failover { accepts_loss, force } => {
+                let construct = |new: NewOperation, snapshot: &Snapshot| {
+                    new.failover(snapshot, namespace, claims, accepts_loss, force)
+                };
+                self.create_operation("failed to start the failover", request, Some(namespace), construct).await
             }
             Intent::Backup => {
                 let construct = |new: NewOperation, snapshot: &Snapshot| new.backup(snapshot, namespace, claims, false);

@@ -363,7 +363,7 @@ impl<'a> Change<'a> {
 }
 
 /// Returns the time until `limit` has passed since a Unix time, or `None` if it has.
-pub(super) fn time_left(since: i64, limit: Duration, wall: Timestamp) -> Option<Duration> {
+pub(crate) fn time_left(since: i64, limit: Duration, wall: Timestamp) -> Option<Duration> {
     let deadline = Timestamp::from_second(since).ok()?.checked_add(limit).ok()?;
     Duration::try_from(deadline.duration_since(wall)).ok().filter(|left| !left.is_zero())
 }

@@ -150,6 +150,7 @@ fn filled_claims(change: &mut Change<'_>, next_phase: Phase) {
         _ if change.operation.error.is_some() => "Kept the files of a separate volume".to_owned(),
         (Action::Clone { source }, _) => format!("Copied from claim {}", source.claim),
         (_, Some(undone)) => format!("Brought back the data from before restore {undone}"),
+        _ if change.operation.is_failover() => "Started from the standby's copy".to_owned(),
         _ if change.operation.checkpoint.is_some() => "Restored from a checkpoint".to_owned(),
         _ => format!("Restored from backup {:.8}", change.operation.snapshot.as_deref().unwrap_or_default()),
     };

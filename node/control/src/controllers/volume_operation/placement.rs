@@ -19,6 +19,7 @@ use quorate_proto::{
 use quorate_storage::{
     in_place, persistent_volume,
     replicated_volume::Slot,
+    standby::Standby,
     volume_operation::{
         Action, NodeRef, Operation,
         create::{self, ClaimData},
@@ -44,6 +45,8 @@ const MAX_LISTED_NODES: usize = 4;
 struct Score {
     /// The operation would have to wait for an earlier one.
     has_old_copy: bool,
+    /// All data would have to cross the network.
+    lacks_standby: bool,
     /// Requests are not enforced and often exceed every disk, so they do not exclude a node.
     lacks_requested_space: bool,
     lacks_half_of_best_space: bool,
@@ -83,7 +86,10 @@ pub(super) fn choose<'a>(
         if source.is_some_and(|source| source.uid() == node.object.uid()) {
             continue;
         }
-        let checks = placement.check_ties(&node.object, source.is_none()).and(sizes.check(&node.object));
+        let mut checks = placement.check_ties(&node.object, source.is_none());
+        if standby_on(change, &NodeRef::new(&node.object)).is_none() {
+            checks = checks.and(sizes.check(&node.object));
+        }
         let checks = checks.and_then(|()| replicas::check_new_copies(change.objects, &placement.claims, &node.object));
         let support = create::check_node(&node.object);
         match support.map_err(|error| error.to_string()).and(checks).and(fit) {
@@ -99,6 +105,7 @@ pub(super) fn choose<'a>(
         let lacks = |bytes: u64| free.is_some_and(|free| free < bytes);
         Score {
             has_old_copy: limits::unfinished_cleanup(operation, &reference, all).is_some(),
+            lacks_standby: standby_on(change, &reference).is_none(),
             lacks_requested_space: lacks(sizes.wanted),
             lacks_half_of_best_space: lacks(sizes.wanted.max(MIN_ROOM).min(most_free.unwrap_or_default() / 2)),
             preference: (!placement.pods.is_empty()).then_some(*preference),
@@ -108,14 +115,26 @@ pub(super) fn choose<'a>(
     best.map(|(node, _)| node).ok_or_else(|| describe_refusals(&refusals))
 }
 
+/// Returns the name of a standby of the operation's claims that has a recent copy on a node.
+pub(super) fn standby_on(change: &Change<'_>, node: &NodeRef) -> Option<String> {
+    let mut standbys = change.claims().into_iter().filter_map(|claim| Standby::of_claim(change.objects, &claim.object));
+    let is_whole = |standby: &Standby| {
+        standby.volumes.iter().all(|copied| change.operation.volumes.iter().any(|own| own.claim == copied.claim))
+    };
+    standbys.find(|standby| standby.current_node() == Some(node) && is_whole(standby)).map(|standby| standby.name)
+}
+
 /// Checks that the volumes of a move and their pods fit on its target.
 ///
 /// # Errors
 /// Fails with the scheduler's reason.
 pub(super) fn check_fit(change: &Change<'_>, target: &Object, all: &[Operation]) -> Result<(), Obstacle> {
     let unfit = |reason: String| Obstacle::Fail(format!("the volumes cannot move to node {}: {reason}", target.name()));
-    // Later, the copy has taken its space.
-    if change.operation.phase == Phase::Pending {
+    // Later, and on a standby, the copy has taken its space.
+    if change.operation.phase == Phase::Pending
+        && standby_on(change, &NodeRef::new(target)).is_none()
+        && !change.operation.is_failover()
+    {
         Sizes::new(change).check(target).map_err(unfit)?;
     }
     let placement = Placement::new(change, all);
@@ -283,7 +302,7 @@ fn is_separate_volume_of(claim: &Object, project_claim: &Object) -> bool {
 }
 
 /// Returns the active pods of the claims or, if there are none, those that a StatefulSet will create.
-fn consumers(objects: &Snapshot, claims: &[&Object]) -> Vec<Stored> {
+pub(crate) fn consumers(objects: &Snapshot, claims: &[&Object]) -> Vec<Stored> {
     let mut pods: BTreeMap<Key, Stored> = BTreeMap::new();
     let mut has_daemon_pod = false;
     for pod in create::pods_using(objects, claims).into_iter().filter(|pod| pod.object.as_pod().is_active()) {

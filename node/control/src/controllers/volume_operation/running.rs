@@ -39,6 +39,9 @@ pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
             ending::end_pruning(change);
             Ok(())
         }
+        _ if is_overtaken(&change.operation, all) => {
+            Err(Obstacle::Fail("its node is lost, and a failover to the standby has begun".to_owned()))
+        }
         (Phase::Finishing, Action::Restore { .. }) => roll_forward(change),
         _ => advance(change, all),
     };
@@ -47,6 +50,18 @@ pub(super) fn reconcile(change: &mut Change<'_>, all: &[Operation]) {
         Err(Obstacle::Wait(reason)) => change.operation.waiting = Some(reason),
         Err(Obstacle::Fail(error)) => ending::fail(change, error),
     }
+}
+
+/// Returns whether a failover waits for the claims of an operation on the node that it gives up.
+fn is_overtaken(operation: &Operation, all: &[Operation]) -> bool {
+    let shares_claim = |other: &Operation| {
+        other.volumes.iter().any(|volume| operation.volumes.iter().any(|own| own.claim_uid == volume.claim_uid))
+    };
+    // The target of a move may have received everything, which is more than the standby has.
+    let can_finish = operation.phase == Phase::Finishing && operation.target().is_some();
+    let mut failovers = all.iter().filter(|other| other.is_failover() && other.phase == Phase::Pending);
+    !can_finish
+        && failovers.any(|other| !other.is_cancelled && other.restore_node != operation.node && shares_claim(other))
 }
 
 fn advance(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Obstacle> {

@@ -129,6 +129,7 @@ fn start_move(
         placement::check_fit(change, &target.object, all)?;
     }
     replicas::wait_for_sync(change, &target.object)?;
+    change.operation.standby = placement::standby_on(change, &NodeRef::new(&target.object));
     lock(change, source, Phase::Copying, reserved)
 }
 
@@ -178,6 +179,9 @@ fn start_restore(
         (None, None) => place_restore(change, minimum_nodes, all)?,
     };
     take_turn(change, node, None, all)?;
+    if change.operation.is_failover() {
+        placement::check_fit(change, &node.object, all)?;
+    }
     let phase = if change.operation.uses_repository() { Phase::Opening } else { Phase::Copying };
     lock(change, node, phase, reserved)
 }

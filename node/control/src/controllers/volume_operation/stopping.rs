@@ -11,6 +11,7 @@ use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
     persistent_volume,
     replicated_volume::Slot,
+    standby::LEFT_DATA,
     volume_operation::{
         Action, Operation,
         create::{self, ClaimData, Hold},
@@ -115,7 +116,14 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
         for claim in change.claims() {
             match change.claim_data(&claim.object)? {
                 ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
-                    Hold::Unrestored.set(change.edit(claim));
+                    // A node that was deleted has been given up together with its data.
+                    let left_on =
+                        create::serving_node(change.objects, &volume.object).filter(|old| old.key != node.key);
+                    let next = change.edit(claim);
+                    Hold::Unrestored.set(next);
+                    if let Some(old) = left_on.filter(|_| Slot::of(&volume.object).is_none()) {
+                        next.set(&["metadata", "annotations", LEFT_DATA], old.object.name());
+                    }
                     let next = change.edit(volume);
                     if Slot::of(next).is_none() && !persistent_volume::is_on(next, &node.object) {
                         markers::outdate_copies(next);

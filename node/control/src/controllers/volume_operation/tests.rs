@@ -30,6 +30,7 @@ mod refusals;
 mod replicated;
 mod restores;
 mod space;
+mod standbys;
 mod undo;
 mod verifications;
 

@@ -367,6 +367,7 @@ impl<'a> Volumes<'a> {
                 self.snapshots.take().await
             };
             let finished = while_frozen(step, &claims, limit, Box::pin(finish)).await?;
+            capture.stop_traces().await;
             if let Some(((), frozen)) = finished {
                 step.backups.expired_freezes.forget(&freeze);
                 return Ok(Some((capture, frozen)));

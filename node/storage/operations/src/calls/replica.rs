@@ -116,7 +116,7 @@ impl VolumeCalls {
         };
         match answer? {
             Reply::Replica(reply) => Ok(reply),
-            Reply::Empty | Reply::Step(_) => Err(unexpected_reply()),
+            Reply::Empty | Reply::Step(_) | Reply::Standby(_) => Err(unexpected_reply()),
         }
     }
 }

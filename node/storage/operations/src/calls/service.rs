@@ -32,6 +32,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::{
     Answer, Assignment, Call, CallError, Reply, Report, RepositoryAccess,
     replica::{self, ReplicaCall},
+    standby::{self, StandbyCall},
     unavailable,
 };
 
@@ -103,6 +104,22 @@ impl CallService {
                 self.report(tenant, &id, phase, bounded(report)).await.map(|()| Reply::Empty)
             }
             Call::Replica(call) => self.answer_replica(tenant, &call).await.map(Reply::Replica),
+            Call::Standby(call) => self.answer_standby(tenant, &call).await,
+        }
+    }
+
+    async fn answer_standby(&self, tenant: Tenant, call: &StandbyCall) -> Answer {
+        let Tenant::Node(node) = tenant else { return Err(CallError::Refused("only a node has copies".to_owned())) };
+        let snapshot = self.read().await?;
+        let uid = node_uid(&snapshot, node)?;
+        match call {
+            StandbyCall::Role { name } => Ok(standby::role(&snapshot, uid, name)?.map_or(Reply::Empty, Reply::Standby)),
+            StandbyCall::Report(report) => {
+                // The primary repeats its report for as long as the record differs.
+                let txn = standby::plan_report(&snapshot, uid, report)?;
+                self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
+                Ok(Reply::Empty)
+            }
         }
     }
 
@@ -258,7 +275,7 @@ pub(super) fn bounded(report: Report) -> Report {
     }
 }
 
-pub(super) fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     text.chars().take(MAX_TEXT).map(|character| if character.is_control() { ' ' } else { character }).collect()
 }
 

@@ -163,7 +163,10 @@ impl Layout {
     }
 
     /// Returns the directory of a volume in place without symbolic links.
-    async fn resolve(&self, place: &InPlace) -> Result<PathBuf, VolumeError> {
+    ///
+    /// # Errors
+    /// Fails if it is missing, or cannot be read as a whole.
+    pub async fn resolve(&self, place: &InPlace) -> Result<PathBuf, VolumeError> {
         let given = Path::new(&place.directory);
         let found = files::blocking("inspect", given, |path| if_exists(path.canonicalize())).await?;
         let directory = found.ok_or_else(|| VolumeError::Missing(given.to_owned()))?;

@@ -1,16 +1,17 @@
 //! The update of large files in a local copy, which writes only the blocks that differ.
 //!
-//! Without reflinks, Linux keeps no complete record of the changed parts of a file: writeback cleans dirty
-//! pages, `O_DIRECT` bypasses them, and an overwrite keeps its extents. So a child process compares both
-//! files. rsync takes four times the CPU time, because it either rewrites a file or computes checksums.
+//! A child process compares both files. rsync takes four times the CPU time, because it either rewrites a file or
+//! computes checksums. Where the writes to the disk can be traced, the process stays, and its last passes compare only
+//! what was written since it compared the whole file.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
-    fs::{File, OpenOptions},
-    io::{self, Write},
+    fs::{File, Metadata, OpenOptions},
+    io::{self, BufReader, Write},
     ops::Range,
     os::{
-        fd::AsRawFd as _,
+        fd::{AsFd as _, AsRawFd as _},
         unix::{
             ffi::OsStrExt as _,
             fs::{FileExt as _, MetadataExt as _},
@@ -23,23 +24,12 @@ use std::{
 
 use nix::{
     errno::Errno,
-    fcntl::{OFlag, OpenHow, ResolveFlag, openat2},
+    fcntl::{OFlag, OpenHow, PosixFadviseAdvice, ResolveFlag, openat2, posix_fadvise},
     unistd::{Whence, lseek},
 };
+use quorate_standby::written_ranges::{Knowledge, WrittenRanges};
 
-use crate::{
-    error::VolumeError,
-    files,
-    layout::WorkDir,
-    manifest::{self, Activity},
-};
-
-/// The arguments that make the running executable call [`serve`]. Unit tests have no `quorate` executable.
-const COMMAND: &[&str] = if cfg!(test) {
-    &["--ignored", "--exact", "mirror::blocks::tests::child_process", "--"]
-} else {
-    &["volume-blocks", "--"]
-};
+use crate::manifest;
 
 /// The unit of a write.
 const BLOCK_BYTES: usize = 4096;
@@ -49,74 +39,137 @@ const CHUNK_BYTES: usize = 128 << 10;
 const WINDOW_BYTES: u64 = 256 << 20;
 const MAX_THREADS: usize = 4;
 
-/// Updates the contents and mtimes of the files in `list`, whose entries end with a zero byte. Their
-/// copies must exist, and have one link each.
-pub(super) async fn update(
-    work: &WorkDir,
-    volume: &Path,
-    copy: &Path,
-    list: &Path,
-    activity: Activity,
-    on_bytes: &(dyn Fn(u64) + Sync),
-) -> Result<(), VolumeError> {
-    let input = files::blocking("open", list, |list| File::open(list)).await?;
-    // This path stays valid when an upgrade replaces the executable.
-    let executable = format!("/proc/{}/exe", std::process::id());
-    let mut child = work.program(&executable, COMMAND).arg(volume).arg(copy).stdin(input);
-    if activity == Activity::Live {
-        child = child.low_priority();
-    }
-    child.run_lines(|line: &str| line.parse::<u64>().map(on_bytes).is_ok()).await?;
-    Ok(())
+/// A way to find the blocks that differ. A request is its number and the path of a list, and ends with a zero byte.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Method {
+    /// Whole files are compared.
+    #[default]
+    Whole = 1,
+    /// Whole files are compared, and their writes are traced from then on.
+    WholeAndTrace,
+    /// Of a file that is traced, only the written parts are compared.
+    Trace,
 }
 
-/// The child's part: updates the files that standard input lists, and writes the number of bytes that are
-/// done to `progress`, one per line.
+/// The last line of an answer. A request has the greatest outcome of its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    /// The file was compared whole, and is not traced.
+    Untracked,
+    /// Only its written parts were compared.
+    Tracked,
+    /// It was compared whole, and is traced.
+    Started,
+}
+
+impl Outcome {
+    pub(super) const ALL: [Self; 3] = [Self::Untracked, Self::Tracked, Self::Started];
+
+    pub(super) const fn word(self) -> &'static str {
+        match self {
+            Self::Untracked => "whole",
+            Self::Tracked => "tracked",
+            Self::Started => "started",
+        }
+    }
+}
+
+/// A volume and its copy.
+struct Trees {
+    volume: File,
+    copy: File,
+    written: WrittenRanges,
+    /// The last update of each copy, by its inode.
+    updates: BTreeMap<u64, Provenance>,
+}
+
+/// The trace describes a copy only while both of these stay the same.
+#[derive(PartialEq, Eq)]
+struct Provenance {
+    source_inode: u64,
+    copy_ctime: (i64, i64),
+}
+
+/// The child's part: answers the requests on standard input. It writes the number of bytes that are done to `progress`,
+/// one per line, and then the outcome.
 ///
 /// # Errors
 /// Fails if a file cannot be read or written, or is no longer a regular file.
 pub fn serve(volume: &Path, copy: &Path, mut progress: impl Write) -> io::Result<()> {
-    let (volume, copy) = (File::open(volume)?, File::open(copy)?);
-    let mut list = io::stdin().lock();
-    let mut done_before = 0_u64;
-    while let Some(entry) = manifest::read_entry(&mut list)? {
-        let path = Path::new(OsStr::from_bytes(&entry));
-        let mut report = |done: u64| {
-            writeln!(progress, "{}", done_before.saturating_add(done))?;
-            progress.flush()
-        };
-        let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-        let length = update_file(&volume, &copy, path, &mut report).map_err(describe)?;
-        done_before = done_before.saturating_add(length);
+    let mut trees = Trees::open(volume, copy)?;
+    while let Some(request) = manifest::read_entry(&mut io::stdin().lock())? {
+        let (number, list) = request.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let method = [Method::WholeAndTrace, Method::Trace].into_iter().find(|method| *method as u8 == *number);
+        let mut list = BufReader::new(File::open(OsStr::from_bytes(list))?);
+        let (mut done_before, mut outcome) = (0_u64, Outcome::Untracked);
+        trees.written.begin_pass();
+        while let Some(entry) = manifest::read_entry(&mut list)? {
+            let path = Path::new(OsStr::from_bytes(&entry));
+            let mut report = |done: u64| {
+                writeln!(progress, "{}", done_before.saturating_add(done))?;
+                progress.flush()
+            };
+            let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+            let (length, found) = trees.update(path, method.unwrap_or_default(), &mut report).map_err(describe)?;
+            done_before = done_before.saturating_add(length);
+            outcome = outcome.max(found);
+        }
+        writeln!(progress, "{}", outcome.word())?;
+        progress.flush()?;
     }
     Ok(())
 }
 
-/// Updates the copy of one file, and returns its length.
-fn update_file(
-    volume: &File,
-    copy: &File,
-    path: &Path,
-    report: &mut dyn FnMut(u64) -> io::Result<()>,
-) -> io::Result<u64> {
-    let source = open_regular(volume, path, File::options().read(true))?;
-    let copy = open_regular(copy, path, File::options().read(true).write(true))?;
-    let metadata = source.metadata()?;
-    let length = metadata.len();
-    copy.set_len(length)?;
-    let is_sparse = metadata.blocks().saturating_mul(manifest::BLOCK_SIZE) < length;
-    let pair = FilePair { source, copy, is_sparse };
-
-    let mut start = pair.next_data(0)?;
-    while start < length {
-        let end = length.min(start + WINDOW_BYTES);
-        pair.update_in_parallel(start..end)?;
-        report(end)?;
-        start = pair.next_data(end)?;
+impl Trees {
+    fn open(volume: &Path, copy: &Path) -> io::Result<Self> {
+        let (volume, copy) = (File::open(volume)?, File::open(copy)?);
+        // Nodes in several PID namespaces can share a kernel.
+        let name = copy.metadata()?.ino() << 32 | u64::from(std::process::id());
+        Ok(Self { volume, copy, written: WrittenRanges::new(name), updates: BTreeMap::new() })
     }
-    // With another mtime, the comparison of the trees would copy the file again.
-    pair.copy.set_modified(metadata.modified()?)?;
-    Ok(length)
+
+    /// Updates the copy of one file, and returns its length.
+    fn update(
+        &mut self,
+        path: &Path,
+        method: Method,
+        report: &mut dyn FnMut(u64) -> io::Result<()>,
+    ) -> io::Result<(u64, Outcome)> {
+        let source = open_regular(&self.volume, path, File::options().read(true))?;
+        let copy = open_regular(&self.copy, path, File::options().read(true).write(true))?;
+        let (metadata, earlier) = (source.metadata()?, copy.metadata()?);
+        let provenance = |copy: &Metadata| Provenance {
+            source_inode: metadata.ino(),
+            copy_ctime: (copy.ctime(), copy.ctime_nsec()),
+        };
+        let is_known = self.updates.remove(&earlier.ino()) == Some(provenance(&earlier));
+        let knowledge = match method {
+            Method::Whole => Knowledge::Untracked,
+            _ => self.written.observe(earlier.ino(), &source, self.volume.as_fd())?,
+        };
+        let length = metadata.len();
+        copy.set_len(length)?;
+        let is_sparse = metadata.blocks().saturating_mul(manifest::BLOCK_SIZE) < length;
+        let pair = FilePair { source, copy, is_sparse };
+        let outcome = match knowledge {
+            Knowledge::Changed(mut ranges) if is_known && method == Method::Trace => {
+                // The file may have grown between the last look at its length and the last observation.
+                ranges.push(earlier.len()..length);
+                pair.update_ranges(ranges.into_iter().map(|range| range.start..range.end.min(length)))?;
+                Outcome::Tracked
+            }
+            knowledge => {
+                pair.update_whole(length, report)?;
+                if knowledge == Knowledge::Untracked { Outcome::Untracked } else { Outcome::Started }
+            }
+        };
+        // With another mtime, the comparison of the trees would copy the file again.
+        pair.copy.set_modified(metadata.modified()?)?;
+        if outcome != Outcome::Untracked {
+            self.updates.insert(earlier.ino(), provenance(&pair.copy.metadata()?));
+        }
+        Ok((length, outcome))
+    }
 }
 
 /// Opens a file whose path a pod controls. It follows no symbolic link, and opens no device or FIFO.
@@ -139,6 +192,25 @@ struct FilePair {
 }
 
 impl FilePair {
+    fn update_whole(&self, length: u64, report: &mut dyn FnMut(u64) -> io::Result<()>) -> io::Result<()> {
+        let mut start = self.next_data(0)?;
+        while start < length {
+            let end = length.min(start + WINDOW_BYTES);
+            self.update_in_parallel(start..end)?;
+            report(end)?;
+            start = self.next_data(end)?;
+        }
+        Ok(())
+    }
+
+    fn update_ranges(&self, mut ranges: impl Iterator<Item = Range<u64>>) -> io::Result<()> {
+        for file in [&self.source, &self.copy] {
+            // Reading ahead would fetch many times as much from a cold disk.
+            posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM)?;
+        }
+        ranges.try_for_each(|range| self.update_range(range))
+    }
+
     fn update_in_parallel(&self, window: Range<u64>) -> io::Result<()> {
         let threads = thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS) as u64;
         let share = (window.end - window.start).div_ceil(threads).next_multiple_of(CHUNK_BYTES as u64);
@@ -157,10 +229,12 @@ impl FilePair {
     }
 
     fn update_range(&self, range: Range<u64>) -> io::Result<()> {
-        let (mut new_buffer, mut old_buffer) = (vec![0_u8; CHUNK_BYTES], vec![0_u8; CHUNK_BYTES]);
+        let chunk = |rest: u64| usize::try_from(rest).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
+        let mut new_buffer = vec![0_u8; chunk(range.end.saturating_sub(range.start))];
+        let mut old_buffer = new_buffer.clone();
         let mut offset = self.next_data(range.start)?;
         while offset < range.end {
-            let length = usize::try_from(range.end - offset).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
+            let length = chunk(range.end - offset);
             let (new, old) = (&mut new_buffer[..length], &mut old_buffer[..length]);
             self.source.read_exact_at(new, offset)?;
             self.copy.read_exact_at(old, offset)?;
@@ -214,7 +288,9 @@ fn differing_runs(new: &[u8], old: &[u8]) -> Vec<Range<usize>> {
 mod tests {
     use std::{env, fs, os::unix::fs::symlink, path::PathBuf};
 
+    use nix::sched::{CloneFlags, unshare};
     use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+    use quorate_process::Program;
     use tempfile::TempDir;
 
     use super::*;
@@ -238,8 +314,8 @@ mod tests {
     }
 
     fn update_in(root: &TempDir, path: &str) -> io::Result<u64> {
-        let [volume, copy] = ["volume", "copy"].map(|name| File::open(root.path().join(name)).unwrap());
-        update_file(&volume, &copy, Path::new(path), &mut |_| Ok(()))
+        let mut trees = Trees::open(&root.path().join("volume"), &root.path().join("copy"))?;
+        Ok(trees.update(Path::new(path), Method::Whole, &mut |_| Ok(()))?.0)
     }
 
     #[test]
@@ -286,6 +362,38 @@ mod tests {
             assert_eq!(fs::read(outside.join("file")).unwrap(), b"outside");
             assert_eq!(fs::read(plain_directory.join("file")).unwrap(), b"inside");
         }
+    }
+
+    #[test]
+    fn root_trace_is_used_only_for_the_pair_of_files_that_was_compared() {
+        let root = directories();
+        let shell = |script: &str| {
+            drop(Program::new("bash").args(["-euc", script]).current_dir(root.path()).run_blocking().unwrap());
+        };
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        shell(
+            "mount --make-rprivate /; truncate -s 99M image; mkfs.ext4 -q image; mount image volume; touch copy/file",
+        );
+        shell("for name in file other; do head -c 9000000 /dev/urandom >volume/$name; done");
+        let mut trees = Trees::open(&root.path().join("volume"), &root.path().join("copy")).unwrap();
+        let write = "dd if=/dev/urandom bs=1000 count=9 seek=4321 conv=notrunc status=none";
+        for (change, method, expected) in [
+            ("true", Method::WholeAndTrace, Outcome::Started),
+            (&format!("{write} of=volume/file"), Method::Trace, Outcome::Tracked),
+            ("truncate -s 7000001 volume/file; truncate -s 9500000 volume/file", Method::Trace, Outcome::Tracked),
+            ("echo more >>volume/file; fallocate -p -o 5 -l 99999 volume/file", Method::Trace, Outcome::Tracked),
+            (&format!("{write} of=copy/file"), Method::Trace, Outcome::Started),
+            ("mv volume/file volume/first; mv volume/other volume/file", Method::Trace, Outcome::Started),
+            ("mv volume/first volume/file", Method::Trace, Outcome::Started),
+            ("true", Method::WholeAndTrace, Outcome::Started),
+        ] {
+            shell(change);
+            trees.written.begin_pass();
+            assert_eq!(trees.update(Path::new("file"), method, &mut |_| Ok(())).unwrap().1, expected, "{change}");
+            shell("cmp volume/file copy/file");
+        }
+        drop(trees);
+        shell("umount volume");
     }
 
     proptest! {

@@ -113,7 +113,7 @@ fn change(root: &Path) {
 }
 
 async fn check_passes(work: &WorkDir, source: &dyn Source, root: &Path) {
-    let mirror = Mirror { work, name: "data", source, is_durable: true };
+    let mirror = Mirror { work, name: "data", source, is_durable: true, updater: None };
     populate(root);
     // Recent files are copied by every pass, which would hide a change that is not detected.
     let settled = async { while mirror.pass(Activity::Live, &|_| {}).await.unwrap() > 0 {} };
@@ -157,7 +157,7 @@ async fn root_quiet_pass_updates_a_large_file_by_block_and_keeps_the_baseline() 
     let layout = Layout::new(dir.path());
     let work = layout.open_work("op").await.unwrap();
     let original = Original::local("data", layout.existing("data").await.unwrap());
-    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false, updater: None };
     let (disk, copy) = (original.path.join("disk"), work.staged("data").unwrap().join("disk"));
     write_at(&disk, 8 << 20, b"1");
     mirror.pass(Activity::Live, &|_| {}).await.unwrap();
@@ -180,7 +180,7 @@ async fn path_beyond_the_limit_is_refused_before_the_copy() {
     let original = Original::local("data", layout.existing("data").await.unwrap());
     let deep = format!("{}/", "d".repeat(255)).repeat(17);
     Program::new("mkdir").arg("--parents").arg(deep).current_dir(&original.path).run().await.unwrap();
-    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false };
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: false, updater: None };
     let refused = mirror.pass(Activity::Quiet, &|_| {}).await;
     assert!(matches!(refused, Err(VolumeError::PathTooLong { limit: 4095, .. })), "{refused:?}");
 }
@@ -199,7 +199,7 @@ async fn root_copy_into_another_file_system_is_installed_only_if_it_fits() {
     let data = replicated.volume("data").unwrap();
     fs::create_dir_all(&data).unwrap();
     let work = replicated.open_replicated_work(&local).await.unwrap();
-    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: true };
+    let mirror = Mirror { work: &work, name: "data", source: &original, is_durable: true, updater: None };
 
     fs::write(original.path.join("rows"), vec![1; 9 << 20]).unwrap();
     let refused = mirror.pass(Activity::Live, &|_| {}).await;
@@ -228,7 +228,7 @@ async fn checkpoints_share_unchanged_files_and_keep_their_own_contents() {
         write_at(&volume.join("table"), 0, &[release]);
         let work = layout.open_work(&format!("op{release}")).await.unwrap();
         let source = Original::local("a", volume.clone());
-        let mirror = Mirror { work: &work, name: "a", source: &source, is_durable: false };
+        let mirror = Mirror { work: &work, name: "a", source: &source, is_durable: false, updater: None };
         if let Some(earlier) = layout.earlier_copy("a").await.unwrap() {
             mirror.seed(&earlier).await.unwrap();
         }

@@ -293,6 +293,18 @@ pub enum CreateError {
         /// Its ID.
         id: String,
     },
+    /// A failover names a claim that no other node has a copy of.
+    #[error("claim {claim} has no standby node: see `quorate problems`, or restore it from a backup")]
+    NoStandby {
+        /// The claim.
+        claim: String,
+    },
+    /// A failover that was meant to lose nothing has met a node that is not Ready.
+    #[error("node {node} is no longer Ready, so writes would be lost: repeat the command to see which")]
+    PrimaryLost {
+        /// The node that has the data.
+        node: String,
+    },
     /// The cluster has no identity yet.
     #[error("the cluster is still starting: try again")]
     NoCluster,

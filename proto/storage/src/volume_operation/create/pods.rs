@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use quorate_objects::{
     kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
     object::Object,
+    pod::container_options::PodDefinition,
     snapshot::{Snapshot, Stored},
 };
 
@@ -79,6 +80,17 @@ pub fn check_movable_pods(snapshot: &Snapshot, claims: &[&Object], target: Optio
         }
     }
     Ok(())
+}
+
+/// Returns whether the `nodeName`, the `nodeSelector` and the node affinity of a workload allow a node.
+#[must_use]
+pub fn allows_node(workload: &Object, node: &Object) -> bool {
+    let Some(PodDefinition { spec, .. }) = PodDefinition::find(workload) else { return true };
+    let has_name = spec["nodeName"].as_str().is_none_or(|name| name.is_empty() || name == node.name());
+    let mut selector = spec["nodeSelector"].as_object().into_iter().flatten();
+    let has_labels = selector.all(|(label, value)| node.label(label) == value.as_str());
+    let affinity = spec.pointer("/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution");
+    has_name && has_labels && affinity.is_none_or(|required| persistent_volume::selects_node(required, node))
 }
 
 /// Returns the kind of a pod's controller, if that would create the replacement on the same node.

@@ -334,7 +334,7 @@ async fn root_generated_trees_are_copied_backed_up_and_restored() {
     let original = |name: &str| Original::local(name, layout.volume(name).unwrap());
     let local = original("local");
     let (source, server) = connect(&sending, original("remote"));
-    let remote = Mirror { work: &work, name: "remote", source: &source, is_durable: false };
+    let remote = Mirror { work: &work, name: "remote", source: &source, is_durable: false, updater: None };
     let location = Location::parse(dir.path().join("repository").to_str().unwrap()).unwrap();
     let credentials = TargetCredentials { password: "secret".to_owned(), ..TargetCredentials::default() };
     let repository = Repository::new(location, credentials, &dir.path().join("cache"));

@@ -1,0 +1,85 @@
+//! `x-quorate.standby`, which annotates the project's claims, and refuses a standby that could never take over (pure).
+
+use quorate_objects::{
+    accessors::PodSpec,
+    kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
+};
+use quorate_storage::{
+    in_place::{HOST_PATH, SEPARATE},
+    standby::{STANDBY, STANDBY_NODE},
+};
+use serde_json::json;
+
+use super::{context::Context, known_keys, update};
+use crate::{
+    cluster::PIN_CLAIM,
+    diagnostic::Result,
+    project::{Resource, Service},
+};
+
+/// Returns whether the project asks for a standby.
+pub(super) fn apply(context: &mut Context<'_>, services: &[Service], volumes: &mut [Resource]) -> Result<bool> {
+    let root = context.root;
+    let Some(setting) = root.at(&["x-quorate", "standby"]) else { return Ok(false) };
+    if setting.is_map() {
+        known_keys::check_map(setting, "node exclude")?;
+    } else if !setting.boolean()? {
+        return Ok(false);
+    }
+    let node = setting.text_of("node")?;
+    let nodes = context.site.cluster.as_ref().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
+    if let Some(name) = node.filter(|name| nodes.is_some_and(|nodes| !nodes.contains_key(*name))) {
+        return Err(setting.report(format!("the standby's node {name} is not in the cluster, or runs no pods")));
+    }
+    for service in services.iter().filter(|service| service.workload.object["kind"] != *DAEMONSETS.kind) {
+        let devices = root.at(&["services", &service.name]).map(|node| node.items_of("devices")).transpose()?;
+        let has_devices = devices.is_some_and(|devices| !devices.is_empty());
+        if let Some(obstacle) = obstacle(service, has_devices, volumes) {
+            return Err(setting.report(format!("the standby could never take over, because {obstacle}")));
+        }
+    }
+    let excluded = update::named_claims(context, setting.get("exclude"), services, volumes)?;
+    let mut claims: Vec<&mut Resource> = volumes.iter_mut().collect();
+    claims.retain(|claim| claim.object["kind"] == *PERSISTENTVOLUMECLAIMS.kind);
+    if let Some(name) = excluded.iter().find(|name| claims.iter().all(|it| it.object["metadata"]["name"] != **name)) {
+        let remedy = format!("run `quorate annotate pvc {name} {STANDBY}=false` instead");
+        return Err(setting.report(format!("the standby cannot exclude the external volume {name}: {remedy}")));
+    }
+    for claim in claims {
+        let metadata = &mut claim.object["metadata"];
+        // These follow no move either, and no service with data needs them.
+        if metadata["name"] == PIN_CLAIM || metadata["annotations"][SEPARATE] == "true" {
+            continue;
+        }
+        let is_excluded = metadata["name"].as_str().is_some_and(|name| excluded.contains(name));
+        metadata["annotations"][STANDBY] = json!((!is_excluded).to_string());
+        if let Some(node) = node {
+            metadata["annotations"][STANDBY_NODE] = json!(node);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns why a service could not start with its data on another node, and the remedy.
+fn obstacle(service: &Service, has_devices: bool, volumes: &[Resource]) -> Option<String> {
+    let (name, storage) = (&service.name, &service.storage);
+    let spec = PodSpec::new(&service.workload.object["spec"]["template"]["spec"]);
+    let listed: Vec<&str> = spec.volumes().filter_map(|volume| volume.claim_name()).collect();
+    let mut claims = volumes.iter().map(|volume| &volume.object["metadata"]);
+    let separate =
+        claims.find(|it| it["annotations"][SEPARATE] == "true" && listed.iter().any(|name| it["name"] == *name));
+    let separate = separate.and_then(|claim| claim["annotations"][HOST_PATH].as_str());
+    if let Some(path) = storage.excluded_paths.first().map(String::as_str).or(separate) {
+        return Some(format!(
+            "service {name} has data in {path}, which it would not hold: put the data in a named volume or below the \
+             project's directory, or set the path to `volume` under `x-quorate.paths`"
+        ));
+    }
+    let has_data = !service.claims.is_empty() || !storage.host_paths.is_empty();
+    // A device pins a service only once its node is known.
+    let tie = storage.pinned_by.as_deref().filter(|_| storage.is_tied_to_node);
+    let reason = tie.or(has_devices.then_some("its devices")).filter(|_| has_data)?;
+    Some(format!(
+        "service {name} stays on its node for {reason}: remove that tie, or give it to a service without data"
+    ))
+}

@@ -1,0 +1,110 @@
+//! Standby controller: keeps one record for each group of claims that asks for a standby, and chooses its node.
+//!
+//! Invariant: a record stays as it is while its data is lost or is being replaced, because a failover or the last round of
+//! a move depends on it.
+
+mod group;
+mod placement;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_objects::{
+    capability::Capability,
+    feature_gate,
+    kinds::PERSISTENTVOLUMECLAIMS,
+    object::Object,
+    record::Record,
+    snapshot::{Snapshot, Stored},
+};
+use quorate_proto::kv::txn::Txn;
+use quorate_storage::{
+    standby::{self, Report, Standby, StandbyVolume},
+    volume_operation::{
+        HOLD, NodeRef,
+        create::{self, ClaimData},
+    },
+};
+
+use self::group::Group;
+use crate::{
+    controllers::FitNodes,
+    decision::{Decision, ReconcileContext},
+    state::ClusterState,
+};
+
+/// Creates, updates and deletes the records of all standbys.
+pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>, fit_nodes: FitNodes) -> Decision {
+    let (objects, mut decision) = (state.objects, Decision::default());
+    // An unreadable record is a problem, and may be that of any claim.
+    let Ok(records) = Record::<Standby>::list(objects).collect::<Result<Vec<_>, _>>() else { return decision };
+    let mut asking: Vec<&Stored> = objects.list(&PERSISTENTVOLUMECLAIMS).map(AsRef::as_ref).collect();
+    asking.retain(|claim| standby::choice_of(&claim.object) == Some(true) && !claim.object.is_terminating());
+    if asking.is_empty() && records.is_empty() || feature_gate::is_open(objects, Capability::Standbys) != Ok(true) {
+        return decision;
+    }
+
+    let (paused, mut active): (Vec<_>, Vec<_>) =
+        records.into_iter().partition(|(_, record)| is_paused(objects, record));
+    let mut covered: BTreeSet<String> = BTreeSet::new();
+    covered.extend(paused.iter().flat_map(|(_, record)| &record.volumes).map(|volume| volume.volume.clone()));
+    for claim in asking {
+        if claim.object.as_claim().bound_volume().is_none_or(|volume| covered.contains(volume)) {
+            continue;
+        }
+        let Some(group) = Group::around(objects, &claim.object) else { continue };
+        let is_covered = group.volumes.iter().any(|volume| covered.contains(&volume.volume));
+        covered.extend(group.volumes.iter().map(|volume| volume.volume.clone()));
+        if is_covered {
+            continue;
+        }
+        let is_own = |(_, record): &(&Stored, Standby)| group.volumes.iter().any(|it| record.has_volume(&it.volume));
+        let earlier = active.iter().position(is_own).map(|index| active.remove(index));
+        let mut next = follow(earlier.as_ref().map(|(_, record)| record), &group, claim);
+        let before = earlier.as_ref().map(|(_, record)| record);
+        placement::Placer { state, context, fit_nodes, group: &group }.place(&mut next, before, &mut decision);
+        if before != Some(&next)
+            && let Ok(txn) = Record::write(&next, objects, Txn::new())
+        {
+            decision.propose(txn);
+        }
+    }
+    for (stored, _) in active {
+        decision.propose(Txn::new().remove(stored.key.clone(), stored.modified));
+    }
+    decision
+}
+
+/// Returns whether a claim of a standby that is still wanted is held, or has lost its node.
+fn is_paused(objects: &Snapshot, record: &Standby) -> bool {
+    let claims: Vec<&Object> = record.claims(objects).into_iter().map(|claim| &claim.object).collect();
+    let is_wanted = claims.iter().any(|claim| standby::choice_of(claim) == Some(true) && !claim.is_terminating());
+    let is_lost = |claim: &&Object| matches!(create::claim_data(objects, claim), Ok(ClaimData::Lost(_)));
+    claims.iter().any(|claim| claim.annotation(HOLD).is_some()) || is_wanted && claims.iter().any(is_lost)
+}
+
+/// Returns the record of a group, with the standby node that it has had so far.
+fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Standby {
+    let markers = |volumes: &[StandbyVolume]| -> BTreeMap<String, Option<String>> {
+        volumes.iter().map(|volume| (volume.volume.clone(), volume.marker.clone())).collect()
+    };
+    let term = earlier.map_or(1, |earlier| {
+        let before = markers(&earlier.volumes);
+        let mut volumes = group.volumes.iter();
+        let is_replaced = volumes.any(|volume| before.get(&volume.volume).is_some_and(|it| *it != volume.marker));
+        earlier.term + u64::from(is_replaced)
+    });
+    // With the revision, a standby that is turned on again does not meet the terms of its predecessor.
+    let new_name = || format!("{:.8}-{}", asking.object.uid(), asking.modified.0);
+    Standby {
+        name: earlier.map_or_else(new_name, |earlier| earlier.name.clone()),
+        namespace: asking.object.namespace().unwrap_or_default().to_owned(),
+        project: group.project.map(str::to_owned),
+        term,
+        primary: NodeRef::new(group.primary),
+        node: earlier.and_then(|earlier| earlier.node.clone()),
+        volumes: group.volumes.clone(),
+        left_out: group.left_out.clone(),
+        obstacle: None,
+        report: earlier.map_or_else(Report::default, |earlier| earlier.report.clone()),
+    }
+}

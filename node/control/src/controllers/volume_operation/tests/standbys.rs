@@ -1,0 +1,134 @@
+//! Standbys: their records, their nodes, and the operations that use their copies.
+
+use quorate_objects::{feature_gate::ClusterRelease, record::Record};
+use quorate_storage::standby::{LEFT_DATA, STANDBY, STANDBY_NODE, Standby};
+
+use super::*;
+
+/// Returns a cluster whose database is on n1, and has a whole copy on n2.
+fn with_standby() -> Cluster {
+    let mut cluster = database();
+    cluster.patch(&claim_key(DATA), &json!({"metadata": {"annotations": {STANDBY: "true", STANDBY_NODE: "n2"}}}));
+    cluster.run();
+    assert_eq!(Standby::readable(&cluster.objects).count(), 0, "the upgrade is not finalized");
+    let release = Record::write(&ClusterRelease::current(ClusterId(7)), &cluster.objects, Txn::new()).unwrap();
+    cluster.commit(&release).unwrap();
+    cluster.run();
+    cluster.patch(&claim_key(DATA), &json!({"metadata": {"annotations": {STANDBY_NODE: null}}}));
+    cluster.report_copy();
+    assert_eq!(cluster.roles(), "n1 n2 1");
+    cluster
+}
+
+impl Cluster {
+    fn standby(&self) -> Standby {
+        Standby::of_claim(&self.objects, self.stored_claim(DATA)).unwrap()
+    }
+
+    /// Returns the primary, the standby node and the term.
+    fn roles(&self) -> String {
+        let Standby { primary, node, term, .. } = self.standby();
+        format!("{} {} {term}", primary.name, node.as_ref().map_or("-", |node| &node.name))
+    }
+
+    fn report_copy(&mut self) {
+        let mut standby = self.standby();
+        standby.report.has_copy = true;
+        self.commit(&Record::write(&standby, &self.objects, Txn::new()).unwrap()).unwrap();
+        self.run();
+    }
+
+    fn plan_failover(&self, accepts_loss: bool) -> Result<Operation, CreateError> {
+        self.new_operation().failover(&self.objects, "default", &[DATA.to_owned()], accepts_loss, false)
+    }
+
+    fn lose(&mut self, node: &str) {
+        self.partitioned.push(node.to_owned());
+        self.advance(60);
+    }
+}
+
+#[test]
+fn failover_of_a_ready_primary_is_a_move_that_swaps_the_roles() {
+    let mut cluster = with_standby();
+    let id = cluster.start_operation(cluster.plan_failover(false));
+    assert_eq!(cluster.operation(&id).standby, Some(cluster.standby().name));
+    cluster.complete_steps_until(&id, Phase::Finishing);
+    assert_eq!(cluster.roles(), "n1 n2 1");
+    cluster.complete_step(&id);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().report.has_copy), ("n2 n1 2", false));
+    assert_eq!(cluster.show(), ["db n2 Ready"]);
+}
+
+#[test]
+fn drain_prefers_the_standby_and_another_move_keeps_it() {
+    let mut cluster = with_standby();
+    let id = cluster.start_operation(cluster.plan_move(DATA, Some("n3")));
+    assert_eq!(cluster.operation(&id).standby, None);
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.roles(), "n3 n2 2");
+    let id = cluster.start_operation(cluster.plan_move(DATA, None));
+    assert_eq!(cluster.operation(&id).target().unwrap().name, "n2");
+}
+
+#[test]
+fn failover_ends_the_operation_on_the_lost_node_and_names_the_data_that_stays() {
+    let mut cluster = with_standby();
+    let backup = cluster.start_operation(cluster.plan_backup(DATA, false));
+    cluster.complete_steps_until(&backup, Phase::Copying);
+    cluster.lose("n1");
+    assert!(matches!(cluster.plan_failover(false), Err(CreateError::PrimaryLost { .. })));
+    let id = cluster.start_operation(cluster.plan_failover(true));
+    assert!(cluster.operation_error(&backup).contains("failover"));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.roles(), "n2 n3 2");
+    assert_eq!(cluster.show(), ["db n2 Ready"]);
+    assert_eq!(cluster.stored_claim(DATA).annotation(LEFT_DATA), Some("n1"));
+}
+
+#[test]
+fn standby_outlasts_the_deletion_of_its_primary() {
+    let mut cluster = with_standby();
+    cluster.lose("n1");
+    cluster.remove(&node_key("n1"));
+    cluster.advance(600);
+    assert_eq!(cluster.roles(), "n1 n2 1");
+    let id = cluster.start_operation(cluster.plan_failover(true));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.volume_node(DATA), "n2");
+}
+
+#[test]
+fn lost_standby_node_is_replaced_after_the_time_for_a_reboot() {
+    let mut cluster = with_standby();
+    cluster.lose("n2");
+    assert_eq!(cluster.roles(), "n1 n2 1");
+    cluster.advance(330);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().report.has_copy), ("n1 n3 1", false));
+}
+
+#[test]
+fn copy_reaches_only_a_node_that_the_pods_may_run_on() {
+    let mut cluster = with_standby();
+    cluster.patch(&node_key("n1"), &json!({"metadata": {"labels": {"site": "shop"}}}));
+    let mut set = statefulset("db", 1, "db:1");
+    set["spec"]["template"]["spec"]["nodeSelector"] = json!({"site": "shop"});
+    cluster.apply(set);
+    cluster.run();
+    assert_eq!(cluster.roles(), "n1 - 1");
+    assert!(cluster.standby().obstacle.unwrap().contains("no other node can run its pods"));
+    cluster.patch(&node_key("n3"), &json!({"metadata": {"labels": {"site": "shop"}}}));
+    cluster.run();
+    assert_eq!((cluster.roles().as_str(), cluster.standby().obstacle), ("n1 n3 1", None));
+}
+
+#[test]
+fn restore_starts_a_term_and_the_annotation_ends_the_standby() {
+    let mut cluster = with_standby();
+    let id = cluster.start_operation(cluster.plan_restore(DATA));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.roles(), "n1 n2 2");
+    cluster.patch(&claim_key(DATA), &annotation(STANDBY, "false"));
+    cluster.run();
+    assert_eq!(Standby::readable(&cluster.objects).count(), 0);
+}

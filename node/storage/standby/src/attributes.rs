@@ -1,0 +1,33 @@
+//! The extended attributes of files.
+
+use std::{io, path::Path};
+
+use bytes::Bytes;
+use rustix::{
+    fs::{getxattr, listxattr},
+    io::Errno,
+};
+
+/// Linux's limit of the value of an extended attribute, and of the list of their names.
+const MAX_ATTRIBUTE: usize = 64 << 10;
+
+/// Returns the names and the values, sorted.
+pub(crate) fn read(path: &Path) -> io::Result<Vec<(Bytes, Bytes)>> {
+    let mut attributes = Vec::new();
+    // Most entries have none, and need no buffers. Any name is too long for this one.
+    match listxattr(path, &mut [0_u8; 1][..]) {
+        Ok(_) | Err(Errno::OPNOTSUPP) => return Ok(attributes),
+        Err(Errno::RANGE) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let (mut names, mut value) = (vec![0; MAX_ATTRIBUTE], vec![0; MAX_ATTRIBUTE]);
+    let length = listxattr(path, &mut names[..])?;
+    for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        match getxattr(path, name, &mut value[..]) {
+            Err(Errno::NODATA) => {}
+            read => attributes.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(&value[..read?]))),
+        }
+    }
+    attributes.sort();
+    Ok(attributes)
+}

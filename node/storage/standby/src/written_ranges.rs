@@ -1,0 +1,73 @@
+//! The tracker, for a program that keeps a copy of large files by itself.
+
+use std::{
+    fs::File,
+    io,
+    ops::Range,
+    os::{fd::BorrowedFd, unix::fs::MetadataExt as _},
+};
+
+use crate::{
+    blocks::{self, BLOCK_BYTES},
+    ranges::Ranges,
+    tracker::Tracker,
+    tree::{Id, Kind},
+};
+
+/// Finds the parts of files that may have changed between two passes over them.
+pub struct WrittenRanges {
+    tracker: Tracker,
+    pass: u64,
+}
+
+/// What is known of a file.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Knowledge {
+    /// Nothing, and nothing will be known in the next pass.
+    Untracked,
+    /// Any byte may have changed, but the file is tracked from now on.
+    Started,
+    /// Only these bytes can differ from what was read after the last observation.
+    Changed(Vec<Range<u64>>),
+}
+
+impl WrittenRanges {
+    /// Creates a tracker. `name` must differ from that of any other on this machine.
+    #[must_use]
+    pub const fn new(name: u64) -> Self {
+        Self { tracker: Tracker::new(true, name), pass: 0 }
+    }
+
+    /// Starts a pass, in which each file is observed at most once.
+    pub fn begin_pass(&mut self) {
+        self.pass += 1;
+        self.tracker.begin_pass(self.pass);
+    }
+
+    /// Observes a file before it is read. `key` tells its copies apart, and `directory` is on its file system.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written back or mapped.
+    pub fn observe(&mut self, key: u64, file: &File, directory: BorrowedFd<'_>) -> io::Result<Knowledge> {
+        let metadata = file.metadata()?;
+        let id = Id { origin: key, inode: metadata.ino(), kind: Kind::File };
+        let observation = self.tracker.observe(id, file, directory, true)?;
+        let Some(data) = observation.data else { return Ok(Knowledge::Untracked) };
+        let Some(mut changed) = observation.written else { return Ok(Knowledge::Started) };
+        // A write into a hole leaves no trace if it is undone before it reaches the disk, but may have been read.
+        changed.extend(holes(&data, blocks::covering(0..metadata.len()).end));
+        let bytes = changed.iter().map(|blocks| blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES);
+        Ok(Knowledge::Changed(bytes.collect()))
+    }
+}
+
+/// Returns the blocks below `end` that have no data.
+fn holes(data: &Ranges, end: u64) -> Vec<Range<u64>> {
+    let (mut holes, mut start) = (Vec::new(), 0);
+    for blocks in data.within(0..end) {
+        holes.push(start..blocks.start);
+        start = blocks.end;
+    }
+    holes.push(start..end);
+    holes
+}
