@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     # Debian 12. The host tests create namespaces, and Docker Engines whose data cannot be on an overlay.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns host --volume /var/lib/docker --volume /var/tmp --volume /tmp
     steps:
       - uses: actions/checkout@v4
@@ -26,7 +26,7 @@ jobs:
 
   advisories:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
       - run: make deny advisories
@@ -35,7 +35,7 @@ jobs:
     if: github.event_name != 'schedule'
     runs-on: macos-15
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
       - run: make client QUICK=1

@@ -18,7 +18,7 @@ jobs:
         target: [aarch64-apple-darwin, x86_64-apple-darwin]
     runs-on: macos-15
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v4
       - run: make client TARGET=${{ matrix.target }} OUT=clients
@@ -35,7 +35,7 @@ jobs:
     environment: release
     # Debian 12 gives the oldest supported glibc. The smoke test creates a network namespace.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4

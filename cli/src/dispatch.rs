@@ -21,7 +21,6 @@ use crate::{
 };
 
 /// Runs the command given by the process arguments and returns its exit code.
-#[must_use]
 pub fn run() -> ExitCode {
     quorate_remote::run_process(execute)
 }

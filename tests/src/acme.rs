@@ -3,8 +3,6 @@
 //!
 //! Invariant: both servers listen only on the given address, and neither outlives its test.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs::{self, File},
     net::{IpAddr, SocketAddr},

@@ -27,7 +27,7 @@ pub struct LaunchOptions {
 }
 
 /// Returns the binary in `QUORATE_BINARY`, or else the `quorate` that was built with this program or
-/// test: `target/debug/deps/chaos-… → target/debug/quorate`.
+/// test: `target/debug/build/quorate-tests/HASH/out/e2e-… → target/debug/quorate`.
 ///
 /// # Errors
 /// If it does not exist.
@@ -36,7 +36,7 @@ pub fn binary() -> Result<PathBuf, BoxError> {
         return std::fs::canonicalize(&path).map_err(|error| format!("QUORATE_BINARY={path:?}: {error}").into());
     }
     let own = std::env::current_exe()?;
-    let beside = own.ancestors().skip(1).take(2).map(|directory| directory.join("quorate"));
+    let beside = own.ancestors().skip(1).take(5).map(|directory| directory.join("quorate"));
     let binary = beside.into_iter().find(|binary| binary.is_file());
     binary.ok_or_else(|| format!("no quorate binary found next to {}", own.display()).into())
 }

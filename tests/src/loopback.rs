@@ -4,8 +4,6 @@
 //!
 //! Invariant: no process outlives its test.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     collections::BTreeMap,
     fs,

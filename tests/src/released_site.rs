@@ -1,7 +1,5 @@
 //! The backup file of the site that `make test-upgrade` lets each release write.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_proto::release::Release;
 
 use crate::{file_search::SECRET, loopback::LoopbackCluster};

@@ -4,8 +4,6 @@
 //!
 //! Invariant: a run depends only on its seed, not on its thread or on concurrent runs.
 
-#![expect(clippy::expect_used, reason = "a malformed seed is a usage error")]
-
 use std::{
     any::Any,
     env,

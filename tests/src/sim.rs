@@ -10,8 +10,6 @@
 //! Invariant: a seed determines a run. All randomness derives from the seed, and all waits use
 //! virtual time. The exception is the CA key of [`Sim::bootstrap_with_keys`], which `ring` generates.
 
-#![expect(clippy::expect_used, reason = "a panic fails the simulation")]
-
 mod acknowledged;
 mod check;
 mod client;

@@ -12,8 +12,6 @@
 //! Invariant: a seed produces the same run in every process, because hosts run sequentially and all
 //! randomness derives from the seed.
 
-#![expect(clippy::expect_used, reason = "a panic fails the simulation")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     hash::Hash as _,

@@ -149,7 +149,7 @@ async fn store(
         }
         let key = keys::KeyPair::obtain(repository.ssh_key.take(), &name).await?;
         repository.ssh_key = Some(key.private);
-        deploy_key = Some(key.public).filter(|_| flags.ssh_key_file.is_none());
+        deploy_key = flags.ssh_key_file.is_none().then_some(key.public);
     }
 
     create_namespace(session).await?;

@@ -15,7 +15,6 @@ use quorate_client::{
 use crate::{dispatch, node_commands};
 
 /// Runs the client program, which refuses the commands of a node.
-#[must_use]
 pub fn run_client() -> ExitCode {
     run_process(|Arguments { global, verb }, console| {
         node_commands::refuse(&verb)?;

@@ -6,7 +6,6 @@
 //! still runs tasks. The node's health is reported as the status text of `systemctl status`.
 
 use std::{
-    convert::Infallible,
     env,
     fs::{self, File},
     io,
@@ -82,7 +81,7 @@ async fn ping_watchdog(interval: Duration) {
     }
 }
 
-async fn report_state(socket: &Path, shutdown: &CancellationToken) -> Infallible {
+async fn report_state(socket: &Path, shutdown: &CancellationToken) -> ! {
     shutdown.run_until_cancelled(report_health(socket)).await;
     if launch::will_restart() {
         // systemd kills a service that reports that it is stopping and then carries on.
@@ -127,8 +126,8 @@ impl Relay {
     }
 
     /// Forwards notifications, except that the child is stopping: the service may outlive it.
-    pub(super) async fn run(relay: Option<&Self>) -> Infallible {
-        let Some(relay) = relay else { return std::future::pending().await };
+    pub(super) async fn run(relay: Option<&Self>) -> ! {
+        let Some(relay) = relay else { std::future::pending::<!>().await };
         let mut buffer = vec![0; MAX_NOTIFICATION_SIZE];
         loop {
             match relay.socket.recv(&mut buffer).await {

@@ -6,7 +6,7 @@
 //!
 //! Invariant: a response is not served after the TTL of any of its records has expired.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use hickory_net::NetError;
 use hickory_proto::{
@@ -87,7 +87,7 @@ impl ResponseCache {
         exchange: impl Future<Output = Result<DnsResponse, NetError>>,
     ) -> Result<Message, NetError> {
         self.0.remove_if(query, |entry| entry.is_expired());
-        let fetch = async { Ok::<_, Infallible>(Arc::new(Entry::new(query.kind, exchange.await))) };
+        let fetch = async { Ok::<_, !>(Arc::new(Entry::new(query.kind, exchange.await))) };
         let Ok(entry) = self.0.get_or_insert_async(query, fetch).await;
         entry.aged()
     }

@@ -323,7 +323,6 @@ impl Agent {
     ///
     /// # Errors
     /// Returns the error of the step that failed.
-    #[must_use]
     pub fn test_containers(&self) -> BoxFuture<'_, Result<(), RuntimeError>> {
         Box::pin(self.shared.sandbox_check.next_result())
     }

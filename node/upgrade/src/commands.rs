@@ -234,7 +234,7 @@ fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Release) ->
     }
     for node in nodes.iter().filter(|node| node.step_to(release).is_none()) {
         let architecture = match &node.report {
-            Some(report) => Some(&report.architecture).filter(|_| report.allows_upgrades),
+            Some(report) => report.allows_upgrades.then_some(&report.architecture),
             None => node.recorded_architecture.as_ref(),
         };
         if let Some(architecture) = architecture

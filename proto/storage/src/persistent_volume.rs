@@ -128,7 +128,7 @@ pub fn selects_node(required: &Value, node: &Object) -> bool {
         let Ok(values) = serde_json::from_value::<Option<Vec<String>>>(rule["values"].clone()) else { return false };
         let values = values.unwrap_or_default();
         let [key, operator] = ["key", "operator"].map(|field| rule[field].as_str().unwrap_or_default());
-        let actual = if is_field { Some(node.name()).filter(|_| key == "metadata.name") } else { node.label(key) };
+        let actual = if is_field { (key == "metadata.name").then(|| node.name()) } else { node.label(key) };
         Requirement::new(key, operator, &values).is_ok_and(|requirement| requirement.holds(actual))
     };
     let matches = |term: &Value| {

@@ -21,9 +21,6 @@ const CAPACITY_BYTES: u64 = 48 << 20;
 /// Approximate size of a row apart from its key and document, in bytes.
 const ROW_OVERHEAD: u64 = 160;
 
-/// Estimated number of rows. It only sizes the cache's history of evicted keys.
-const ESTIMATED_ROWS: usize = 4096;
-
 /// In-memory state for applying entries.
 #[derive(Debug)]
 pub(crate) struct ApplyCache {
@@ -52,7 +49,7 @@ impl Weighter<Key, Option<KeyMeta>> for RowWeighter {
 }
 
 fn empty_rows() -> unsync::Cache<Key, Option<KeyMeta>, RowWeighter> {
-    unsync::Cache::with_weighter(ESTIMATED_ROWS, CAPACITY_BYTES, RowWeighter)
+    unsync::Cache::with_weighter(CAPACITY_BYTES, RowWeighter)
 }
 
 impl ApplyCache {

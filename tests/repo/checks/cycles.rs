@@ -1,8 +1,6 @@
 //! Import cycle check: the top-level modules of every library crate form an acyclic graph, as do the
 //! children of some of them, and the modules of the raft crate follow its layering.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod graph;
 mod imports;
 mod tests;

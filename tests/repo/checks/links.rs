@@ -1,7 +1,5 @@
 //! Checks that links between pages, and the pages that sources name, resolve.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

@@ -3,8 +3,6 @@
 //!
 //! Every check lists all violations with file and line, and fails if it finds nothing to check.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, fs, process::Command};
 
 use quorate_repo::sources::{assert_no_violations, files, non_test_lines, root, strip_comment};

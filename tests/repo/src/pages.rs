@@ -1,7 +1,5 @@
 //! The tables of the manual's reference pages, for the tests that compare them with the code.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, fs};
 
 use crate::sources::root;

@@ -1,7 +1,5 @@
 //! The repository's files, and which of their lines are production code.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,

@@ -56,7 +56,6 @@ impl Service for Registrar {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "this is the container's log")]
 fn log(status: &RegistrationStatus) {
     eprintln!("{status:?}");
 }

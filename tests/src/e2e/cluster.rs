@@ -4,8 +4,6 @@
 //!
 //! Invariant: the cluster is removed on drop, even after a failure.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     collections::BTreeSet,
     env,

@@ -1,7 +1,5 @@
 //! The directory of a Compose project on a dev host, and the commands that a user runs in it.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{path::Path, process::Command};
 
 use super::{cluster::DevCluster, output::CommandOutput};

@@ -2,8 +2,6 @@
 //!
 //! Queries are never retried, so a lost response is an error.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs::File,
     io::{self, Read as _, Write as _},

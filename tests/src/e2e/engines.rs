@@ -3,8 +3,6 @@
 //! The hosts share this machine's clock, so events from different hosts are totally ordered. An
 //! engine retains only its last 256 events, so callers must query it promptly.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     io::{Read as _, Write as _},
     os::unix::net::UnixStream,

@@ -1,7 +1,5 @@
 //! Test images: those of the shop example and of the Compose tests, built without a registry.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     path::{Path, PathBuf},
     process::Command,

@@ -4,8 +4,6 @@
 //! Invariant: only one test uses the machine at a time, and a pre-existing cluster is removed only
 //! if `QUORATE_TEST_REPLACE=1`.
 
-#![expect(clippy::expect_used, reason = "a panic fails the test")]
-
 use std::{
     env, fs,
     path::{Path, PathBuf},

@@ -3,8 +3,6 @@
 //! A server greets each client with its own name and the client's address, so one exchange shows
 //! where a connection went and whether it was translated.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs::{self, File},
     io::{self, BufRead as _, BufReader, Write as _},

@@ -2,8 +2,6 @@
 //!
 //! An expected error must have exactly one `error:`, one `because:` and normally one `hint:` line.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     io::Write as _,
     process::{Command, Output, Stdio},

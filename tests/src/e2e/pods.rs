@@ -1,8 +1,6 @@
 //! Pod fixtures and queries: pods as the API reports them, and their containers as Docker or the
 //! kernel reports them.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use serde_json::Value;

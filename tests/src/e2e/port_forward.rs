@@ -2,8 +2,6 @@
 //!
 //! Invariant: the command is terminated on drop.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
     net::TcpStream,

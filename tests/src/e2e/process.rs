@@ -2,8 +2,6 @@
 //!
 //! A process is killed only by its PID, which the caller has just looked up by a unique attribute.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::Duration};
 
 use nix::{

@@ -1,8 +1,6 @@
 //! A registry of the test process, behind a link that can drop its connections. It listens on the
 //! loopback address of each host, which needs no settings with either runtime.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     collections::BTreeMap,
     fs,

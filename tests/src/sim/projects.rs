@@ -2,7 +2,7 @@
 
 mod mutant;
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{
     StreamExt as _,
@@ -44,7 +44,7 @@ struct Run {
 
 impl Operations {
     /// Returns the host, and the future that takes the steps.
-    pub(super) fn new(clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> (Arc<Self>, impl Future<Output = Infallible>) {
+    pub(super) fn new(clock: Arc<dyn Clock>, random: Arc<dyn Random>) -> (Arc<Self>, impl Future<Output = !>) {
         let (runs, mut received) = mpsc::unbounded_channel();
         let driver = async move {
             let mut active = FuturesUnordered::new();

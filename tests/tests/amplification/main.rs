@@ -4,8 +4,6 @@
 //! and `meter` compares what each one allocates with the size of its input. The tests have a program of
 //! their own, because they replace the allocator.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod agent;
 mod cluster;
 mod generator;

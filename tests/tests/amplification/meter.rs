@@ -112,7 +112,6 @@ impl Meter {
     }
 
     /// Prints the most expensive case of each consumer, and fails for all that exceed a bound.
-    #[expect(clippy::print_stdout, reason = "the report of a test")]
     pub(crate) fn assert_within_bounds(&self) {
         let mut by_consumer = BTreeMap::<Consumer, Vec<&Measurement>>::new();
         for measurement in &self.measurements {

@@ -10,8 +10,6 @@
 //!
 //! Invariant: every variant of every enum that is sent or stored has a line.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod images;
 mod login;
 mod requests;

@@ -2,8 +2,6 @@
 //!
 //! `tests/tests/e2e/compose.rs` runs the Compose example.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -3,8 +3,6 @@
 //! Invariant: the page matches the field support table. `UPDATE=1` regenerates the page, so that
 //! changes can be reviewed as a diff.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, env, fmt::Write as _, fs, path::Path};
 
 use quorate_schema::schema::{self, Field, SupportLevel};

@@ -1,7 +1,5 @@
 //! Checks that the reference lists exactly the keys of the ConfigMaps with settings.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::collections::BTreeSet;
 
 use quorate_objects::{object::Object, settings::SettingError};

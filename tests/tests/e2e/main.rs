@@ -6,9 +6,6 @@
 //!
 //! Invariant: no test is skipped. A missing prerequisite is reported and fails the test.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::print_stdout, reason = "measurements are printed for the developer")]
-
 mod address_change;
 mod chaos;
 mod claims;

@@ -22,7 +22,7 @@ fn client_deploys_a_project_with_an_exported_context() {
     let laptop = tempfile::tempdir().unwrap();
     fs::write(laptop.path().join("compose.yaml"), PROJECT).unwrap();
     let run = |line: &str, variable: &str, input: &str| {
-        let program = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().join("quorate-remote");
+        let program = std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join("quorate-remote");
         let mut client = Command::new(program);
         client.args(line.split(' ')).current_dir(laptop.path()).env_clear();
         client.env("HOME", laptop.path()).env("QUORATE_CONTEXT_DATA", variable);

@@ -1,7 +1,5 @@
 //! ACME with DNS-01, with real daemons, Pebble and Knot on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     io::{self, BufRead as _, BufReader, Write as _},

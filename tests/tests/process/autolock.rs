@@ -1,7 +1,5 @@
 //! Autolock with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, path::Path};
 
 use quorate_tests::{

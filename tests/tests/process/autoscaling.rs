@@ -1,7 +1,5 @@
 //! Autoscalers with metrics adapters and custom resources, on a real daemon on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command};
 
 use quorate_tests::{e2e::output::CommandOutput, launch, loopback::LoopbackCluster, stores::process::Process};

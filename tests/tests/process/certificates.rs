@@ -1,7 +1,5 @@
 //! Renewal and expiry of certificates, with real daemons whose wall clock is moved.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_tests::{
     e2e::wait::{ensure, unix_now, wait_for},
     file_search::SECRET,

@@ -5,8 +5,6 @@
 //!
 //! `make chaos` runs the same checks for any duration and with more fault kinds.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use quorate_tests::{

@@ -1,7 +1,5 @@
 //! Wrong clocks on members, workers, witnesses, whole sites and the CLI's machine.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_proto::clock::Timestamp;
 use quorate_tests::{
     e2e::wait::{ensure, unix_now, wait_for},

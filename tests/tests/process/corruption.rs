@@ -3,8 +3,6 @@
 //! A node that detects corruption fences itself, logs the cause, and is resynchronised from its
 //! peers.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

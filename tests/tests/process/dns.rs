@@ -1,7 +1,5 @@
 //! DNS over QUIC with kdig, the client of Knot DNS.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command};
 
 use data_encoding::BASE64;

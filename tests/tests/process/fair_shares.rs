@@ -1,8 +1,6 @@
 //! One client cannot use up what all share: the audit log, the memory for request bodies, and
 //! connections. With real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, net::SocketAddr, process::Command, sync::Arc};
 
 use quorate_host::clock::SystemClock;

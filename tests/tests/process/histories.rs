@@ -1,7 +1,5 @@
 //! Members that boot older copies of their disks, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command};
 
 use quorate_tests::{

@@ -1,8 +1,6 @@
 //! Tests of standby copies, of the fallback from a lost pin, and of refused archives, with real daemons
 //! on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::fs;
 
 use quorate_runtime::simulated::{save, save_for};

@@ -1,7 +1,5 @@
 //! Tests of who writes image pins and where they are stored, with a real daemon on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_tests::{
     e2e::wait::wait_for,
     loopback::{LoopbackCluster, WAIT_TIMEOUT},

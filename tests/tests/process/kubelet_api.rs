@@ -1,7 +1,5 @@
 //! The kubelet API of a member, a worker and a witness, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     net::{Ipv4Addr, TcpStream},
     process::Command,

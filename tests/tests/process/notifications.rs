@@ -1,7 +1,5 @@
 //! Notifications from real daemons to a receiver on loopback, across outages of both.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     io::{self, BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpListener, TcpStream},

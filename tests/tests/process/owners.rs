@@ -1,7 +1,5 @@
 //! Tests of owner references between namespaces, with a real daemon on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_tests::loopback::LoopbackCluster;
 use serde_json::{Value, json};
 

@@ -1,7 +1,5 @@
 //! `quorate problems` and `quorate explain why` for users with each role, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_proto::rpc::problem::ProblemList;
 use quorate_tests::{e2e::output::CommandOutput, loopback::LoopbackCluster};
 use serde_json::json;

@@ -1,7 +1,5 @@
 //! A removed identity stays removed, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command, sync::Arc, time::Duration};
 
 use quorate_host::clock::SystemClock;

@@ -1,7 +1,5 @@
 //! Rotation of the CA and of the data key, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use quorate_mesh::fingerprint;
 use quorate_proto::rpc::cluster_status::{EncryptionState, KeyStatus};
 use quorate_tests::{

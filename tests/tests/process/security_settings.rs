@@ -1,7 +1,5 @@
 //! Tests of the pod security default and of the operator's own API certificate, with real daemons.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -17,7 +17,6 @@ use quorate_tests::{
 };
 
 /// Writes the config file of a simulated node.
-#[expect(clippy::unwrap_used, reason = "a panic fails the test")]
 fn write_config(cluster: &LoopbackCluster, name: &str, listen: &str) -> PathBuf {
     let path = cluster.directory().join(format!("{name}.toml"));
     fs::write(&path, format!("data-dir = {:?}\nlisten = {listen:?}\nsimulated = true\n", cluster.data_dir(name)))
@@ -31,7 +30,6 @@ struct Service {
     socket: UnixDatagram,
 }
 
-#[expect(clippy::unwrap_used, reason = "a panic fails the test")]
 impl Service {
     /// Starts the service of a stopped node.
     fn start(cluster: &LoopbackCluster, name: &str) -> Self {

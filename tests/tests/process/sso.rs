@@ -1,7 +1,5 @@
 //! Single sign-on with real daemons and identity providers on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod background;
 mod curl;
 mod glewlwyd;

@@ -1,7 +1,5 @@
 //! The health of background tasks, in `quorate status` and `/metrics` of real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command};
 
 use quorate_proto::rpc::cluster_status::{ClusterHealth, TaskStatus};

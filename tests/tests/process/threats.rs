@@ -2,8 +2,6 @@
 //!
 //! The stolen backup is tested in `backup.rs`, and the leaked user credential in `users.rs`.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, path::Path, process::Command, sync::Arc};
 
 use quorate_host::clock::{SystemClock, SystemRandom};

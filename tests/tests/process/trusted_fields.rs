@@ -1,7 +1,5 @@
 //! Users who may edit an object cannot write the parts of it that the cluster trusts.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, process::Command};
 
 use quorate_mesh::{ANY_NODE, UserIdentity};

@@ -1,7 +1,5 @@
 //! The IDs that clients choose and the status that workers report, with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, net::UdpSocket, sync::Arc};
 
 use quorate_host::clock::SystemClock;

@@ -1,7 +1,5 @@
 //! `quorate upgrade` with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,

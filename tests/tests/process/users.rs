@@ -1,7 +1,5 @@
 //! Tests of users, roles, revocation and the audit log with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     fs,
     io::{BufRead as _, BufReader},

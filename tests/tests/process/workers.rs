@@ -1,7 +1,5 @@
 //! Workers with real daemons on loopback.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{fs, process::Command};
 
 use quorate_proto::rpc::cluster::NodeRole;

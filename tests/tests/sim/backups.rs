@@ -5,8 +5,6 @@
 //!
 //! Invariant: the default seeds fail if they miss a coverage point, because they then prove nothing about it.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod events;
 mod user;
 

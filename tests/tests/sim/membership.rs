@@ -2,8 +2,6 @@
 //!
 //! Invariant: a node that was deleted or has left is neither a voter nor a member.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::time::Duration;
 
 use futures_util::StreamExt as _;

@@ -1,7 +1,5 @@
 //! The prediction of `quorate explain loss`, compared with what happens once the node is dead.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::kinds::PODS;

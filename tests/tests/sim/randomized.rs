@@ -47,7 +47,6 @@ fn cluster_with_workers_converges_after_random_faults() {
 }
 
 /// Runs the generated scenarios. The `default` seeds must reach all `expected` coverage points.
-#[expect(clippy::print_stdout, reason = "the test runner captures the scenario")]
 fn check_seeds(default: RangeInclusive<u64>, workers: usize, expected: &[&str]) {
     let seeds = seeds::from_env_or(default.clone());
     let is_default = seeds.iter().copied().eq(default);

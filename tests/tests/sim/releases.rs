@@ -4,9 +4,6 @@
 //! two users, lost clients, lost leaders, offline periods and power cuts.
 //! [`Invariant`] lists what must hold. `SEED` and `SEEDS` select seeds.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-#![expect(clippy::print_stdout, reason = "the log of a single seed is printed for the developer")]
-
 mod events;
 mod monitor;
 mod shop;

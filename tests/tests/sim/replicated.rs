@@ -3,8 +3,6 @@
 //! Every container on such a volume keeps writing. Throughout each run, the simulator checks that a
 //! serving copy has every acknowledged write, and that no pod has one acknowledged after its successor.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod failover;
 mod lifecycle;
 mod mutants;

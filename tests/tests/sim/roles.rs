@@ -3,8 +3,6 @@
 //! The invariant checker also verifies on every snapshot that a worker holds only the Secrets of its
 //! own pods, and that a witness holds none.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 mod rotation;
 mod witness;
 mod workers;

@@ -6,8 +6,6 @@
 //!
 //! Invariant: a scenario produces the same output every time that it runs with the same seed.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     env, fs,
     panic::{AssertUnwindSafe, catch_unwind},

@@ -1,6 +1,6 @@
 //! The objects of a Compose project in the cluster: listing, ownership and deletion.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{future::pending, time::Duration};
 
 use futures_util::{
     FutureExt as _,
@@ -53,12 +53,7 @@ pub struct Changes(Notify);
 impl Changes {
     /// Returns the future that watches them. It must be polled beside all other requests, which may wait for a connection
     /// that it is opening.
-    pub fn watch<'a>(
-        &'a self,
-        session: &Session<'_>,
-        project: &str,
-        kinds: &[&Kind],
-    ) -> LocalBoxFuture<'a, Infallible> {
+    pub fn watch<'a>(&'a self, session: &Session<'_>, project: &str, kinds: &[&Kind]) -> LocalBoxFuture<'a, !> {
         let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
         let watch = |kind: &&Kind| {
             let selection = session.selection(kind, &filter, OutputFormat::Objects);

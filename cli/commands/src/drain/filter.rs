@@ -71,7 +71,7 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
             None => unmanaged.push(name.clone()),
         }
         if has_local_data(&pod) {
-            with_local_data.push(name.clone());
+            with_local_data.push(name);
         }
         filtered.to_evict.push(pod);
     }

@@ -40,7 +40,7 @@ pub(crate) fn parse(text: &str, file: &str, directory: &Path, budget: &mut Budge
     let mut documents = Vec::new();
     loop {
         match composer.next_event()? {
-            (Event::StreamEnd, _) => return Ok(documents),
+            (Event::StreamEnd { .. }, _) => return Ok(documents),
             (event, location) if event.is_node() => {
                 let root = composer.node(event, location, &"".into(), 0)?;
                 documents.extend(Some(root).filter(|root| !root.is_null()));
@@ -77,7 +77,7 @@ impl<'a> Composer<'a> {
                 let message = format!("invalid YAML: {}", error.info());
                 Err(Diagnostic { location: Some(location(line)), message, hint: no_break_space_hint(self.text, line) })
             }
-            None => Ok((Event::StreamEnd, location(1))),
+            None => Err(Diagnostic::new("invalid YAML: expected a value").at(&location(1))),
         }
     }
 
@@ -87,21 +87,22 @@ impl<'a> Composer<'a> {
         let too_deep = || at(Diagnostic::new(format!("lists and maps are nested more than {MAX_DEPTH} levels deep")));
         self.budget.charge_node().map_err(at)?;
         let (value, anchor, tag) = match event {
-            Event::Alias(anchor) => {
+            Event::Alias { anchor_id: anchor, .. } => {
                 let recursive = || at(Diagnostic::new("the alias refers to a value that contains it"));
                 let mut node = self.budget.copy(self.anchors.get(&anchor).ok_or_else(recursive)?).map_err(at)?;
                 node.key = Rc::clone(key);
                 return if depth + node.depth() > MAX_DEPTH { Err(too_deep()) } else { Ok(node) };
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 files::check_decoded(&text).map_err(at)?;
-                let is_string = style != ScalarStyle::Plain || tag.as_ref().is_some_and(|it| it.original() == "!!str");
+                let is_plain = matches!(style, ScalarStyle::Plain { .. });
+                let is_string = !is_plain || tag.as_ref().is_some_and(|it| it.original() == "!!str");
                 let is_null = !is_string && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 (if is_null { Value::Null } else { Value::Scalar(text.into_owned()) }, anchor, tag)
             }
             _ if depth == MAX_DEPTH => return Err(too_deep()),
-            Event::SequenceStart(_, anchor, tag) => (self.sequence(key, depth + 1)?, anchor, tag),
-            Event::MappingStart(_, anchor, tag) => (self.mapping(depth + 1)?, anchor, tag),
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => (self.sequence(key, depth + 1)?, anchor, tag),
+            Event::MappingStart { anchor_id: anchor, tag, .. } => (self.mapping(depth + 1)?, anchor, tag),
             _ => return Err(at(Diagnostic::new("invalid YAML: expected a value"))),
         };
         let mut node = Node::new(value, Rc::clone(key), location, Rc::clone(&self.directory));
@@ -124,7 +125,7 @@ impl<'a> Composer<'a> {
         let mut items = Vec::new();
         loop {
             match self.next_event()? {
-                (Event::SequenceEnd, _) => return Ok(Value::List(items)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Value::List(items)),
                 (event, location) => items.push(self.node(event, location, key, depth)?),
             }
         }
@@ -134,7 +135,7 @@ impl<'a> Composer<'a> {
         let (mut entries, mut defaults) = (BTreeMap::<String, Node>::new(), Vec::new());
         loop {
             let key = match self.next_event()? {
-                (Event::MappingEnd, _) => break,
+                (Event::MappingEnd { .. }, _) => break,
                 (event, location) => self.node(event, location, &"".into(), depth)?,
             };
             let name = match key.value {

@@ -5,7 +5,6 @@
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     io::{self, Write},
     time::Duration,
 };
@@ -151,7 +150,7 @@ impl Journal {
     }
 
     /// Stores new output soon after it is printed, until that fails.
-    pub(crate) async fn save_output(&self) -> Result<Infallible, ApiError> {
+    pub(crate) async fn save_output(&self) -> Result<!, ApiError> {
         loop {
             self.has_output.notified().await;
             sleep(OUTPUT_DELAY).await;

@@ -9,7 +9,7 @@ mod pasted_compose;
 mod project;
 mod runner;
 
-use std::{convert::Infallible, io, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{io, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use quorate_args::{Global, dashboard::DashboardArgs};
 use quorate_client::{client::Client, error::CliError, output::Console, transport};
@@ -78,7 +78,7 @@ async fn listen(port: Option<u16>) -> Result<TcpListener, ApiError> {
     })
 }
 
-async fn discover_nodes(client: &Client, upstream: &Upstream) -> Infallible {
+async fn discover_nodes(client: &Client, upstream: &Upstream) -> ! {
     loop {
         match client.request(Request::Endpoints).await {
             Ok(Response::Endpoints(nodes)) => {

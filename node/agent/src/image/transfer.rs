@@ -55,7 +55,6 @@ impl ImageOffer {
     }
 
     /// Starts the transfer.
-    #[must_use]
     pub fn accept(self, selection: LayerSelection) -> Archive {
         (self.export)(selection)
     }

@@ -569,7 +569,7 @@ impl ActionExecutor {
             return Outcome::Unavailable(error);
         }
         if let Some(event) = event {
-            self.record_event(pod, event).await;
+            self.record_event(pod, *event).await;
         }
         Outcome::Failed(Waiting::new(reason, error.to_string()))
     }
@@ -599,12 +599,12 @@ impl ActionExecutor {
 struct ActionError {
     reason: WaitingReason,
     error: RuntimeError,
-    event: Option<Event>,
+    event: Option<Box<Event>>,
 }
 
 impl ActionError {
-    const fn new(reason: WaitingReason, error: RuntimeError, event: Event) -> Self {
-        Self { reason, error, event: Some(event) }
+    fn new(reason: WaitingReason, error: RuntimeError, event: Event) -> Self {
+        Self { reason, error, event: Some(Box::new(event)) }
     }
 
     fn sandbox(error: RuntimeError) -> Self {

@@ -9,7 +9,7 @@
 
 pub(crate) mod upstream;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use hyper::{Request, body::Incoming, server::conn::http1, service::service_fn};
@@ -62,7 +62,7 @@ impl Gateway {
     }
 
     /// Serves the connections of a listener on a loopback address.
-    pub fn serve(self, listener: TcpListener) -> BoxFuture<'static, Infallible> {
+    pub fn serve(self, listener: TcpListener) -> BoxFuture<'static, !> {
         Box::pin(async move {
             let gateway = Arc::new(self);
             loop {
@@ -86,9 +86,7 @@ impl Gateway {
         }
         let service = service_fn(move |request| {
             let gateway = Arc::clone(&self);
-            async move {
-                Ok::<_, Infallible>(gateway.respond(request).await.unwrap_or_else(|error| http::error_status(&error)))
-            }
+            async move { Ok::<_, !>(gateway.respond(request).await.unwrap_or_else(|error| http::error_status(&error))) }
         });
         let connection = http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service);
         if let Err(error) = connection.with_upgrades().await {

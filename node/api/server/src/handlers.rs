@@ -181,7 +181,6 @@ impl Api {
 
     /// Handles a request. Nothing happens until the stream is polled. Dropping the stream cancels
     /// the request, which may or may not have taken effect.
-    #[must_use]
     pub fn handle(&self, caller: Caller, request: Request) -> ResponseStream {
         let shared = Arc::clone(&self.shared);
         stream::once(async move {

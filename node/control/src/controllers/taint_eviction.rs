@@ -294,8 +294,9 @@ fn time_left(taints: &[Taint], tolerations: &[Toleration], wall: Timestamp) -> O
 
 /// Returns the time since a taint was added.
 fn taint_age(taint: &Taint, wall: Timestamp) -> Duration {
-    let since = taint.time_added.as_ref().map_or(wall, |added| added.0);
-    time_between(since, wall)
+    // The Kubernetes types have the timestamps of another release of jiff.
+    let added = taint.time_added.as_ref().and_then(|added| Timestamp::from_nanosecond(added.0.as_nanosecond()).ok());
+    time_between(added.unwrap_or(wall), wall)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! `cli/packaging/quorate-shutdown.service` sends the signal when the machine shuts down. `SIGTERM`
 //! stops only the daemon, so that a restart or an upgrade restarts no container.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use quorate_agent::Agent;
 use quorate_objects::{kinds::NODES, snapshot::Snapshot};
@@ -42,7 +42,7 @@ pub(super) async fn on_signal(
     target: watch::Receiver<Option<ShutdownTarget>>,
     signalled: &CancellationToken,
     shutdown: &CancellationToken,
-) -> Infallible {
+) -> ! {
     if signal.recv().await.is_some() {
         signalled.cancel();
         let target = target.borrow().clone();

@@ -276,11 +276,11 @@ fn encode_records(keys: &[ClusterKey]) -> Zeroizing<Vec<u8>> {
 }
 
 fn decode_records(bytes: &[u8]) -> Result<Vec<ClusterKey>, String> {
-    let records = bytes.chunks_exact(RECORD_BYTES);
-    if !records.remainder().is_empty() || !(1..=MAX_KEYS).contains(&records.len()) {
+    let (records, remainder) = bytes.as_chunks::<RECORD_BYTES>();
+    if !remainder.is_empty() || !(1..=MAX_KEYS).contains(&records.len()) {
         return Err(format!("expected 1 to {MAX_KEYS} records of {RECORD_BYTES} bytes, found {} bytes", bytes.len()));
     }
-    let keys = records.map(|record| Some(ClusterKey::from_bytes(strip_checksum(record)?.try_into().ok()?)));
+    let keys = records.iter().map(|record| Some(ClusterKey::from_bytes(strip_checksum(record)?.try_into().ok()?)));
     keys.collect::<Option<_>>().ok_or_else(|| "checksum mismatch".to_owned())
 }
 

@@ -108,7 +108,7 @@ pub(crate) fn seal(key: &Key, document: &Document, id: &str, sealer: &SecretSeal
 
 /// Decrypts a stored document in place, if it is an encrypted Secret.
 pub(crate) fn open(key: &Key, document: &mut Document, sealer: &SecretSealer) -> Result<(), SecretError> {
-    let Some(sealed) = Some(&*document).filter(|_| is_confidential(key)).and_then(parse) else { return Ok(()) };
+    let Some(sealed) = is_confidential(key).then_some(&*document).and_then(parse) else { return Ok(()) };
     let failed = |source| SecretError::Sealed { name: "Secret", source };
     let data_key = sealer.data_key(sealed.key).ok_or(SecretError::Missing("data key"))?;
     let opened = data_key.open(key.as_str(), &decode("Secret", &sealed.data)?).map_err(failed)?;

@@ -3,7 +3,6 @@
 mod client_stream;
 
 use std::{
-    convert::Infallible,
     error::Error,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -265,7 +264,7 @@ impl Connection {
                 if needs_close || !is_http2 && connection.is_draining.load(Relaxed) {
                     announce_close(&mut response, version);
                 }
-                Ok::<_, Infallible>(response)
+                Ok::<_, !>(response)
             })
         });
         let mut http = pin!(self.server.http.serve_connection_with_upgrades(TokioIo::new(stream), service));

@@ -242,7 +242,7 @@ fn write_chunks(mut file: &File, chunks: &[Bytes], usage: Option<DiskUsage>) -> 
 
 #[cfg(test)]
 mod tests {
-    use std::{convert::Infallible, net::Ipv4Addr};
+    use std::net::Ipv4Addr;
 
     use futures_util::stream;
     use http_body_util::StreamBody;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     async fn receive(spool: &Spool, length: usize, client: IpAddr) -> Result<Spooled, StatusCode> {
-        let frame = |chunk: &[u8]| Ok::<_, Infallible>(Frame::data(Bytes::copy_from_slice(chunk)));
+        let frame = |chunk: &[u8]| Ok::<_, !>(Frame::data(Bytes::copy_from_slice(chunk)));
         let frames: Vec<_> = content(length).chunks(10_000).map(frame).collect();
         spool.receive(StreamBody::new(stream::iter(frames)), u64::MAX, client).await.map_err(|error| error.status())
     }
@@ -317,7 +317,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stalled_upload_times_out() {
         let spool = Spool::new(std::env::temp_dir());
-        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+        let body = StreamBody::new(stream::pending::<Result<Frame<Bytes>, !>>());
         assert!(matches!(spool.receive(body, u64::MAX, ADA).await, Err(SpoolError::Stalled)));
         assert_eq!(spool.buffers.in_use(), 0);
     }

@@ -11,7 +11,7 @@ mod protocols;
 mod routing;
 mod uploads;
 
-use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -181,7 +181,7 @@ async fn echo(
     service: &str,
     peer: SocketAddr,
     request: Request<Incoming>,
-) -> hyper::Result<Response<impl hyper::body::Body<Data = Bytes, Error = Infallible> + use<>>> {
+) -> hyper::Result<Response<impl hyper::body::Body<Data = Bytes, Error = !> + use<>>> {
     let (head, body) = request.into_parts();
     let text = format!("{:?}\n{:?}", head.headers, body.collect().await?.to_bytes());
     let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);

@@ -3,7 +3,7 @@
 //! A call's future and its replies are dropped when the client cancels the call or disconnects, and
 //! at the client's deadline.
 
-use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Duration};
+use std::{future::poll_fn, pin::pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -45,7 +45,6 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub type Reply = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Returns the response of a unary call.
-#[must_use]
 pub fn reply<M: prost::Message>(message: &M) -> Reply {
     stream::iter([Ok(encode(message))]).boxed()
 }
@@ -61,7 +60,7 @@ pub trait Service: Send + Sync + 'static {
 }
 
 /// Serves until the future is dropped, which ends its connections.
-pub async fn serve(listener: UnixListener, service: Arc<dyn Service>) -> Infallible {
+pub async fn serve(listener: UnixListener, service: Arc<dyn Service>) -> ! {
     let mut connections = FuturesUnordered::new();
     loop {
         tokio::select! {

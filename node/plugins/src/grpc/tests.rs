@@ -61,7 +61,7 @@ impl Service for Echo {
 struct Server {
     socket: PathBuf,
     service: Arc<Echo>,
-    task: JoinSet<std::convert::Infallible>,
+    task: JoinSet<!>,
 }
 
 impl Server {

@@ -1,7 +1,6 @@
 //! Tests of registration, with plugins on real sockets.
 
 use std::{
-    convert::Infallible,
     fs,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -66,7 +65,7 @@ impl Service for Registrar {
 struct Registry {
     // The tasks are declared first, so that they are aborted before the rest is dropped.
     watcher: JoinSet<io::Error>,
-    plugins: JoinSet<Infallible>,
+    plugins: JoinSet<!>,
     sender: mpsc::UnboundedSender<String>,
     events: mpsc::UnboundedReceiver<String>,
     directory: tempfile::TempDir,

@@ -14,7 +14,7 @@ use quorate_http::Stream;
 use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, RootCertStore, SignatureScheme, WantsVerifier,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring,
+    crypto::CryptoProvider,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
 use tokio_rustls::TlsConnector;
@@ -83,7 +83,7 @@ impl Connector {
 }
 
 fn config_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, CertificateError> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(ring_provider()));
     builder.with_safe_default_protocol_versions().map_err(|error| CertificateError::Setup(error.to_string()))
 }
 
@@ -122,7 +122,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ring::default_provider().signature_verification_algorithms.supported_schemes()
+        ring_provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
@@ -161,6 +161,15 @@ fn parse(bytes: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
     }
     let (_, invalid) = RootCertStore::empty().add_parsable_certificates(certificates.iter().cloned());
     (invalid == 0).then_some(certificates)
+}
+
+/// Returns ring's algorithms.
+#[expect(
+    deprecated,
+    reason = "rustls would have a provider with post-quantum key exchange, but ring is the only one here"
+)]
+fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 /// Returns the cause and the description of a failed connection, if it was the handshake that failed.

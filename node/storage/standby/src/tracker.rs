@@ -186,7 +186,7 @@ impl Tracker {
             if has(Safeguard::Remapping) {
                 written.extend(extents.remapped_since(&old));
             }
-            observation.written = Some(written).filter(|_| recent.is_complete || !has(Safeguard::LossCheck));
+            observation.written = (recent.is_complete || !has(Safeguard::LossCheck)).then_some(written);
             observation.suspects = suspects;
         }
         let (written, suspects) = (Ranges::default(), Vec::new());

@@ -1,7 +1,6 @@
 //! Runs of a program to its exit, with a deadline and bounded output.
 
 use std::{
-    convert::Infallible,
     future,
     io::{self, Read},
     mem, panic,
@@ -203,10 +202,11 @@ impl Program {
 }
 
 /// Reports the activity of a process as progress.
-async fn observe(process: Option<u32>, printed: &AtomicU64, progress: &Notify) -> Infallible {
-    let Some(process) = process else { return future::pending().await };
-    let mut previous = Sample::default();
-    for round in 1.. {
+async fn observe(process: Option<u32>, printed: &AtomicU64, progress: &Notify) -> ! {
+    let Some(process) = process else { future::pending::<!>().await };
+    let (mut previous, mut round) = (Sample::default(), 0);
+    loop {
+        round += 1;
         sleep(SAMPLE_INTERVAL).await;
         let printed = printed.load(Ordering::Relaxed);
         let is_active = match spawn_blocking(move || Sample::take(process, printed)).await {
@@ -218,7 +218,6 @@ async fn observe(process: Option<u32>, printed: &AtomicU64, progress: &Notify) -
             progress.notify_one();
         }
     }
-    future::pending().await
 }
 
 fn io_error(program: &str) -> impl Fn(io::Error) -> ProgramError {

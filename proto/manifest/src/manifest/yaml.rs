@@ -151,7 +151,7 @@ impl<'a> Composer<'a> {
         let mut documents = Vec::new();
         loop {
             match composer.next_event()? {
-                (Event::StreamEnd, _) => return Ok((documents, composer.budget)),
+                (Event::StreamEnd { .. }, _) => return Ok((documents, composer.budget)),
                 (event, line) if event.is_node() => {
                     documents.extend(Some(composer.node(event, line, 0)?).filter(|node| !node.value.is_null()));
                 }
@@ -164,7 +164,7 @@ impl<'a> Composer<'a> {
     fn next_event(&mut self) -> Result<(Event<'a>, u64), Failure> {
         match self.events.next_event().transpose().map_err(Failure::Syntax)? {
             Some((event, span)) => Ok((event, self.lines_before + span.start.line() as u64)),
-            None => Ok((Event::StreamEnd, self.lines_before)),
+            None => Err(invalid(self.lines_before, "expected a value", None)),
         }
     }
 
@@ -174,18 +174,18 @@ impl<'a> Composer<'a> {
             || invalid(line, format!("more than {} values", self.options.max_values), Some("split the file"));
         self.budget.values = self.budget.values.checked_sub(1).ok_or_else(too_many)?;
         let ((value, children), anchor, tag) = match event {
-            Event::Alias(anchor) => return self.alias(anchor, line, depth),
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Alias { anchor_id: anchor, .. } => return self.alias(anchor, line, depth),
+            Event::Scalar { value: text, style, anchor_id: anchor, tag, .. } => {
                 let value = match tag.as_deref().map(standard_name) {
-                    None if style == ScalarStyle::Plain => scalar::plain(&text),
+                    None if matches!(style, ScalarStyle::Plain { .. }) => scalar::plain(&text),
                     Some(Some(name)) => scalar::tagged(&text, &name),
                     _ => Ok(text.into_owned().into()),
                 };
                 ((value.map_err(|error| invalid(line, error.to_string(), None))?, SpanChildren::Leaf), anchor, tag)
             }
             _ if depth == MAX_DEPTH => return Err(invalid(line, too_deep(), None)),
-            Event::SequenceStart(_, anchor, tag) => (self.sequence(depth + 1)?, anchor, tag),
-            Event::MappingStart(_, anchor, tag) => (self.mapping(depth + 1)?, anchor, tag),
+            Event::SequenceStart { anchor_id: anchor, tag, .. } => (self.sequence(depth + 1)?, anchor, tag),
+            Event::MappingStart { anchor_id: anchor, tag, .. } => (self.mapping(depth + 1)?, anchor, tag),
             _ => return Err(invalid(line, "expected a value", None)),
         };
         let warning = match tag.filter(|tag| standard_name(tag).is_none() && tag.original() != "!") {
@@ -214,7 +214,7 @@ impl<'a> Composer<'a> {
         let (mut values, mut spans) = (Vec::new(), Vec::new());
         loop {
             let (event, line) = self.next_event()?;
-            if matches!(event, Event::SequenceEnd) {
+            if matches!(event, Event::SequenceEnd { .. }) {
                 return Ok((Value::Array(values), SpanChildren::Items(spans)));
             }
             let Node { value, span } = self.node(event, line, depth)?;
@@ -228,8 +228,8 @@ impl<'a> Composer<'a> {
         loop {
             let (event, line) = self.next_event()?;
             let written = match &event {
-                Event::MappingEnd => return Ok(entries.finish()),
-                Event::Scalar(text, ScalarStyle::Plain, _, None) => Some(text.clone()),
+                Event::MappingEnd { .. } => return Ok(entries.finish()),
+                Event::Scalar { value, style: ScalarStyle::Plain { .. }, tag: None, .. } => Some(value.clone()),
                 _ => None,
             };
             let key = self.node(event, line, depth)?;

@@ -145,7 +145,7 @@ impl Schedule {
     pub fn next_after(&self, instant: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Recurrence::Fields(cron) => {
-                let from = instant.to_zoned(self.zone.clone());
+                let from = instant.to_zoned_datetime(self.zone.clone());
                 cron.find_next_occurrence(&from, false).ok().map(|due| due.timestamp())
             }
             Recurrence::Every { interval, from } => {
@@ -159,7 +159,7 @@ impl Schedule {
     pub fn last_at_or_before(&self, instant: Timestamp) -> Option<Timestamp> {
         match &self.times {
             Recurrence::Fields(cron) => {
-                let from = Timestamp::from_second(instant.as_second()).ok()?.to_zoned(self.zone.clone());
+                let from = Timestamp::from_second(instant.as_second()).ok()?.to_zoned_datetime(self.zone.clone());
                 cron.find_previous_occurrence(&from, true).ok().map(|due| due.timestamp())
             }
             Recurrence::Every { interval, from } => {

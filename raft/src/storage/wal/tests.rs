@@ -1,4 +1,4 @@
-use std::{ops::ControlFlow, os::unix::fs::FileExt as _, time::SystemTime};
+use std::{ops::ControlFlow, time::SystemTime};
 
 use bytes::Bytes;
 

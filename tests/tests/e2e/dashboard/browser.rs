@@ -2,8 +2,6 @@
 //!
 //! Invariant: the browser and its driver are stopped on drop.
 
-#![expect(clippy::unwrap_used, reason = "a panic fails the test")]
-
 use std::{
     env,
     fs::{self, File},

@@ -110,7 +110,6 @@ impl History {
         Self { seed, random: StdRng::seed_from_u64(seed), new_names: 0, outage: 0 }
     }
 
-    #[expect(clippy::print_stdout, reason = "the test runner captures the history")]
     pub(super) async fn run_round(&mut self, sim: &mut Sim) {
         for name in CLAIMS {
             if user::find_claim(&sim.snapshot(), name).is_none() {

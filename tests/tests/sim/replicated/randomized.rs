@@ -72,7 +72,6 @@ impl History {
         self.pick(&[server.clone(), server, other, any])
     }
 
-    #[expect(clippy::print_stdout, reason = "the test runner captures the history")]
     async fn step(&mut self, sim: &mut Sim, seed: u64) {
         let (event, host) = (self.pick(&EVENTS), self.pick_host(sim));
         let limit = self.pick(&PAUSE_LIMITS);

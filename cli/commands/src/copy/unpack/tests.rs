@@ -1,8 +1,4 @@
-use std::{
-    collections::BTreeMap,
-    fmt::Write as _,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
-};
+use std::{collections::BTreeMap, fmt::Write as _, os::unix::fs::MetadataExt as _};
 
 use tar::{Archive, Builder, EntryType, Header};
 

@@ -1,6 +1,6 @@
 //! Follows the restore of a site's volumes and images, which the cluster runs.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
@@ -103,11 +103,7 @@ fn unrestored_claims(mut claims: VolumeList, plan: &SitePlan) -> Vec<ApiError> {
     errors
 }
 
-async fn wait_for_images(
-    client: &Client,
-    plan: &SitePlan,
-    deadline: Option<Instant>,
-) -> Result<(), FollowError<Infallible>> {
+async fn wait_for_images(client: &Client, plan: &SitePlan, deadline: Option<Instant>) -> Result<(), FollowError<!>> {
     let progress = Progress::items("Restoring images", plan.images.len());
     let poll = async || {
         Ok(match count_absent_images(client, plan).await {

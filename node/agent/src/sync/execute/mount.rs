@@ -2,7 +2,7 @@
 //!
 //! A volume plugin may take minutes, so these actions hold no permit that other pods wait for.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use quorate_runtime::{PodRef, RuntimeError, Volume, VolumeSource};
 use tokio::{
@@ -53,7 +53,7 @@ impl ActionExecutor {
     }
 
     /// Reports `step` to the sync loop until the future is dropped.
-    async fn report_progress(&self, pod: &PodRef, step: &watch::Sender<String>) -> Infallible {
+    async fn report_progress(&self, pod: &PodRef, step: &watch::Sender<String>) -> ! {
         let started_at = Instant::now();
         let mut reported = String::new();
         let mut has_warned = false;

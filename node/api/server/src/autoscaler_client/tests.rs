@@ -1,7 +1,5 @@
 //! Tests of the autoscalers' client against an aggregated API server on loopback.
 
-use std::convert::Infallible;
-
 use http_body_util::BodyExt as _;
 use hyper::{Response, body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -68,7 +66,7 @@ impl Fixture {
                 let line = format!("{} {} {}", head.method, head.uri, String::from_utf8_lossy(&body));
                 requests.lock().push(line.trim_end().to_owned());
                 let (code, text) = answer(head.uri.path()).await;
-                Ok::<_, Infallible>(Response::builder().status(code).body(Full::new(Bytes::from(text))).unwrap())
+                Ok::<_, !>(Response::builder().status(code).body(Full::new(Bytes::from(text))).unwrap())
             }
         });
         let server = TaskTracker::new().spawn(async move {

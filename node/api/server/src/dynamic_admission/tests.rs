@@ -1,6 +1,6 @@
 //! Tests of admission through the write handler, with webhooks that run on a loopback HTTP server.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -76,7 +76,7 @@ impl Fixture {
                 let review: Value = serde_json::from_slice(&request.collect().await.unwrap().to_bytes()).unwrap();
                 calls.lock().push((path.clone(), review["request"].clone()));
                 let body = answer(&path, &review["request"]).await.to_string();
-                Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(body))))
+                Ok::<_, !>(Response::new(Full::new(Bytes::from(body))))
             }
         });
         let server = TaskTracker::new().spawn(async move {

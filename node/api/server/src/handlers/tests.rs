@@ -276,7 +276,7 @@ async fn long_list_is_split_into_frames() {
     assert!(responses.len() > 3 && responses.last() == Some(&Response::End));
 
     let both = call(&api, user(), Request::List(selection("cm", OutputFormat::Both))).await;
-    let pairs = both.chunks_exact(2).map(|pair| match pair {
+    let pairs = both.as_chunks::<2>().0.iter().map(|pair| match pair {
         [Response::Table(table), Response::Objects { objects, .. }] => {
             assert_eq!(table.rows.len(), objects.len(), "each frame of objects follows its rows");
             objects.len()

@@ -53,7 +53,6 @@ impl RedirectListener {
     }
 
     /// Waits for the authorization code of a login, or for its refusal. The caller sets the deadline.
-    #[must_use]
     pub fn receive(self, authorization: &CodeAuthorization) -> BoxFuture<'_, io::Result<Redirect>> {
         Box::pin(async move {
             let mut connections = FuturesUnordered::new();

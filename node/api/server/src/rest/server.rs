@@ -12,7 +12,6 @@ pub(crate) mod limits;
 mod write_timeout;
 
 use std::{
-    convert::Infallible,
     ops::ControlFlow,
     pin::{Pin, pin},
     sync::Arc,
@@ -171,7 +170,7 @@ async fn serve_connection(
             None => ControlFlow::Continue(request),
         };
         async move {
-            Ok::<_, Infallible>(match routed {
+            Ok::<_, !>(match routed {
                 ControlFlow::Break(reply) => reply.await,
                 ControlFlow::Continue(request) => match handler.backend.kubelet_node() {
                     Some(node) => Box::pin(handler.handle_kubelet(node, request.into_parts().0)).await,

@@ -60,7 +60,7 @@ impl Placer<'_> {
         } else if is_primary_ready && kept.is_none_or(|node| self.should_be_replaced(node, decision)) {
             match self.choose() {
                 Ok(chosen) => node = Some(chosen),
-                Err(reason) => record.obstacle = Some(reason).filter(|_| kept.is_none()),
+                Err(reason) => record.obstacle = kept.is_none().then_some(reason),
             }
         }
         if let Some(node) = node

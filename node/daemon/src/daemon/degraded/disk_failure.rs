@@ -7,7 +7,7 @@
 //! Invariant: the store stays fenced. It is opened and verified anew once the disk accepts writes, so
 //! a failed sync is never retried.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use nix::errno::Errno;
 use quorate_objects::node_fault::NodeFault;
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const REQUIRED_WRITES: u32 = 3;
 
 /// Keeps [`NodeFault::DiskFailed`] current. An idle node or a worker has no store write that could fail.
-pub(crate) async fn monitor(data_dir: &Arc<DataDir>, faults: &NodeFaults) -> Infallible {
+pub(crate) async fn monitor(data_dir: &Arc<DataDir>, faults: &NodeFaults) -> ! {
     loop {
         sleep(POLL_INTERVAL).await;
         faults.set(NodeFault::DiskFailed, diagnose(data_dir, None).await);

@@ -5,7 +5,6 @@
 //! never waits for its log.
 
 use std::{
-    convert::Infallible,
     fs::{File, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
@@ -37,7 +36,7 @@ pub(super) fn open(directory: &Directory) -> io::Result<File> {
 }
 
 /// Copies lines to this process's log until the future is dropped.
-pub(super) async fn copy_to_stderr(pipe: File) -> Infallible {
+pub(super) async fn copy_to_stderr(pipe: File) -> ! {
     // A log that cannot be written, as on a full disk, has no room for the error either. It may
     // recover, so only that line is lost.
     let Err(error) = copy(pipe, |line| io::stderr().write_all(line).or(Ok(()))).await;
@@ -45,7 +44,7 @@ pub(super) async fn copy_to_stderr(pipe: File) -> Infallible {
     std::future::pending().await
 }
 
-async fn copy(pipe: File, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<Infallible> {
+async fn copy(pipe: File, mut write: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<!> {
     let mut reader = BufReader::new(Receiver::from_file(pipe)?);
     let mut line = Vec::new();
     loop {

@@ -113,7 +113,7 @@ impl CloudflareAccount {
 
 #[cfg(test)]
 mod tests {
-    use std::{convert::Infallible, sync::Arc};
+    use std::sync::Arc;
 
     use http_body_util::{BodyExt as _, Full};
     use hyper::{Response, body::Incoming, server::conn::http1, service::service_fn};
@@ -159,7 +159,7 @@ mod tests {
             let service = service_fn(|request| async {
                 let (status, body) = respond(request, &records).await;
                 let body = Full::new(Bytes::from(body.to_string()));
-                Ok::<_, Infallible>(Response::builder().status(status).body(body).unwrap())
+                Ok::<_, !>(Response::builder().status(status).body(body).unwrap())
             });
             http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), service).await.unwrap();
         }

@@ -1,7 +1,7 @@
 //! Tests of the proxy's side towards backends: HTTP/2 isolation, lost endpoints, unusual responses
 //! and cookie affinity.
 
-use std::{collections::BTreeSet, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -147,7 +147,7 @@ async fn unreachable_pod() -> (TcpListener, Vec<TcpStream>) {
 async fn serve_streams(listener: TcpListener, tasks: TaskTracker) {
     while let Ok((socket, peer)) = listener.accept().await {
         let service = service_fn(move |request: Request<Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(stream_response(request.uri().path(), peer)))
+            std::future::ready(Ok::<_, !>(stream_response(request.uri().path(), peer)))
         });
         let mut builder = server::conn::http2::Builder::new(TokioExecutor::new());
         builder.max_concurrent_streams(2_u32);
@@ -155,8 +155,8 @@ async fn serve_streams(listener: TcpListener, tasks: TaskTracker) {
     }
 }
 
-fn stream_response(path: &str, peer: SocketAddr) -> Response<BoxBody<Bytes, Infallible>> {
-    fn message() -> Result<Frame<Bytes>, Infallible> {
+fn stream_response(path: &str, peer: SocketAddr) -> Response<BoxBody<Bytes, !>> {
+    fn message() -> Result<Frame<Bytes>, !> {
         Ok(Frame::data(Bytes::from_static(&[0; 16 << 10])))
     }
     let body = match path {

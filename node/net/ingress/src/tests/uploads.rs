@@ -1,7 +1,5 @@
 //! Tests of request buffering, and of backends that answer during an upload.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::StreamBody;
@@ -136,7 +134,7 @@ async fn refused_http2_upload_is_discarded_instead_of_reset() {
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(fixture.connect().await));
     let (mut sender, connection) = handshake.await.unwrap();
     fixture.tasks.spawn(connection);
-    let (chunks, mut receiver) = mpsc::channel::<Result<Frame<Bytes>, Infallible>>(1);
+    let (chunks, mut receiver) = mpsc::channel::<Result<Frame<Bytes>, !>>(1);
     let body = StreamBody::new(stream::poll_fn(move |context| receiver.poll_recv(context)));
     let request = Request::post("http://shop.test/").body(body).unwrap();
     chunks.send(Ok(Frame::data(Bytes::from_static(b"too large")))).await.unwrap();

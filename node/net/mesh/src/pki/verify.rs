@@ -22,10 +22,19 @@ use crate::pki::{
 /// at this time ignores expiry.
 pub(crate) const IGNORE_EXPIRY: Timestamp = Timestamp::UNIX_EPOCH;
 
+/// Returns ring's algorithms.
+#[expect(
+    deprecated,
+    reason = "rustls would have a provider with post-quantum key exchange, but ring is the only one here"
+)]
+pub(crate) fn ring_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Returns the ring provider explicitly, so that nothing depends on a process-wide default. QUIC
 /// Initial packets require AES-128-GCM.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = ring_provider();
     // TLS 1.2 suites are compiled in only for container probes.
     provider.cipher_suites.retain(|suite| suite.tls13().is_some());
     Arc::new(provider)

@@ -15,7 +15,7 @@ use quorate_proto::clock::Timestamp;
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key},
+    crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     server::{
         WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -31,6 +31,7 @@ use x509_parser::prelude::{
     CertificateRevocationList, FromDer as _, SubjectPublicKeyInfo, X509Certificate, X509Version,
 };
 
+use crate::pki::verify::ring_provider;
 use crate::pki::{distinguished_name::rfc2253, pem_text::normalize_pem};
 
 /// Maximum total size in bytes of the CA names that are sent to clients. TLS allows 64 KiB.
@@ -165,7 +166,7 @@ impl Verifier {
             roots.add(der.clone()).map_err(|_| ClientAuthoritiesError::Authorities)?;
         }
         let hint_bytes: usize = roots.roots.iter().map(|root| root.subject.len()).sum();
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(ring_provider());
         let algorithms = provider.signature_verification_algorithms;
         let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         if hint_bytes > MAX_HINT_BYTES {

@@ -12,7 +12,7 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup, ring},
+    crypto::{ActiveKeyExchange, CryptoProvider, SupportedKxGroup},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::{
@@ -21,6 +21,7 @@ use tokio::{
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
+use crate::pki::verify::ring_provider;
 use crate::tls::WallClock;
 
 /// Signature schemes that ring cannot verify. They are offered too, because no signature is checked.
@@ -45,7 +46,7 @@ pub async fn connect_probe(
     host: String,
     clock: Arc<dyn Clock>,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin> {
-    let (server, mut provider) = (stream.peer_addr()?, ring::default_provider());
+    let (server, mut provider) = (stream.peer_addr()?, ring_provider());
     let is_refused = |error: &io::Error| {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
         cause == Some(&rustls::Error::AlertReceived(AlertDescription::HandshakeFailure))
@@ -150,7 +151,7 @@ mod tests {
         for version in [&version::TLS12, &version::TLS13] {
             let generated = rcgen::generate_simple_self_signed(["somebody.else".to_owned()]).unwrap();
             let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).unwrap();
-            let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            let config = ServerConfig::builder_with_provider(Arc::new(ring_provider()))
                 .with_protocol_versions(&[version])
                 .unwrap()
                 .with_no_client_auth()
@@ -165,7 +166,7 @@ mod tests {
             };
             let request = async {
                 let mut stream =
-                    handshake(near, "10.214.0.2".to_owned(), Arc::new(FakeClock::default()), ring::default_provider())
+                    handshake(near, "10.214.0.2".to_owned(), Arc::new(FakeClock::default()), ring_provider())
                         .await
                         .unwrap();
                 stream.write_u8(7).await.unwrap();

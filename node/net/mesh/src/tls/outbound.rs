@@ -13,7 +13,7 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     server::ParsedCertificate,
 };
 use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime, pem::PemObject as _};
@@ -23,6 +23,7 @@ use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
 use crate::{
     pki::identity::Credentials,
+    pki::verify::ring_provider,
     tls::{WallClock, insecure::NoVerification},
 };
 
@@ -49,7 +50,7 @@ pub async fn connect_outbound<S: AsyncRead + AsyncWrite + Send + Unpin>(
     client: Option<Credentials>,
     clock: Arc<dyn Clock>,
 ) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<S>> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(ring_provider());
     let verifier: Arc<dyn ServerCertVerifier> = match bundle {
         Some(bundle) => Arc::new(BundleVerifier::new(bundle, Arc::clone(&provider)).await?),
         None => Arc::new(NoVerification(Arc::clone(&provider))),
@@ -160,7 +161,7 @@ mod tests {
     }
 
     async fn connects(served: &Certificate, key: &KeyPair, name: &str, bundle: &str) -> bool {
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(ring_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()

@@ -28,6 +28,7 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake, TlsConnector};
 
 use self::backend_stream::BackendStream;
 use crate::{
+    pki::verify::ring_provider,
     pki::{key_pair, web::WebCertificate},
     tls::{
         HTTP, WallClock,
@@ -99,7 +100,7 @@ impl IngressTls {
     pub fn new(clock: Arc<dyn Clock>, random: &dyn Random) -> io::Result<Self> {
         let WebCertificate { chain, key } =
             WebCertificate::self_signed(clock.wall(), random).map_err(io::Error::other)?;
-        let (provider, clock) = (Arc::new(ring::default_provider()), Arc::new(WallClock(clock)));
+        let (provider, clock) = (Arc::new(ring_provider()), Arc::new(WallClock(clock)));
         let mut client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::clone(&clock) as _)
             .with_safe_default_protocol_versions()
             .map_err(io::Error::other)?

@@ -45,7 +45,7 @@ impl HostAddresses {
             let Some(address) = local.or(peer) else { continue };
             let header = &message.header;
             // IPv6 has no labels, but nothing else sets this combination.
-            let has_flags = header.flags.contains(AddressHeaderFlags::Nodad | AddressHeaderFlags::Deprecated);
+            let has_flags = header.flags.contains(AddressHeaderFlags::NoDad | AddressHeaderFlags::Deprecated);
             if has_label || header.prefix_len == 128 && has_flags && is_short_lived {
                 addresses.leases.push(Lease { interface: header.index, address });
             } else {

@@ -5,16 +5,14 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
+use netlink_packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL};
 pub(crate) use netlink_packet_netfilter::conntrack::Protocol;
 use netlink_packet_netfilter::{
     NetfilterMessageInner, NetfilterProtoFamily,
     conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple},
 };
 use quorate_fs::if_exists;
-use rtnetlink::{
-    packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL},
-    sys::Socket,
-};
+use rtnetlink::sys::Socket;
 
 use super::nfnetlink::{connect, request};
 

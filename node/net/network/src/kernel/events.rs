@@ -8,11 +8,11 @@ pub(crate) mod fuzz;
 
 use std::{future::pending, io, time::Duration};
 
-use nix::sys::socket::{setsockopt, sockopt::RcvBufForce};
-use rtnetlink::sys::{
-    Socket,
-    protocols::{NETLINK_NETFILTER, NETLINK_ROUTE},
+use nix::{
+    libc::{NETLINK_NETFILTER, NETLINK_ROUTE},
+    sys::socket::{setsockopt, sockopt::RcvBufForce},
 };
+use rtnetlink::sys::Socket;
 use tokio::{
     io::{Interest, unix::AsyncFd},
     time::{sleep, timeout},
@@ -136,11 +136,11 @@ struct Subscription(Option<AsyncFd<Socket>>);
 
 impl Subscription {
     #[expect(deprecated, reason = "the replacement is unsafe, and the socket owns its descriptor")]
-    fn open(protocol: isize, groups: &[u32]) -> Self {
+    fn open(protocol: i32, groups: &[u32]) -> Self {
         let open = || -> io::Result<AsyncFd<Socket>> {
-            let mut socket = Socket::new(protocol)?;
+            let socket = Socket::new(protocol)?;
             socket.bind_auto()?;
-            socket.set_non_blocking(true)?;
+            socket.set_nonblocking(true)?;
             if let Err(error) = setsockopt(&socket, RcvBufForce, &SOCKET_BUFFER) {
                 tracing::debug!(%error, "failed to enlarge a netlink buffer");
             }
@@ -170,12 +170,11 @@ impl Subscription {
     /// Passes the type and payload of each queued message to `on_message`. Returns `false` if some were lost.
     fn drain(&self, mut on_message: impl FnMut(u16, &[u8])) -> bool {
         let Some(socket) = &self.0 else { return true };
-        let mut datagram: Vec<u8> = Vec::with_capacity(MAX_DATAGRAM);
+        let mut datagram = vec![0_u8; MAX_DATAGRAM];
         let mut is_complete = true;
         loop {
-            datagram.clear();
             match socket.get_ref().recv(&mut datagram, 0) {
-                Ok(_) => for_each_message(&datagram, &mut on_message),
+                Ok(length) => for_each_message(&datagram[..length], &mut on_message),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return is_complete,
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => is_complete = false,
                 Err(error) => {

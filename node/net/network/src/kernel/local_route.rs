@@ -12,16 +12,16 @@
 //! unattended, so the range then takes precedence over any other route, such as a VPN's.
 //! The IPv6 service range is only checked here, because the kernel data plane adds its route.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 
 use futures_util::{TryStreamExt as _, future::BoxFuture};
 use ipnet::{IpNet, Ipv4Net};
 use rtnetlink::{
-    Error, Handle, RouteMessageBuilder, RuleAddRequest,
+    Error, Handle, RouteMessageBuilder, RuleMessageBuilder,
     packet_route::{
         AddressFamily, IpProtocol,
         route::{RouteAttribute, RouteHeader, RouteMessage, RouteScope, RouteType},
-        rule::{RuleAction, RuleAttribute},
+        rule::{RuleAction, RuleMessage},
     },
 };
 
@@ -61,7 +61,7 @@ pub fn check(range: IpNet) -> BoxFuture<'static, Result<(), RouteError>> {
 pub fn add(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
     Box::pin(async move {
         let netlink = connect()?;
-        let added = netlink.handle.route().add(local_route(range)).replace().execute().await;
+        let added = netlink.handle.route().replace(local_route(range)).execute().await;
         added.map_err(|source| RouteError::Kernel { what: "add", range: range.into(), source })
     })
 }
@@ -69,11 +69,8 @@ pub fn add(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
 /// Checks for routes that conflict with the range. A default route does not, and neither do the two halves
 /// with which a VPN overrides it.
 async fn check_conflicts(handle: &Handle, range: IpNet) -> Result<(), RouteError> {
-    let every = match range {
-        IpNet::V4(_) => RouteMessageBuilder::<Ipv4Addr>::new().build(),
-        IpNet::V6(_) => RouteMessageBuilder::<Ipv6Addr>::new().build(),
-    };
-    let mut routes = handle.route().get(every).execute();
+    let family = if range.addr().is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let mut routes = handle.route().dump().match_family(family).execute();
     let failed = |source| RouteError::Kernel { what: "list", range, source };
     while let Some(route) = routes.try_next().await.map_err(failed)? {
         if let Some(existing) = conflicting_network(range, &route).filter(|existing| existing.prefix_len() > 1) {
@@ -99,7 +96,7 @@ pub fn remove(range: Ipv4Net) -> BoxFuture<'static, Result<(), RouteError>> {
 pub(crate) async fn add_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "add", range: range.into(), source };
     let netlink = connect()?;
-    let added = fallback_rule(&netlink.handle).execute().await;
+    let added = netlink.handle.rule().add(fallback_rule()).execute().await;
     if lacks_policy_routing(&added) {
         // The route would land in the table `main`. Only a machine without a default route needs it.
         return Ok(());
@@ -112,8 +109,7 @@ pub(crate) async fn add_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
 pub(crate) async fn remove_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
     let failed = move |source| RouteError::Kernel { what: "remove", range: range.into(), source };
     let netlink = connect()?;
-    let rule = fallback_rule(&netlink.handle).message_mut().clone();
-    let removed = netlink.handle.rule().del(rule).execute().await;
+    let removed = netlink.handle.rule().del(fallback_rule()).execute().await;
     if lacks_policy_routing(&removed) {
         return Ok(());
     }
@@ -122,14 +118,14 @@ pub(crate) async fn remove_pod_route(range: Ipv4Net) -> Result<(), RouteError> {
 }
 
 fn lacks_policy_routing(result: &Result<(), Error>) -> bool {
-    matches!(result, Err(Error::NetlinkError(message)) if NO_POLICY_ROUTING.contains(&message.raw_code()))
+    matches!(result, Err(Error::NetlinkError(message)) if NO_POLICY_ROUTING.contains(&message.code))
 }
 
 /// Treats the netlink error `code` as success, because it means that the desired state already
 /// holds.
 fn ignore_errno(code: i32, result: Result<(), Error>) -> Result<(), Error> {
     match result {
-        Err(Error::NetlinkError(message)) if message.raw_code() == code => Ok(()),
+        Err(Error::NetlinkError(message)) if message.code == code => Ok(()),
         result => result,
     }
 }
@@ -139,7 +135,7 @@ fn connect() -> Result<Netlink, RouteError> {
 }
 
 fn local_route(range: Ipv4Net) -> RouteMessage {
-    RouteMessageBuilder::<Ipv4Addr>::new()
+    RouteMessageBuilder::<Ipv4Addr>::new_static()
         .destination_prefix(range.network(), range.prefix_len())
         .output_interface(LOOPBACK)
         .table_id(LOCAL_TABLE)
@@ -151,7 +147,7 @@ fn local_route(range: Ipv4Net) -> RouteMessage {
 /// Returns a placeholder route to the pod CIDR via `lo`. The iptables rules redirect each
 /// connection before anything is sent.
 fn fallback_route(pods: Ipv4Net) -> RouteMessage {
-    RouteMessageBuilder::<Ipv4Addr>::new()
+    RouteMessageBuilder::<Ipv4Addr>::new_static()
         .destination_prefix(pods.network(), pods.prefix_len())
         .output_interface(LOOPBACK)
         .table_id(FALLBACK_TABLE)
@@ -161,11 +157,9 @@ fn fallback_route(pods: Ipv4Net) -> RouteMessage {
 
 /// Returns the policy rule for the fallback route. It has the lowest priority and matches only
 /// locally generated connections, which the kernel treats as arriving on `lo`.
-fn fallback_rule(handle: &Handle) -> RuleAddRequest<Ipv4Addr> {
-    let rule = handle.rule().add().v4().input_interface("lo").table_id(FALLBACK_TABLE);
-    let mut rule = rule.priority(FALLBACK_PRIORITY).action(RuleAction::ToTable);
-    rule.message_mut().attributes.push(RuleAttribute::IpProtocol(IpProtocol::Tcp));
-    rule
+fn fallback_rule() -> RuleMessage {
+    let rule = RuleMessageBuilder::<Ipv4Addr>::new().input_interface("lo").ip_protocol(IpProtocol::Tcp);
+    rule.table_id(FALLBACK_TABLE).priority(FALLBACK_PRIORITY).action(RuleAction::ToTable).build()
 }
 
 /// Returns the route's network if it overlaps the range. The range's own local route is not a

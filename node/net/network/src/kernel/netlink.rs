@@ -6,19 +6,20 @@ mod state;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr},
+    time::Duration,
 };
 
-use futures_util::TryStreamExt as _;
+use futures_util::{Stream, TryStreamExt as _};
 use ipnet::IpNet;
 use nix::net::if_::if_nametoindex;
 use rtnetlink::{
-    AddressAddRequest, Handle, RouteMessageBuilder,
+    AddressMessageBuilder, Handle, RouteMessageBuilder,
     packet_route::{
-        address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo},
+        address::{AddressHeaderFlags, AddressScope},
         route::{RouteMessage, RouteProtocol, RouteType},
     },
 };
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::sleep};
 
 pub(crate) use self::state::{LOCAL_TABLE, Link, MAIN_TABLE, Route, parse_route};
 use super::addresses::{FLOATING_LABEL, HostAddresses};
@@ -26,6 +27,10 @@ use crate::topology::LOOPBACK;
 
 /// Marks Quorate's routes. No routing daemon in `/etc/iproute2/rt_protos` uses this number.
 const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(81);
+
+/// The number of attempts to get a list that no change interrupts, and the pause between them.
+const DUMP_ATTEMPTS: u32 = 50;
+const DUMP_RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// The next hop of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,48 +48,39 @@ pub(crate) struct Netlink {
 impl Netlink {
     pub(crate) fn connect() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
-        Ok(Self { handle, _driver: JoinSet::from_iter([connection]) })
+        let driver = async {
+            if let Err(error) = connection.await {
+                tracing::warn!(%error, "a netlink connection has failed");
+            }
+        };
+        Ok(Self { handle, _driver: JoinSet::from_iter([driver]) })
     }
 
     pub(crate) async fn mtu(&self, interface: u32) -> io::Result<Option<u32>> {
-        let link = self.handle.link().get().match_index(interface).execute().try_next().await.map_err(to_io)?;
+        let link = self.handle.link().dump().match_ifindex(interface).execute().try_next().await.map_err(to_io)?;
         Ok(link.map(|message| state::parse_link(message).mtu))
-    }
-
-    /// Returns the request that adds or updates an address. It is usable at once, without duplicate
-    /// address detection.
-    fn add_address(&self, interface: u32, address: IpAddr, prefix: u8) -> AddressAddRequest {
-        let mut request = self.handle.address().add(interface, address, prefix).replace();
-        request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.is_ipv6());
-        request
     }
 
     pub(crate) async fn remove_link(&self, name: &str) -> io::Result<()> {
         let Ok(index) = if_nametoindex(name) else { return Ok(()) };
-        ignore_missing(self.handle.link().del(index).execute().await)
+        ignore_missing(self.handle.link().del_ifindex(index).execute().await)
     }
 
     /// Adds a floating address, or renews it. The kernel removes it after `seconds`.
     pub(crate) async fn lease_address(&self, interface: u32, address: IpAddr, seconds: u32) -> io::Result<()> {
-        let mut request = self.add_address(interface, address, IpNet::from(address).prefix_len());
-        if address.is_ipv4() {
+        let lease = build_address(interface, address.into());
+        let lease = match address {
             // The kernel never selects an address of this scope as the source for another machine.
-            request.message_mut().header.scope = AddressScope::Host;
-        }
-        let (attributes, mut lifetime) = (&mut request.message_mut().attributes, CacheInfo::default());
-        lifetime.ifa_valid = seconds;
-        // An IPv6 address stays deprecated, so that it is neither a source address nor discovered.
-        if address.is_ipv4() {
-            lifetime.ifa_preferred = seconds;
-            attributes.push(AddressAttribute::Label(FLOATING_LABEL.to_owned()));
-        }
-        attributes.push(AddressAttribute::CacheInfo(lifetime));
-        request.execute().await.map_err(to_io)
+            IpAddr::V4(_) => lease.scope(AddressScope::Host).label(FLOATING_LABEL).lifetimes(seconds, seconds),
+            // It stays deprecated, so that it is neither a source address nor discovered.
+            IpAddr::V6(_) => lease.lifetimes(0, seconds),
+        };
+        self.handle.address().replace(lease.build()).execute().await.map_err(to_io)
     }
 
     /// Lists the addresses of all interfaces.
     pub(crate) async fn addresses(&self) -> io::Result<HostAddresses> {
-        let messages: Vec<_> = self.handle.address().get().execute().try_collect().await.map_err(to_io)?;
+        let messages = dump(|| self.handle.address().dump().execute()).await?;
         Ok(HostAddresses::from_messages(&messages))
     }
 
@@ -108,22 +104,40 @@ impl Netlink {
     }
 }
 
-fn build_route(network: IpNet, hop: NextHop, source: Ipv4Addr) -> io::Result<RouteMessage> {
-    let route = RouteMessageBuilder::<IpAddr>::new().destination_prefix(network.network(), network.prefix_len());
-    let mut route = route
-        .map_err(io::Error::other)?
+/// Describes an address that is usable at once, without duplicate address detection.
+fn build_address(interface: u32, address: IpNet) -> AddressMessageBuilder<IpAddr> {
+    let mut builder =
+        AddressMessageBuilder::<IpAddr>::new().ifindex(interface).address(address.addr(), address.prefix_len());
+    builder.get_mut().header.flags.set(AddressHeaderFlags::NoDad, address.addr().is_ipv6());
+    builder
+}
+
+fn build_route(network: IpNet, hop: NextHop, source: Ipv4Addr) -> RouteMessage {
+    let mut route = RouteMessageBuilder::<IpAddr>::new_static()
+        .destination_prefix(network.network(), network.prefix_len())
         .output_interface(hop.interface)
         .kind(if hop.interface == LOOPBACK { RouteType::Local } else { RouteType::Unicast })
         .protocol(ROUTE_PROTOCOL);
     if network.addr().is_ipv4() {
-        route = route.pref_source(source.into()).map_err(io::Error::other)?;
+        route = route.pref_source(source.into());
     }
-    Ok(hop
-        .gateway
-        .into_iter()
-        .try_fold(route, RouteMessageBuilder::<IpAddr>::gateway)
-        .map_err(io::Error::other)?
-        .build())
+    hop.gateway.into_iter().fold(route, RouteMessageBuilder::<IpAddr>::gateway).build()
+}
+
+/// Collects a list of the kernel. It starts again if the list changes meanwhile, as it does whenever a pod starts.
+async fn dump<T, Entries: Stream<Item = Result<T, rtnetlink::Error>>>(
+    request: impl Fn() -> Entries,
+) -> io::Result<Vec<T>> {
+    for _ in 1..DUMP_ATTEMPTS {
+        match request().try_collect().await {
+            Err(rtnetlink::Error::IncompleteDump) => {}
+            // The kernel is still sending the rest of the interrupted list.
+            Err(rtnetlink::Error::NetlinkError(message)) if message.code == -nix::libc::EBUSY => {}
+            collected => return collected.map_err(to_io),
+        }
+        sleep(DUMP_RETRY_DELAY).await;
+    }
+    request().try_collect().await.map_err(to_io)
 }
 
 /// Treats the absence of a link, an address or a route as success, because it may vanish at any time.

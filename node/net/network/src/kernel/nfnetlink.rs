@@ -2,14 +2,13 @@
 
 use std::io;
 
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload};
 use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
-use rtnetlink::{
-    packet_core::{NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload},
-    sys::{Socket, protocols::NETLINK_NETFILTER},
-};
+use nix::libc::NETLINK_NETFILTER;
+use rtnetlink::sys::Socket;
 
 pub(super) fn connect() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     Ok(socket)
 }

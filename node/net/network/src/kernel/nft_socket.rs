@@ -83,7 +83,7 @@ pub(crate) fn generation() -> io::Result<u32> {
 
 fn exchange(socket: &Socket, request: &[u8]) -> io::Result<Vec<u8>> {
     // The kernel responds before `send` returns, so there is never a reason to wait.
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     socket.send(request, 0)?;
     let (response, _) = socket.recv_from_full()?;
     Ok(response)

@@ -12,7 +12,6 @@ mod identity;
 mod protocol;
 
 use std::{
-    convert::Infallible,
     fs::File,
     io,
     os::{
@@ -244,7 +243,7 @@ impl CopyProcess {
 
 impl MainProcess {
     /// Fails when the process has exited.
-    async fn watch(&self) -> Result<Infallible, RuntimeError> {
+    async fn watch(&self) -> Result<!, RuntimeError> {
         loop {
             tokio::time::sleep(WATCH_INTERVAL).await;
             let Self { container, pid } = self.clone();

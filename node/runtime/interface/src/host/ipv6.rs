@@ -36,8 +36,8 @@ async fn configure(address: Ipv6Addr, prefix: u8, gateway: Ipv6Addr) -> io::Resu
     }
     let interface = if_nametoindex(INTERFACE)?;
     let requests = async |handle: rtnetlink::Handle| {
-        handle.address().add(interface, address.into(), prefix).execute().await?;
-        let route = RouteMessageBuilder::<Ipv6Addr>::new().output_interface(interface).gateway(gateway);
+        handle.address().add_ip(interface, address.into(), prefix).execute().await?;
+        let route = RouteMessageBuilder::<Ipv6Addr>::new_static().output_interface(interface).gateway(gateway);
         handle.route().add(route.build()).execute().await
     };
     netns::with_netlink(|handle| async { requests(handle).await.map_err(io::Error::other) }).await

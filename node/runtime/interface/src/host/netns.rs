@@ -78,6 +78,6 @@ pub async fn with_netlink<F: Future<Output = io::Result<()>>>(
     tokio::select! {
         biased;
         result = requests(handle) => result,
-        () = connection => Err(io::ErrorKind::ConnectionAborted.into()),
+        ended = connection => Err(ended.err().map_or(io::ErrorKind::ConnectionAborted.into(), io::Error::other)),
     }
 }

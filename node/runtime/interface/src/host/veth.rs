@@ -38,7 +38,7 @@ pub async fn add_pair(bridge: &str, mtu: u16, namespace: &File, address: Ipv4Add
         .mtu(mtu)
         .controller(if_nametoindex(bridge)?)
         .up()
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
+        .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))
         .build();
     with_netlink(|netlink| async move { netlink.link().add(pair).execute().await.map_err(io::Error::other) }).await
 }
@@ -52,10 +52,10 @@ pub async fn configure(address: Ipv4Addr, range: Ipv4Net, gateway: Ipv4Addr) -> 
     let (loopback, interface) = (if_nametoindex("lo")?, if_nametoindex(INTERFACE)?);
     let requests = async |netlink: rtnetlink::Handle| {
         for index in [loopback, interface] {
-            netlink.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await?;
+            netlink.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await?;
         }
-        netlink.address().add(interface, address.into(), range.prefix_len()).execute().await?;
-        let route = RouteMessageBuilder::<Ipv4Addr>::new().output_interface(interface).gateway(gateway);
+        netlink.address().add_ip(interface, address.into(), range.prefix_len()).execute().await?;
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static().output_interface(interface).gateway(gateway);
         netlink.route().add(route.build()).execute().await
     };
     with_netlink(|netlink| async { requests(netlink).await.map_err(io::Error::other) }).await

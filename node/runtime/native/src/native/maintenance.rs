@@ -129,8 +129,9 @@ fn is_own_cgroup(name: &str) -> bool {
 
 async fn remove_link(name: &str) -> io::Result<()> {
     let Ok(index) = if_nametoindex(name) else { return Ok(()) };
-    let remove =
-        |netlink: rtnetlink::Handle| async move { netlink.link().del(index).execute().await.map_err(io::Error::other) };
+    let remove = |netlink: rtnetlink::Handle| async move {
+        netlink.link().del_ifindex(index).execute().await.map_err(io::Error::other)
+    };
     netns::with_netlink(remove).await
 }
 

@@ -1,14 +1,10 @@
 //! The pod bridge, and the connection of a sandbox to it.
 
-use std::{
-    fs::File,
-    io,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{fs::File, io, net::Ipv4Addr};
 
 use futures_util::TryStreamExt as _;
 use ipnet::Ipv4Net;
-use nix::net::if_::if_nametoindex;
+use nix::{ifaddrs::getifaddrs, net::if_::if_nametoindex};
 use quorate_runtime::{
     RuntimeError,
     host::{
@@ -17,10 +13,7 @@ use quorate_runtime::{
         veth::{self, mac_address},
     },
 };
-use rtnetlink::{
-    LinkBridge, LinkUnspec,
-    packet_route::{address::AddressAttribute, link::LinkAttribute},
-};
+use rtnetlink::{LinkBridge, LinkUnspec, packet_route::link::LinkAttribute};
 use tokio::runtime::Handle;
 
 use super::{config::Config, error::Context as _};
@@ -41,27 +34,23 @@ pub(super) async fn prepare_bridge(config: &Config) -> Result<(), RuntimeError> 
             added => added.map_err(io::Error::other)?,
         }
         let index = if_nametoindex(config.bridge.as_str())?;
-        netlink.address().add(index, gateway.into(), prefix).replace().execute().await.map_err(io::Error::other)?;
-        netlink.link().set(LinkUnspec::new_with_index(index).up().build()).execute().await.map_err(io::Error::other)
+        netlink.address().replace_ip(index, gateway.into(), prefix).execute().await.map_err(io::Error::other)?;
+        netlink.link().set(LinkUnspec::new_with_ifindex(index).up().build()).execute().await.map_err(io::Error::other)
     });
     prepared.await.context(format_args!("set up the pod bridge {}", config.bridge))
 }
 
 /// Removes the bridge if it has only the subnet of an earlier node. Fails if anything is still attached to it.
 async fn remove_stale_bridge(netlink: &rtnetlink::Handle, config: &Config, index: u32) -> io::Result<()> {
-    let messages = netlink.address().get().set_link_index_filter(index).execute();
-    let messages: Vec<_> = messages.try_collect().await.map_err(io::Error::other)?;
+    // Unlike a netlink dump, this is repeated if another program changes an address meanwhile.
     let mut subnets = Vec::new();
-    for message in &messages {
-        for attribute in &message.attributes {
-            if let AddressAttribute::Address(IpAddr::V4(address)) = attribute {
-                subnets.push(Ipv4Net::new(*address, message.header.prefix_len).map_err(io::Error::other)?);
-            }
-        }
+    for entry in getifaddrs()?.filter(|entry| entry.interface_name == config.bridge) {
+        let [address, mask] = [entry.address, entry.netmask].map(|address| Some(address?.as_sockaddr_in()?.ip()));
+        subnets.extend(address.zip(mask).and_then(|(address, mask)| Ipv4Net::with_netmask(address, mask).ok()));
     }
     let is_own = |subnet: &Ipv4Net| subnet.addr() == config.gateway() && subnet.trunc() == config.pod_range.trunc();
     let Some(stale) = subnets.first().filter(|_| !subnets.iter().any(is_own)) else { return Ok(()) };
-    let links: Vec<_> = netlink.link().get().execute().try_collect().await.map_err(io::Error::other)?;
+    let links: Vec<_> = netlink.link().dump().execute().try_collect().await.map_err(io::Error::other)?;
     if links.iter().any(|link| link.attributes.contains(&LinkAttribute::Controller(index))) {
         return Err(io::Error::other(format!(
             "it has the address {stale}, but this node's pods need {}; stop the containers that are attached to it \
@@ -70,7 +59,7 @@ async fn remove_stale_bridge(netlink: &rtnetlink::Handle, config: &Config, index
         )));
     }
     tracing::info!(subnet = %stale, "removing the pod bridge of a previous node");
-    netlink.link().del(index).execute().await.map_err(io::Error::other)
+    netlink.link().del_ifindex(index).execute().await.map_err(io::Error::other)
 }
 
 /// Connects a sandbox's empty network to the bridge.

@@ -12,7 +12,6 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
-    crypto::ring,
     server::ParsedCertificate,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -27,7 +26,7 @@ impl Verifier {
     pub(super) fn new(installed: Vec<CertificateDer<'static>>) -> Result<Self, VerifierBuilderError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(installed.iter().cloned());
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(super::ring_provider());
         Ok(Self { installed, chains: WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()? })
     }
 }

@@ -5,7 +5,7 @@
 //! Invariant: a round is committed only if nothing could write between the start and the end of its last pass, or if
 //! that pass has found nothing.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_agent::VolumeUserError;
@@ -105,7 +105,7 @@ struct Session<'a> {
 }
 
 /// Runs until it is dropped, which must happen when the record's term, nodes or volumes change.
-pub(super) async fn run(host: VolumeHost, mut standby: Standby, mut requests: mpsc::Receiver<LastRound>) -> Infallible {
+pub(super) async fn run(host: VolumeHost, mut standby: Standby, mut requests: mpsc::Receiver<LastRound>) -> ! {
     let mut backoff = RETRY;
     standby.term = loop {
         match raise_term(&host, &standby.name, standby.term).await {
@@ -124,8 +124,8 @@ pub(super) async fn run(host: VolumeHost, mut standby: Standby, mut requests: mp
 }
 
 impl Primary {
-    async fn copy(&self, requests: &mut mpsc::Receiver<LastRound>) -> Infallible {
-        let Some(node) = &self.standby.node else { return std::future::pending().await };
+    async fn copy(&self, requests: &mut mpsc::Receiver<LastRound>) -> ! {
+        let Some(node) = &self.standby.node else { std::future::pending::<!>().await };
         let mut backoff = RETRY;
         loop {
             let before = self.progress.lock().copied_at;
@@ -142,11 +142,7 @@ impl Primary {
         }
     }
 
-    async fn run_session(
-        &self,
-        node: &NodeRef,
-        requests: &mut mpsc::Receiver<LastRound>,
-    ) -> Result<Infallible, SessionError> {
+    async fn run_session(&self, node: &NodeRef, requests: &mut mpsc::Receiver<LastRound>) -> Result<!, SessionError> {
         let Self { host, standby, delay, .. } = self;
         while let Err(reason) = self.steady_claims() {
             delay.send_replace(Some(reason));
@@ -208,7 +204,7 @@ impl Primary {
     }
 
     /// Keeps the record's report true. A cause that changes is written at most once a minute.
-    async fn report(&self) -> Infallible {
+    async fn report(&self) -> ! {
         let Self { host, standby, .. } = self;
         let mut written_at = Instant::default();
         loop {

@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     path::Path,
     sync::Arc,
     time::Duration,
@@ -46,7 +45,7 @@ pub fn spawn(host: VolumeHost, runner: &Runner) {
     let snapshots = host.snapshots.clone();
     runner.spawn("standby_copies", Janitor { host: host.clone(), snapshots: snapshots.clone(), seen: Vec::new() });
     let tracker = TaskTracker::new();
-    let mut running = BTreeMap::<String, (Assignment, AbortOnDropHandle<Infallible>)>::new();
+    let mut running = BTreeMap::<String, (Assignment, AbortOnDropHandle<!>)>::new();
     let mut seen = (Vec::new(), false);
     runner.spawn_on_change("standby_rounds", snapshots, move |snapshots| {
         let snapshot = Arc::clone(&snapshots.borrow_and_update());

@@ -155,7 +155,7 @@ impl Walk<'_> {
             status => status?,
         };
         let is_mount_point = self.levels.last().is_some_and(|parent| is_mount_point(&status, parent.identity));
-        Ok(Some(status).filter(|_| self.mounts == Mounts::Enter || !is_mount_point))
+        Ok((self.mounts == Mounts::Enter || !is_mount_point).then_some(status))
     }
 
     /// Enters the current entry. Returns `false` if it is no longer a directory.

@@ -34,7 +34,7 @@ async fn present(
     identity: Option<CertifiedKey>,
     version: &'static SupportedProtocolVersion,
 ) -> io::Result<Option<ClientCertificate>> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(ring_provider());
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[version])
         .unwrap()

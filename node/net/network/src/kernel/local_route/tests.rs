@@ -14,7 +14,7 @@ fn ipv6_range_conflicts_with_routes_that_reach_a_network() {
     let services = network("fd00:10:213::/112");
     let conflict = |destination: &str, kind: RouteType, interface: u32| {
         let destination: ipnet::Ipv6Net = destination.parse().unwrap();
-        let route = RouteMessageBuilder::<Ipv6Addr>::new()
+        let route = RouteMessageBuilder::<std::net::Ipv6Addr>::new()
             .destination_prefix(destination.network(), destination.prefix_len())
             .output_interface(interface)
             .kind(kind)

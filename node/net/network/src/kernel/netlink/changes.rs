@@ -1,34 +1,27 @@
 //! Single changes to the links, addresses and routes of the pod network.
 
-use std::{
-    io,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{io, net::Ipv4Addr};
 
-use futures_util::TryStreamExt as _;
 use ipnet::IpNet;
-use rtnetlink::{
-    LinkBridge, LinkBridgePort, LinkUnspec, RouteMessageBuilder,
-    packet_route::{link::LinkMessage, route::RouteMessage},
-};
+use rtnetlink::{LinkBridge, LinkBridgePort, LinkUnspec, packet_route::link::LinkMessage};
 
 use super::{
-    Netlink, NextHop, build_route, ignore_missing,
+    Netlink, NextHop, build_address, build_route, dump, ignore_missing,
     state::{Route, parse_route},
     to_io,
 };
 
 impl Netlink {
     pub(crate) async fn set_up(&self, link: u32) -> io::Result<()> {
-        self.set_link(LinkUnspec::new_with_index(link).up().build()).await
+        self.set_link(LinkUnspec::new_with_ifindex(link).up().build()).await
     }
 
     pub(crate) async fn set_mtu(&self, link: u32, mtu: u32) -> io::Result<()> {
-        self.set_link(LinkUnspec::new_with_index(link).mtu(mtu).build()).await
+        self.set_link(LinkUnspec::new_with_ifindex(link).mtu(mtu).build()).await
     }
 
     pub(crate) async fn attach(&self, port: u32, bridge: u32) -> io::Result<()> {
-        self.set_link(LinkUnspec::new_with_index(port).controller(bridge).build()).await
+        self.set_link(LinkUnspec::new_with_ifindex(port).controller(bridge).build()).await
     }
 
     async fn set_link(&self, message: LinkMessage) -> io::Result<()> {
@@ -37,7 +30,7 @@ impl Netlink {
 
     /// Creates a bridge that is up.
     pub(crate) async fn create_bridge(&self, name: &str, mac: Vec<u8>) -> io::Result<()> {
-        self.handle.link().add(LinkBridge::new(name).address(mac).build()).execute().await.map_err(to_io)
+        self.handle.link().add(LinkBridge::new(name).address(mac).up().build()).execute().await.map_err(to_io)
     }
 
     /// Passes a bridge's traffic through netfilter whatever `bridge-nf-call-iptables` says.
@@ -51,24 +44,21 @@ impl Netlink {
     }
 
     pub(crate) async fn assign_address(&self, link: u32, address: IpNet) -> io::Result<()> {
-        self.add_address(link, address.addr(), address.prefix_len()).execute().await.map_err(to_io)
+        self.handle.address().replace(build_address(link, address).build()).execute().await.map_err(to_io)
     }
 
     pub(crate) async fn unassign_address(&self, link: u32, address: IpNet) -> io::Result<()> {
-        let message = self.add_address(link, address.addr(), address.prefix_len()).message_mut().clone();
-        ignore_missing(self.handle.address().del(message).execute().await)
+        ignore_missing(self.handle.address().del(build_address(link, address).build()).execute().await)
     }
 
     /// Adds or replaces a route. Local processes use an IPv4 one with the address `source`.
     pub(crate) async fn add_route(&self, network: IpNet, hop: NextHop, source: Ipv4Addr) -> io::Result<()> {
-        self.handle.route().add(build_route(network, hop, source)?).replace().execute().await.map_err(to_io)
+        self.handle.route().replace(build_route(network, hop, source)).execute().await.map_err(to_io)
     }
 
     /// Removes those of Quorate's routes that `is_selected` selects.
     pub(crate) async fn remove_routes(&self, is_selected: impl Fn(&Route) -> bool) -> io::Result<()> {
-        let all = self.handle.route().get(RouteMessageBuilder::<IpAddr>::new().build()).execute();
-        let all: Vec<RouteMessage> = all.try_collect().await.map_err(to_io)?;
-        for message in all {
+        for message in dump(|| self.handle.route().dump().execute()).await? {
             if parse_route(&message).is_some_and(|route| route.is_marked && is_selected(&route)) {
                 ignore_missing(self.handle.route().del(message).execute().await)?;
             }

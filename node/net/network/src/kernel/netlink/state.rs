@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    future::ready,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
@@ -18,7 +19,7 @@ use rtnetlink::{
     },
 };
 
-use super::{Netlink, NextHop, ROUTE_PROTOCOL, to_io};
+use super::{Netlink, NextHop, ROUTE_PROTOCOL, dump};
 
 /// The routing tables `main` and `local`. The kernel consults `local` first.
 pub(crate) const MAIN_TABLE: u32 = 254;
@@ -61,14 +62,9 @@ pub(crate) struct Route {
 
 impl Netlink {
     pub(crate) async fn links(&self) -> io::Result<Vec<Link>> {
-        let mut links = BTreeMap::new();
-        let mut messages = self.handle.link().get().execute();
-        while let Some(message) = messages.try_next().await.map_err(to_io)? {
-            links.insert(message.header.index, parse_link(message));
-        }
-        let addresses: Vec<AddressMessage> =
-            self.handle.address().get().execute().try_collect().await.map_err(to_io)?;
-        for message in &addresses {
+        let links = dump(|| self.handle.link().dump().execute().map_ok(parse_link)).await?;
+        let mut links: BTreeMap<u32, Link> = links.into_iter().map(|link| (link.index, link)).collect();
+        for message in &dump(|| self.handle.address().dump().execute()).await? {
             if let Some(link) = links.get_mut(&message.header.index) {
                 link.addresses.extend(parse_address(message));
             }
@@ -78,12 +74,10 @@ impl Netlink {
 
     /// Lists the routes whose network `is_relevant` selects. A router may have a million others.
     pub(crate) async fn routes(&self, is_relevant: impl Fn(IpNet) -> bool) -> io::Result<Vec<Route>> {
-        let mut routes = Vec::new();
-        let mut messages = self.handle.route().get(RouteMessageBuilder::<IpAddr>::new().build()).execute();
-        while let Some(message) = messages.try_next().await.map_err(to_io)? {
-            routes.extend(parse_route(&message).filter(|route| route.is_marked || is_relevant(route.network)));
-        }
-        Ok(routes)
+        let select = |message: RouteMessage| {
+            ready(Ok(parse_route(&message).filter(|route| route.is_marked || is_relevant(route.network))))
+        };
+        dump(|| self.handle.route().dump().execute().try_filter_map(&select)).await
     }
 
     /// Returns the interface that the policy rules and routes select for an address, if any.
@@ -92,7 +86,7 @@ impl Netlink {
             IpAddr::V4(address) => RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32).build(),
             IpAddr::V6(address) => RouteMessageBuilder::<Ipv6Addr>::new().destination_prefix(address, 128).build(),
         };
-        let mut responses = self.handle.route().get(request).execute();
+        let mut responses = self.handle.route().lookup(request).ok()?.execute();
         // The kernel responds with an error if the address is unreachable.
         let message = responses.try_next().await.ok()??;
         Some(parse_route(&message)?.hop?.interface)

@@ -166,7 +166,7 @@ impl TestCluster {
     }
 
     pub(crate) fn publish(&self, services: &[ServiceEndpoints]) {
-        for (_, node) in self.nodes.lock().iter() {
+        for node in self.nodes.lock().values() {
             node.publish(services, Vec::new());
         }
     }

@@ -175,7 +175,7 @@ pub(crate) fn sandbox_body(
     ContainerCreateBody {
         // With the host network, the engine uses the node's hostname for the sandbox and all
         // containers that join it.
-        hostname: Some(sandbox.hostname.clone()).filter(|_| network != SandboxNetwork::Host),
+        hostname: (network != SandboxNetwork::Host).then(|| sandbox.hostname.clone()),
         entrypoint: Some(vec![setup::SANDBOX_BINARY_PATH.to_owned()]),
         cmd: arguments,
         healthcheck: Some(no_health_check()),

@@ -62,7 +62,7 @@ impl RemappedRoot {
         if self.user == 0 {
             return Ok(());
         }
-        let group = Some(self.group).filter(|_| fs::metadata(path).is_ok_and(|metadata| metadata.gid() == 0));
+        let group = fs::metadata(path).is_ok_and(|metadata| metadata.gid() == 0).then_some(self.group);
         chown(path, Some(self.user), group)
     }
 

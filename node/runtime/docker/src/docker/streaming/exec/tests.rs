@@ -1,5 +1,4 @@
 use quorate_runtime::{ContainerSpec, CopyRights, PodRef, ProbeHandler, Runtime as _, SandboxSpec, archive::scratch};
-use tokio::io::AsyncWriteExt as _;
 
 use super::*;
 use crate::docker::testing::TestEngine;
