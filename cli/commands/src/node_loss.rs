@@ -43,8 +43,10 @@ pub async fn run(session: &mut Session<'_>, what: &[String], format: StatusOutpu
         if loss.volumes.is_empty() { Vec::new() } else { standby::list_if_known(&session.client, None).await? };
     for standby in standbys.iter().filter(|standby| standby.primary == loss.node) {
         let cost = match &standby.copy {
-            Some(copy) => format!("a failover now would lose {} s of writes", copy.lag_seconds),
-            None => standby.to_string(),
+            Some(copy) if standby.fault.is_none() => {
+                format!("a failover now would lose {} s of writes", copy.lag_seconds)
+            }
+            _ => standby.to_string(),
         };
         writeln!(session.console.out, "Standby   {}: {cost}", standby::subject(standby))?;
     }

@@ -24,7 +24,7 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_proto::kv::txn::Txn;
-use quorate_storage::{csi, persistent_volume};
+use quorate_storage::{csi, persistent_volume, standby};
 use thiserror::Error;
 
 use crate::{
@@ -173,10 +173,12 @@ impl<'a> Admission<'a> {
         }
         // Existing usage is exempt from limits added later. Only increases are checked.
         let resources = |pod| Object::as_pod(pod).spec().all_containers().map(Container::resources);
-        if before.at(&["spec"]) == after.at(&["spec"]) || kind == &PODS && resources(before).eq(resources(after)) {
+        let has_other_spec = before.at(&["spec"]) != after.at(&["spec"]);
+        if has_other_spec && (kind != &PODS || !resources(before).eq(resources(after))) {
+            limit_range::check(&self.ranges, kind, after)?;
+        } else if kind != &PERSISTENTVOLUMECLAIMS || standby::choice_of(before) == standby::choice_of(after) {
             return Ok(());
         }
-        limit_range::check(&self.ranges, kind, after)?;
         resource_quota::charge(&mut self.quotas, kind, Some(before), after).map_err(AdmissionError::Quota)
     }
 

@@ -5,6 +5,7 @@ use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, STORAGECLASSES},
     object::Object,
 };
+use quorate_storage::standby::Standby;
 
 use crate::report::{Report, SHORT_GRACE, changed, condition, message};
 
@@ -26,6 +27,12 @@ pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     match bound.reason() {
         // A pod that cannot be scheduled is the problem of its workload.
         Some("WaitForFirstConsumer" | "WaitForPodScheduled" | "Binding") => None,
+        Some("DataLost")
+            if let Some(standby) = Standby::of_claim(inspector.snapshot, claim).filter(|it| it.report.has_copy) =>
+        {
+            let hint = format!("`{}` starts from its standby copy", standby.failover_command());
+            Some(Finding::error("DataLost", message(bound)).hint(hint).since(changed(bound), 0))
+        }
         Some("DataLost") => {
             let namespace = claim.namespace().unwrap_or_default();
             let command = match claim.label(quorate_objects::compose::PROJECT_LABEL) {

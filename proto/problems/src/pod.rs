@@ -12,6 +12,7 @@ use quorate_objects::{
     pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state, task},
 };
 use quorate_proto::clock::{Timestamp, is_from_the_future};
+use quorate_storage::standby::Standby;
 use serde_json::Value;
 
 use crate::{
@@ -74,10 +75,18 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
         let has_data = pod.as_pod().spec().volumes().any(|volume| volume.claim_name().is_some());
         if let Some(project) = pod.label(quorate_objects::compose::PROJECT_LABEL).filter(|_| has_data) {
             let namespace = pod.namespace().unwrap_or_default();
-            finding = finding.hint(format!(
-                "it waits for its data there; if that machine is gone, \
-                 `quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
-            ));
+            let mut standbys = Standby::readable(inspector.snapshot).map(|(_, standby)| standby);
+            let is_own =
+                |standby: &Standby| standby.namespace == namespace && standby.project.as_deref() == Some(project);
+            let remedy = match standbys
+                .find(|standby| is_own(standby) && standby.primary.name == node && standby.report.has_copy)
+            {
+                Some(standby) => format!("`{}` starts the project on its standby", standby.failover_command()),
+                None => format!(
+                    "`quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
+                ),
+            };
+            finding = finding.hint(format!("it waits for its data there; if that machine is gone, {remedy}"));
         }
         return Some(finding.since(since, SCHEDULING_GRACE));
     }

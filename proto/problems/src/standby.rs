@@ -1,5 +1,7 @@
 //! Checks of standbys, and of the data that a failover or a restore has left on a lost node.
 
+use std::collections::BTreeSet;
+
 use quorate_objects::{
     compose::PROJECT_LABEL,
     diagnosis::{Finding, Inspector},
@@ -12,7 +14,7 @@ use quorate_storage::{
     in_place::InPlace,
     persistent_volume,
     replicated_volume::Slot,
-    standby::{self, LEFT_DATA, MAX_LAG, Standby},
+    standby::{self, LEFT_DATA, LeftData, MAX_LAG, Standby},
     volume_operation::create::{self, CreateError},
 };
 
@@ -28,7 +30,7 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for stored in snapshot.list(&PERSISTENTVOLUMECLAIMS) {
         let claim = stored.object.unparsed();
         report.add(&claim, check_class(snapshot, &claim));
-        report.add(&claim, check_left_data(&claim));
+        report.add(&claim, check_left_data(snapshot, &claim));
     }
 }
 
@@ -40,6 +42,16 @@ fn check(snapshot: &Snapshot, standby: &Standby, claim: &Object) -> Vec<Finding>
         let hint = format!("unless the machine is about to return, run `{}`", standby.failover_command());
         let finding = Finding::error("FailoverAvailable", cause).hint(hint);
         return Vec::from_iter(report.has_copy.then_some(finding));
+    }
+    if let Some(damage) = report.damage().filter(|_| report.has_copy) {
+        let cause = format!("{damage} on node {}, so its standby on node {node} keeps what it has", primary.name);
+        let otherwise = match report.emptied {
+            Some(_) => "if it was meant to be emptied, exclude the volume, or turn the standby off and on again",
+            None if report.is_outdated => "to give the newer data up instead, turn the standby off and on again",
+            None => "or mount the disk",
+        };
+        let hint = format!("run `{}`; {otherwise}", standby.failover_command());
+        return vec![Finding::error("FailoverAvailable", cause).hint(hint)];
     }
     let mut findings = Vec::new();
     if let Some(obstacle) = &standby.obstacle {
@@ -73,16 +85,30 @@ fn check_class(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
     is_ignored.then(|| finding.hint("remove the annotation `quorate.dev/standby`"))
 }
 
-fn check_left_data(claim: &Object) -> Option<Finding> {
-    let node = claim.annotation(LEFT_DATA)?;
-    let place = match InPlace::of(claim) {
+fn check_left_data(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
+    claim.annotation(LEFT_DATA)?;
+    let nodes: BTreeSet<&str> = LeftData::of(claim).map(|left| left.node).collect();
+    let nodes = Vec::from_iter(nodes).join(", and node ");
+    let volume = snapshot.named_volume(claim)?;
+    let own_path = match InPlace::of(claim) {
         Ok(Some(place)) => place.paths().iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", "),
-        _ => format!("{} of the data directory", persistent_volume::path(claim.as_claim().bound_volume()?)),
+        _ => format!("{} of the data directory", persistent_volume::path(volume.object.name())),
     };
+    // A hint must never name the path of the data that is in use.
+    let present = create::serving_node(snapshot, &volume.object).map(|node| node.object.name());
+    let place = |left: LeftData<'_>| match left.is_set_aside || present == Some(left.node) {
+        true => format!(
+            "{}-* in pods/volumes/.kept of the data directory, or in .quorate-volumes/.kept of the path's disk, on node {}",
+            volume.object.name(),
+            left.node
+        ),
+        false => format!("{own_path} on node {}", left.node),
+    };
+    let places = LeftData::of(claim).map(place).collect::<Vec<_>>().join(" and from ");
     let cause = format!(
-        "node {node} still has its data from before a failover or a restore, with the writes that those lacked"
+        "node {nodes} still has its data from before a failover or a restore, with the writes that those lacked"
     );
     let command = format!("quorate annotate pvc {} -n {} {LEFT_DATA}-", claim.name(), claim.namespace()?);
-    let hint = format!("on that node, copy what you need from {place}, and delete it; then run `{command}`");
+    let hint = format!("copy what you need from {places}, and delete it there; then run `{command}`");
     Some(Finding::warning("DataLeftBehind", cause).hint(hint))
 }

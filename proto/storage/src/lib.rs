@@ -12,6 +12,7 @@ pub mod disk_rollback;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod in_place;
+mod node_ref;
 pub mod persistent_volume;
 pub mod replicated_volume;
 pub mod single_writer;

@@ -6,7 +6,7 @@
 //! Invariant: the term grows whenever an operation has replaced or moved the data, and no copy is overwritten from a lower
 //! term. The record outlasts a restore of the store, so that the nodes find their terms again.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::{
     kinds::{Kind, PERSISTENTVOLUMECLAIMS, STANDBYS},
@@ -16,7 +16,7 @@ use quorate_objects::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{in_place::InPlace, volume_backup::AnnotationError, volume_operation::NodeRef};
+use crate::{in_place::InPlace, node_ref::NodeRef};
 
 /// The annotation whose value `true` gives a claim a standby, together with the claims that its backup includes. The
 /// value `false` leaves a claim out.
@@ -28,8 +28,11 @@ pub const STANDBY_NODE: &str = "quorate.dev/standby-node";
 /// The annotation whose value `false` keeps a node from tracing the writes to its disks.
 pub const TRACK_WRITES: &str = "quorate.dev/track-writes";
 
-/// The annotation of a claim with the node on which a failover or a restore has left newer data.
+/// The annotation of a claim that lists the nodes on which a failover or a restore has left newer data, with commas.
 pub const LEFT_DATA: &str = "quorate.dev/left-data";
+
+/// Follows a node in [`LEFT_DATA`] once the claim has returned to it, which has set that data aside.
+const SET_ASIDE: &str = ":aside";
 
 /// The lag from which a standby is a problem.
 pub const MAX_LAG: Duration = Duration::from_secs(60);
@@ -46,6 +49,8 @@ pub struct Standby {
     pub project: Option<String>,
     /// Counts the times at which an operation has replaced or moved the data.
     pub term: u64,
+    /// The last term that a restore or a failover has started. Only those may empty a volume.
+    pub restored_in: u64,
     /// The node that has the data.
     pub primary: NodeRef,
     /// The node that keeps the copy.
@@ -84,6 +89,24 @@ pub struct Report {
     pub delay: Option<String>,
     /// The Unix time at which a comparison has found a difference, for a day.
     pub difference: Option<i64>,
+    /// The claim whose volume has lost all its files. It stays until a restore, because an application that starts on an
+    /// empty volume fills it again.
+    pub emptied: Option<String>,
+    /// Whether the disk of a volume is not mounted.
+    pub lacks_disk: bool,
+    /// Whether the standby node has data of a later term, as after a restore of the store.
+    pub is_outdated: bool,
+}
+
+impl Report {
+    /// Returns what has happened to the primary's data, if only the copy may still have it.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        let emptied = self.emptied.as_ref().map(|claim| format!("the volume of claim {claim} has become empty"));
+        let unmounted = self.lacks_disk.then_some("the disk of a volume is not mounted");
+        let outdated = self.is_outdated.then_some("the data is older than that of the standby's node");
+        emptied.or_else(|| unmounted.or(outdated).map(str::to_owned))
+    }
 }
 
 impl RecordType for Standby {
@@ -149,7 +172,17 @@ impl Standby {
     /// Returns the standby node if, for all that the store knows, it has a recent copy.
     #[must_use]
     pub fn current_node(&self) -> Option<&NodeRef> {
-        self.node.as_ref().filter(|_| self.report.has_copy && self.report.delay.is_none())
+        self.node
+            .as_ref()
+            .filter(|_| self.report.has_copy && self.report.delay.is_none() && self.report.damage().is_none())
+    }
+
+    /// Returns whether a claim's data may be given up on a node that is Ready, to start from the copy on `target`.
+    #[must_use]
+    pub fn replaces_damaged(&self, claim: &Object, target: &NodeRef) -> bool {
+        let is_own = self.claim_names().iter().chain(&self.left_out).any(|name| name == claim.name());
+        let is_target = claim.namespace() == Some(&self.namespace) && self.node.as_ref() == Some(target);
+        is_own && is_target && self.report.damage().is_some()
     }
 
     /// Returns the command that starts the claims' pods on the standby.
@@ -163,15 +196,37 @@ impl Standby {
     }
 }
 
+/// Data that a failover or a restore has left on a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeftData<'a> {
+    /// The node's name.
+    pub node: &'a str,
+    /// Whether it is no longer at the volume's own path, which has had newer data since.
+    pub is_set_aside: bool,
+}
+
+impl<'a> LeftData<'a> {
+    /// Iterates over the data that a claim has left.
+    pub fn of(claim: &'a Object) -> impl Iterator<Item = Self> {
+        let entries = claim.annotation(LEFT_DATA).into_iter().flat_map(|list| list.split(','));
+        entries.map(|entry| Self { node: entry.trim_end_matches(SET_ASIDE), is_set_aside: entry.ends_with(SET_ASIDE) })
+    }
+
+    /// Records that a claim's data is now on `node`, and that it has left its last writes on `lost`.
+    pub fn record_arrival(claim: &mut Object, node: &str, lost: Option<&str>) {
+        let earlier = LeftData::of(claim).map(|left| match left.is_set_aside || left.node == node {
+            true => format!("{}{SET_ASIDE}", left.node),
+            false => left.node.to_owned(),
+        });
+        let entries: BTreeSet<String> = earlier.chain(lost.map(str::to_owned)).collect();
+        if !entries.is_empty() {
+            claim.set(&["metadata", "annotations", LEFT_DATA], Vec::from_iter(entries).join(","));
+        }
+    }
+}
+
 /// Returns whether a claim asks for a standby, or with `false` opts out of one.
 #[must_use]
 pub fn choice_of(claim: &Object) -> Option<bool> {
     claim.annotation(STANDBY)?.parse().ok()
-}
-
-/// Checks the value of [`STANDBY`].
-#[must_use]
-pub fn check_annotation(value: Option<&str>) -> Option<AnnotationError> {
-    let is_invalid = value.is_some_and(|value| value.parse::<bool>().is_err());
-    is_invalid.then(|| AnnotationError { key: STANDBY, requirement: "must be `true` or `false`".to_owned() })
 }

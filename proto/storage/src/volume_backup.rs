@@ -13,7 +13,7 @@ mod schedule;
 pub mod selection;
 
 pub use self::{
-    annotation::AnnotationError,
+    annotation::{AnnotationError, check_standby},
     history::{
         FAILURE, Failure, History, LAST_BACKUP, grace_seconds, last_backup, last_failure, record_failure,
         record_success, set_last_backup,

@@ -24,7 +24,6 @@ use std::collections::BTreeMap;
 
 use quorate_objects::{
     kinds::{Kind, VOLUMEOPERATIONS},
-    object::Object,
     record::{Record, RecordError, RecordType},
     snapshot::{Snapshot, Stored},
 };
@@ -38,6 +37,7 @@ use quorate_proto::{
 };
 use serde::{Deserialize, Serialize};
 
+pub use crate::node_ref::NodeRef;
 pub use crate::persistent_volume::{HOLD, LOCK};
 use crate::{backup_target::verification::Verdict, in_place::InPlace, replicated_volume::Slot};
 
@@ -250,23 +250,6 @@ pub struct OperationVolume {
     /// Whether the claim is a [separate volume](crate::in_place::SEPARATE).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_separate: bool,
-}
-
-/// A node. Another machine with the same name has another UID, and none of the data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeRef {
-    /// The Node's name.
-    pub name: String,
-    /// The Node's UID.
-    pub uid: String,
-}
-
-impl NodeRef {
-    /// Refers to a Node.
-    #[must_use]
-    pub fn new(node: &Object) -> Self {
-        Self { name: node.name().to_owned(), uid: node.uid().to_owned() }
-    }
 }
 
 /// The outcome of a step.

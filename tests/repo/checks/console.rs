@@ -42,6 +42,7 @@ const EXEMPT: &[(&str, usize, &str)] = &[
     ("cli/remote/src/commands/backup.rs", 1, "a backup"),
     ("cli/src/commands/confined.rs", 1, "a pipe to the daemon"),
     ("cli/src/commands/pull_image.rs", 1, "a pipe to the daemon"),
+    ("node/storage/standby/src/child.rs", 1, "a pipe to the daemon"),
     ("cli/src/commands/up.rs", 1, "the log, whose fields are escaped"),
     ("cli/remote/src/commands/context.rs", 1, "it restricts the file's permissions"),
     ("cli/remote/src/commands/user.rs", 1, "it restricts the file's permissions"),

@@ -52,7 +52,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("node/storage/backup", &["proto", "proto/objects", "node/sys/age", "raft/format"]),
     ("node/storage/drbd", &["proto/storage"]),
-    ("node/storage/standby", &["proto", "node/sys/fs"]),
+    ("node/storage/standby", &["proto", "node/sys/fs", "node/sys/host", "node/sys/process"]),
     ("node/runtime/image", &["node/sys/fs", "node/sys/tar"]),
     (
         "node/runtime/pull",
@@ -587,7 +587,8 @@ fn crates_inherit_workspace_settings() {
         {
             let value = manifest.get(section).and_then(|section| section.get(key));
             let inherited = value.and_then(|value| value.get("workspace").unwrap_or(value).as_bool());
-            if inherited != Some(true) {
+            // That crate has no code, and must allow its unused dependencies.
+            if inherited != Some(true) && (directory, section) != (FEATURES_CRATE, "lints") {
                 violations.push(format!("{directory}/Cargo.toml: {section}.{key} is not inherited"));
             }
         }

@@ -15,14 +15,14 @@ use crate::{compose_recovery::mount_own_srv, csi::api::Api};
 
 /// For each order, the writer uploads a file, and then commits a row to SQLite, MariaDB and PostgreSQL in that order.
 const PROJECT: &str = r#"
-x-quorate: {standby: {exclude: [cache]}}
+x-quorate: {standby: {exclude: [cache, ./tmp]}}
 services:
   db:
     image: guestbook/postgres:1
     restart: always
     command: sh -ec 'test -e $$PGDATA/PG_VERSION || initdb --auth=trust --data-checksums; exec postgres -k /tmp -c jit=off'
     stop_signal: SIGINT
-    volumes: ["./data:/var/lib/postgresql/data", "cache:/tmp"]
+    volumes: ["./data:/var/lib/postgresql/data", "./tmp:/scratch", "cache:/tmp"]
     healthcheck: {test: [CMD, pg_isready, -h, /tmp], interval: 1s, start_period: 60s}
   maria:
     image: guestbook/postgres:1
@@ -137,7 +137,8 @@ fn cut_power(default_cuts: u32) {
     }
     let shop = ProjectDirectory::create(&cluster, "n2", "/srv/shop");
     shop.write("compose.yaml", PROJECT);
-    let _ = shop.shell("install -d -o 999 -g 999 -m 700 data");
+    let _ = shop.shell("install -d -o 999 -g 999 -m 700 data tmp");
+    let _ = shop.shell(r#"python3 -c 'import os; os.setxattr("data", "user.note", b"kept")'"#);
     assert!(shop.compose_ok("up").contains("has a standby"));
     for cut in 0..env::var("CUTS").map_or(default_cuts, |cuts| cuts.parse().unwrap()) {
         let known = last_order(&cluster);
@@ -163,18 +164,30 @@ fn cut_power(default_cuts: u32) {
         let announced = refused.stdout.split("up to ").nth(1).unwrap().split(' ').next().unwrap();
         let announced = announced.parse::<Timestamp>().unwrap().as_second();
         assert!(announced >= standby["copy"]["time"].as_i64().unwrap(), "{refused}");
+        assert!(refused.stdout.contains("Excluded, and so empty"), "{refused}");
+        cluster.run(&format!("compose -p shop restore --node {node} --yes")).assert_error(1, &["compose failover"]);
+        assert!(!cluster.run("problems").stdout.contains("restore --node"));
         let started = now();
         let _ = cluster.run_ok("compose -p shop failover --yes");
         check_orders(&cluster, known);
+        assert_eq!(exec(&cluster, "db", "busybox stat -c %u,%a /scratch"), "999,700\n");
+        let note = r#"python3 -c 'import os; print(os.getxattr("data", "user.note").decode())'"#;
+        assert_eq!(ProjectDirectory::new(&cluster, node, "/srv/shop").shell(note), "kept\n");
         println!("cut {cut}: the database answers on {node} {} after the command", format_elapsed(started));
 
         boot(&cluster, primary);
         cluster.wait_for_voters();
-        wait_for_problem(&cluster, &["DataLeftBehind", &format!("node {primary} still has")]);
+        wait_for_problem(&cluster, &["DataLeftBehind", &format!("/srv/shop/data on node {primary}")]);
         assert_eq!(cluster.run_ok(&format!("get pods -n shop --field-selector spec.nodeName={primary} -o name")), "");
         let _ = ProjectDirectory::new(&cluster, primary, "/srv/shop").shell("test -e data/PG_VERSION");
     }
     wait_for_round(&cluster);
+
+    let _ = cluster.run_ok("compose -p shop move n2");
+    wait_for_problem(&cluster, &["DataLeftBehind", ".kept of the path's disk, on node n2"]);
+    let problems = cluster.run("problems").stdout;
+    assert!(!problems.contains("/srv/shop/data on node n2"), "{problems}");
+    check_orders(&cluster, 1);
 }
 
 #[test]
@@ -200,6 +213,37 @@ fn copies_on(cluster: &DevCluster, host: &str) -> String {
 }
 
 #[test]
+fn failover_ends_a_switch_whose_source_is_lost_and_starts_nothing_after_down() {
+    let cluster = DevCluster::up();
+    cluster.load_guestbook_images();
+    // The pod ignores its stop signal, which keeps the switch in one phase.
+    let project = IDLE_PROJECT.replace("stop_grace_period: 1s", "stop_grace_period: 20s");
+    let file = format!("name: shop{project}x-quorate: {{standby: true}}");
+    std::fs::write(cluster.directory().join("compose.yaml"), file).unwrap();
+    let _ = cluster.run_ok("compose up");
+    exec(&cluster, "web", "echo order >/files/order");
+    let primary = wait_for_round(&cluster)["primary"].as_str().unwrap().to_owned();
+    let _ = cluster.run_ok("compose failover --no-wait");
+    wait_for("the pod to be stopped", WAIT_TIMEOUT, || {
+        let operations = cluster.run_ok("volume operations -n shop");
+        ensure(operations.contains("Stopping"), operations)
+    });
+    let _ = cluster.run_ok(&format!("dev kill --power {primary}"));
+    wait_for_problem(&cluster, &["FailoverAvailable"]);
+    let _ = cluster.run_ok("compose failover --yes");
+    assert_eq!(exec(&cluster, "web", "cat /files/order"), "order\n");
+
+    let _ = cluster.run_ok(&format!("dev start {primary}"));
+    cluster.wait_for_voters();
+    let primary = wait_for_round(&cluster)["primary"].as_str().unwrap().to_owned();
+    let _ = cluster.run_ok("compose down --timeout 1");
+    let _ = cluster.run_ok(&format!("dev kill --power {primary}"));
+    wait_for_problem(&cluster, &["FailoverAvailable"]);
+    let _ = cluster.run_ok("compose failover --yes");
+    assert_eq!(cluster.run_ok("get deployments -n shop -o name"), "");
+}
+
+#[test]
 fn switch_loses_nothing_and_an_idle_or_emptied_project_writes_nothing() {
     let cluster = DevCluster::up();
     cluster.load_guestbook_images();
@@ -219,6 +263,10 @@ fn switch_loses_nothing_and_an_idle_or_emptied_project_writes_nothing() {
         let output = cluster.run_ok(command);
         assert!(output.contains(&format!("data on {primary}, standby on {node}, ")), "{output}");
     }
+    wait_for("the loss to leave a copy", WAIT_TIMEOUT, || {
+        let status = cluster.run_ok("status");
+        ensure(!status.contains("only copy"), status)
+    });
     assert!(cluster.run_ok(&format!("explain loss node/{primary}")).contains("shop: a failover now would lose "));
     let metrics = Api::new(&cluster).get_text(&format!("/api/v1/nodes/{node}/proxy/metrics")).unwrap();
     assert!(
@@ -229,6 +277,10 @@ fn switch_loses_nothing_and_an_idle_or_emptied_project_writes_nothing() {
     let before = copies_on(&cluster, node);
     wait_for_round(&cluster);
     assert_eq!(copies_on(&cluster, node), before);
+
+    let copies = cluster.data_dir(node).join("pods/volumes/.standby");
+    let _ = cluster.exec_on(node, &format!("rm -r {}", copies.display())).expect_success();
+    wait_for("a new copy", WAIT_TIMEOUT, || ensure(copies_on(&cluster, node).contains("round.json"), String::new()));
 
     let sum = exec(&cluster, "web", "echo last >/files/order; busybox md5sum /files/*");
     let traffic = [primary, node].map(|host| received_bytes(&cluster, host));
@@ -244,16 +296,33 @@ fn switch_loses_nothing_and_an_idle_or_emptied_project_writes_nothing() {
         ensure(copies_on(&cluster, node).is_empty(), copies_on(&cluster, node))
     });
 
-    let before = copies_on(&cluster, primary).lines().filter(|file| file.contains("/whole/")).count();
     exec(&cluster, "web", "busybox rm /files/*");
-    wait_for_problem(&cluster, &["StandbyBehind", "has become empty"]);
-    assert_eq!(copies_on(&cluster, primary).lines().filter(|file| file.contains("/whole/")).count(), before);
-    exec(&cluster, "web", "echo >/files/keep");
-    wait_for_round(&cluster);
+    // A round may find it first. Otherwise the last round of this switch does.
+    assert_eq!(cluster.run("compose failover").code, Some(1));
+    wait_for_problem(&cluster, &["FailoverAvailable", "has become empty"]);
+    exec(&cluster, "web", "echo >/files/initialised");
+    wait_for("two rounds to be left out", WAIT_TIMEOUT, || {
+        let standby = standby(&cluster)?;
+        ensure(standby["copy"]["lagSeconds"].as_u64() > Some(32), standby.to_string())
+    });
+    let _ = cluster.run_ok("compose failover --yes");
+    wait_for("the files", WAIT_TIMEOUT, || {
+        ensure(exec(&cluster, "web", "busybox md5sum /files/*") == sum, String::new())
+    });
+    let third = wait_for_round(&cluster);
+    let keeper = third["node"].as_str().unwrap();
+
+    let quota = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: disk}, spec: {hard: {requests.storage: 3Gi}}}";
+    cluster.apply(quota);
+    cluster.apply(
+        "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: large}, \
+         spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}",
+    );
+    cluster.run("annotate pvc large quorate.dev/standby=true").assert_error_hint_optional(1, &["exceeded quota"]);
 
     let pods = cluster.run_ok("get pods -n shop -o name");
     assert_eq!(deploy(""), pods);
     wait_for("the copy to go", WAIT_TIMEOUT, || {
-        ensure(copies_on(&cluster, primary).is_empty(), copies_on(&cluster, primary))
+        ensure(copies_on(&cluster, keeper).is_empty(), copies_on(&cluster, keeper))
     });
 }

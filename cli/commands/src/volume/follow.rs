@@ -61,6 +61,8 @@ pub(super) enum Goal {
     Cancellation,
     /// The commit of a backup, after which only older ones are deleted.
     Commit,
+    /// The success of a move, or the start of a wait for its old node, which may never return.
+    Arrival,
 }
 
 /// Waits for operations to end, and prints the result of each.
@@ -171,7 +173,7 @@ impl OperationFollower {
 
     fn print_recorded(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
         let change = match self.goal {
-            Goal::Success | Goal::CleanSuccess | Goal::Commit => "started",
+            Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival => "started",
             Goal::Cancellation => "is being cancelled",
         };
         for Followed { status, .. } in self.running.drain(..) {
@@ -197,6 +199,12 @@ impl OperationFollower {
         let namespace = session.namespace().to_owned();
         if self.goal == Goal::Commit {
             self.running.retain(|it| it.status.phase != Phase::Pruning);
+        }
+        for Followed { status, .. } in self.running.iter_mut().filter(|_| self.goal == Goal::Arrival) {
+            if let Some(waiting) = status.waiting.take_if(|_| status.phase == Phase::Cleaning) {
+                status.error = Some(format!("the old copy is deleted later: {waiting}"));
+                status.phase = Phase::Succeeded;
+            }
         }
         let has_ended = |it: &mut Followed| it.status.phase.is_final() || it.status.phase == Phase::Aborting;
         for Followed { status, .. } in self.running.extract_if(.., has_ended) {
@@ -255,8 +263,10 @@ const fn is_transient(error: &ApiError) -> bool {
 /// Returns the line that reports an operation that has ended as the command wanted.
 fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<String, ApiError> {
     match (goal, status.phase == Phase::Succeeded) {
-        (Goal::Success | Goal::CleanSuccess | Goal::Commit, true) => Ok(format::result(status, namespace)),
-        (Goal::Success | Goal::CleanSuccess | Goal::Commit, false) => {
+        (Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival, true) => {
+            Ok(format::result(status, namespace))
+        }
+        (Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival, false) => {
             let what = format!("failed to {} {}", format::verb(status), format::subject(status, namespace));
             let because = status.error.as_deref().unwrap_or("the operation was cancelled");
             let error = ApiError::new(Reason::Conflict, what, because);

@@ -51,6 +51,21 @@ pub fn subject(standby: &StandbyStatus) -> String {
     }
 }
 
+/// Fails if a project's node is lost and its standby has a copy, which is nearly always newer than any backup.
+///
+/// # Errors
+/// Also fails if no node answers.
+pub async fn check_no_failover(session: &Session<'_>, project: &str, what: &str) -> Result<(), ApiError> {
+    let standbys = list_if_known(&session.client, Some(session.namespace())).await?;
+    let mut due = standbys.iter().filter(|it| it.project.as_deref() == Some(project) && !it.is_primary_ready);
+    let Some((primary, copy)) = due.find_map(|it| Some((&it.primary, it.copy.as_ref()?))) else { return Ok(()) };
+    let ago = format::ago(Some(copy.time), session.clock.wall());
+    let because =
+        format!("node/{primary} is not Ready or lacks the data, and the project's standby has its data of {ago}");
+    let hint = "run `quorate compose failover`; to restore a backup instead, name it with `--snapshot ID`";
+    Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
+}
+
 /// Says what a failover to some standbys loses, and returns whether that is anything.
 ///
 /// # Errors
@@ -76,9 +91,12 @@ pub fn announce(
         let ago = format::ago(Some(copy.time), session.clock.wall());
         writeln!(
             session.console.out,
-            "node/{primary} is not Ready. The standby on node/{node} has every write up to {time} ({ago}). Later writes \
+            "node/{primary} is not Ready or lacks the data. The standby on node/{node} has every write up to {time} ({ago}). Later writes \
              are lost to the pods, and stay on node/{primary}."
         )?;
+        if !standby.left_out.is_empty() {
+            writeln!(session.console.out, "Excluded, and so empty afterwards: {}", name_claims(&standby.left_out))?;
+        }
     }
     let loses_writes = standbys.iter().any(|standby| !standby.is_primary_ready);
     if loses_writes && !options.yes {

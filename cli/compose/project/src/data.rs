@@ -110,7 +110,12 @@ pub(crate) async fn fail_over(
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     let what = format!("failed to fail project {project} over");
-    let mut command = Command::new(project, OperationKind::Failover, &json!(options.force));
+    let mut standbys = standby::list(&session.client, Some(session.namespace())).await?;
+    standbys.retain(|standby| standby.project.as_deref() == Some(project));
+    let has_loss = standbys.iter().any(|standby| !standby.is_primary_ready);
+    let primaries: Vec<String> = standbys.into_iter().map(|standby| standby.primary).collect();
+    // A switch that has lost its source is no operation to join.
+    let mut command = Command::new(project, OperationKind::Failover, &json!([options.force, has_loss]));
     let mut turn = command.look(session, None).await?;
     let id = loop {
         let status = match turn {
@@ -118,6 +123,14 @@ pub(crate) async fn fail_over(
             Turn::Free(status) => status,
         };
         let standbys = Box::pin(due_standbys(session, project, &what)).await?;
+        // Another user's failover may have had the turn before this one, and a second one would undo it.
+        if let Some(moved) = standbys.iter().find(|it| it.is_primary_ready && !primaries.contains(&it.primary)) {
+            return Ok(writeln!(
+                session.console.out,
+                "Project {project} has moved to node/{} meanwhile.",
+                moved.primary
+            )?);
+        }
         let is_switch = standbys.iter().all(|standby| standby.is_primary_ready);
         command.kind = if is_switch { OperationKind::Move } else { OperationKind::Failover };
         if status.active().is_some_and(|other| !command.kind.may_follow(other.progress.stage)) {
@@ -131,7 +144,11 @@ pub(crate) async fn fail_over(
             let standbys = standbys.into_iter().map(|standby| standby.claims).collect();
             command.start(session, &status, OrderType::Move, &Relocation { node, force, no_wait, standbys }).await?
         } else {
-            let restoration = Restoration::from_standbys(project, &standbys, force);
+            let mut restoration = Restoration::from_standbys(project, &standbys, force);
+            // After `down`, only the data moves.
+            if !has_services(session, project).await? {
+                restoration.release = None;
+            }
             let matches_history = Box::pin(show_release(session, project, &restoration, &status)).await?;
             let order = RestoreOrder { restoration, matches_history, no_wait };
             command.start(session, &status, OrderType::Restore, &order).await?

@@ -263,7 +263,7 @@ pub(crate) async fn show_difference(
     if steps.is_empty() {
         return Ok(false);
     }
-    let cause = "an editor of the namespace may have changed it";
+    let cause = "it was never deployed whole, or an editor of the namespace may have changed it";
     writeln!(
         session.console.err,
         "Release {} is unverified, because {cause}. It differs from what runs:",

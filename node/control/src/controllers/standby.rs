@@ -6,7 +6,7 @@
 mod group;
 mod placement;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use quorate_objects::{
     capability::Capability,
@@ -22,6 +22,7 @@ use quorate_storage::{
     volume_operation::{
         HOLD, NodeRef,
         create::{self, ClaimData},
+        markers,
     },
 };
 
@@ -84,15 +85,22 @@ fn is_paused(objects: &Snapshot, record: &Standby) -> bool {
 
 /// Returns the record of a group, with the standby node that it has had so far.
 fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Standby {
-    let markers = |volumes: &[StandbyVolume]| -> BTreeMap<String, Option<String>> {
-        volumes.iter().map(|volume| (volume.volume.clone(), volume.marker.clone())).collect()
+    let is_replaced = |volume: &&StandbyVolume| {
+        let mut before = earlier.iter().flat_map(|earlier| &earlier.volumes);
+        before.any(|before| before.volume == volume.volume && before.marker != volume.marker)
     };
-    let term = earlier.map_or(1, |earlier| {
-        let before = markers(&earlier.volumes);
-        let mut volumes = group.volumes.iter();
-        let is_replaced = volumes.any(|volume| before.get(&volume.volume).is_some_and(|it| *it != volume.marker));
-        earlier.term + u64::from(is_replaced)
-    });
+    let replaced: Vec<&StandbyVolume> = group.volumes.iter().filter(is_replaced).collect();
+    let term = earlier.map_or(1, |earlier| earlier.term + u64::from(!replaced.is_empty()));
+    // A move, which also starts a term if it fails, repairs nothing.
+    let mut restored = replaced;
+    restored.retain(|volume| volume.marker.as_deref().is_some_and(markers::is_restored));
+    let mut report = earlier.map_or_else(Report::default, |earlier| earlier.report.clone());
+    let is_unrepaired = |claim: &str| group.volumes.iter().any(|it| it.claim == claim && !restored.contains(&it));
+    report.emptied.take_if(|claim| !is_unrepaired(claim));
+    let mut restored_in = earlier.map_or(0, |earlier| earlier.restored_in);
+    if !restored.is_empty() {
+        (restored_in, report.lacks_disk, report.is_outdated) = (term, false, false);
+    }
     // With the revision, a standby that is turned on again does not meet the terms of its predecessor.
     let new_name = || format!("{:.8}-{}", asking.object.uid(), asking.modified.0);
     Standby {
@@ -100,11 +108,12 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
         namespace: asking.object.namespace().unwrap_or_default().to_owned(),
         project: group.project.map(str::to_owned),
         term,
+        restored_in,
         primary: NodeRef::new(group.primary),
         node: earlier.and_then(|earlier| earlier.node.clone()),
         volumes: group.volumes.clone(),
         left_out: group.left_out.clone(),
         obstacle: None,
-        report: earlier.map_or_else(Report::default, |earlier| earlier.report.clone()),
+        report,
     }
 }

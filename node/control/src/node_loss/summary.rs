@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_objects::snapshot::Snapshot;
-use quorate_proto::rpc::node_loss::{LossSummary, NodeLoss, PodOutcome, WorkloadLoss};
+use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, snapshot::Snapshot};
+use quorate_proto::rpc::node_loss::{LossSummary, NodeLoss, PodOutcome, VolumeLoss, WorkloadLoss};
+use quorate_storage::standby::Standby;
 
 use super::{Stage, simulate};
 use crate::ReconcileContext;
@@ -36,7 +37,7 @@ pub fn summarize(
     let mut costly = Vec::new();
     for node in objects.nodes() {
         let name = node.object.name();
-        let cost = Cost::from_loss(&simulate(&stage, node, keeps_quorum(name), context));
+        let cost = Cost::from_loss(objects, &simulate(&stage, node, keeps_quorum(name), context));
         if cost != Cost::default() {
             costly.push((name, cost));
         }
@@ -55,17 +56,23 @@ pub fn summarize(
 }
 
 impl Cost {
-    fn from_loss(loss: &NodeLoss) -> Self {
+    fn from_loss(objects: &Snapshot, loss: &NodeLoss) -> Self {
         let stopped: BTreeSet<_> =
             loss.workloads.iter().filter(|entry| entry.stops).map(|entry| &entry.object).collect();
         let leaves_data = |entry: &&WorkloadLoss| {
             let is_counted = loss.volumes.iter().any(|volume| volume.object == entry.object);
             entry.outcome == PodOutcome::MovesWithoutData && !is_counted
         };
+        let has_standby = |volume: &VolumeLoss| {
+            let claim = objects.find(&PERSISTENTVOLUMECLAIMS, volume.object.namespace.as_deref(), &volume.object.name);
+            let claim = claim.filter(|_| volume.object.kind == PERSISTENTVOLUMECLAIMS.kind);
+            claim.and_then(|claim| Standby::of_claim(objects, &claim.object)).is_some_and(|it| it.report.has_copy)
+        };
+        let only_copies = loss.volumes.iter().filter(|volume| !has_standby(volume)).count();
         Self {
             loses_quorum: !loss.keeps_quorum,
             stopped_workloads: stopped.len(),
-            stranded_volumes: loss.volumes.len() + loss.workloads.iter().filter(leaves_data).count(),
+            stranded_volumes: only_copies + loss.workloads.iter().filter(leaves_data).count(),
         }
     }
 

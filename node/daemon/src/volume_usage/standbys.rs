@@ -31,11 +31,13 @@ async fn describe(reports: &NodeReports, snapshot: &Snapshot, standby: Standby) 
     };
     let primary = create::live_node(snapshot, &standby.primary);
     let first_copy = matches!(copy, Ok(None)).then(|| "the first copy is under way".to_owned());
+    let damage = standby.report.damage();
     StandbyStatus {
         claims: standby.claim_names(),
-        is_primary_ready: primary.is_some_and(|primary| primary.object.as_node().is_ready()),
-        fault: standby.obstacle.or(copy.clone().err()).or(standby.report.delay).or(first_copy),
+        is_primary_ready: damage.is_none() && primary.is_some_and(|primary| primary.object.as_node().is_ready()),
+        fault: damage.or(standby.obstacle).or(copy.clone().err()).or(standby.report.delay).or(first_copy),
         copy: copy.unwrap_or_default(),
+        left_out: standby.left_out,
         namespace: standby.namespace,
         project: standby.project,
         primary: standby.primary.name,

@@ -21,6 +21,7 @@ pub mod runner;
 pub mod simulation;
 pub mod site;
 pub mod standby;
+mod standby_state;
 mod step;
 mod target;
 pub mod transfer;

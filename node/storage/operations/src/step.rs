@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use super::{
     calls::{CallError, Report, RepositoryAccess, VolumeCalls},
     replicated::{HostMachine, MachineError},
-    standby::Standbys,
+    standby_state::Standbys,
 };
 
 /// Time for which a restore retries a target that it has not reached yet, and any transfer since its last progress.

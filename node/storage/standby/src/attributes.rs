@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use bytes::Bytes;
 use rustix::{
-    fs::{getxattr, listxattr},
+    fs::{XattrFlags, getxattr, listxattr, setxattr},
     io::Errno,
 };
 
@@ -30,4 +30,21 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<(Bytes, Bytes)>> {
     }
     attributes.sort();
     Ok(attributes)
+}
+
+/// Gives a file the ACLs and the users' attributes of another, if its file system has such. Security labels belong to a
+/// file's place, and stay as they are.
+///
+/// # Errors
+/// Fails if an attribute cannot be read or written.
+pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
+    for (name, value) in read(from)? {
+        if name.starts_with(b"user.") || name.starts_with(b"system.posix_acl_") {
+            match setxattr(to, &name[..], &value, XattrFlags::empty()) {
+                Err(Errno::OPNOTSUPP) => {}
+                set => set?,
+            }
+        }
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: after a pass during which nothing wrote to the volumes, the pool's next commit equals them.
 
-mod attributes;
+pub mod attributes;
 mod blocks;
 pub mod child;
 pub mod error;

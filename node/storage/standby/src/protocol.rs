@@ -37,7 +37,7 @@ pub struct SourceSettings {
     /// Whether it may trace the writes to the volumes' disks.
     pub tracks_writes: bool,
     /// Whether the data has been replaced since the pool's last round, so that a volume may have become empty.
-    pub is_new_term: bool,
+    pub is_restored: bool,
 }
 
 /// The entries that a pass examines.

@@ -83,7 +83,7 @@ impl Source {
             needs_sweep: false,
         };
         let mut source = Self { settings, state, filled: BTreeSet::new(), position: Position::default() };
-        if !source.settings.is_new_term {
+        if !source.settings.is_restored {
             source.note_filled()?;
         }
         Ok(source)
@@ -130,7 +130,10 @@ impl Source {
             self.state.needs_sweep = true;
             output.send(&Operation::Sweep)?;
         }
-        for volume in &self.settings.volumes {
+        // A volume with an empty list of files is meant to have none.
+        for volume in
+            self.settings.volumes.iter().filter(|volume| volume.files.as_ref().is_none_or(|it| !it.is_empty()))
+        {
             if self.has_files(volume)?.is_none_or(|has_files| !has_files && self.filled.contains(&volume.name)) {
                 findings.emptied = Some(volume.name.clone());
             }

@@ -84,7 +84,7 @@ impl Pair {
         let directory = TempDir::new().unwrap();
         let volumes = vec![Volume { name: "data".to_owned(), directory: volume.to_owned(), files: None }];
         let seed = Hasher(0).bytes(directory.path().as_os_str().as_encoded_bytes());
-        let settings = SourceSettings { volumes, origin: "n1 1".to_owned(), seed, tracks_writes, is_new_term: false };
+        let settings = SourceSettings { volumes, origin: "n1 1".to_owned(), seed, tracks_writes, is_restored: false };
         let (source, pool) = Self::start(directory.path(), &settings, &clock);
         Self { directory, settings, clock, source, pool, sent: 0 }
     }
@@ -303,13 +303,13 @@ fn new_term_inherits_the_files_at_the_same_paths() {
 }
 
 #[test]
-fn emptied_volume_is_reported_until_a_new_term() {
+fn emptied_volume_is_reported_until_a_restore() {
     let (volume, mut pair) = shop();
     shell(volume.path(), "rm -r db; mkdir lost+found");
     assert_eq!(pair.pass().emptied.as_deref(), Some("data"));
     pair.restart();
     assert_eq!(pair.pass().emptied.as_deref(), Some("data"));
-    pair.settings.is_new_term = true;
+    pair.settings.is_restored = true;
     pair.restart();
     pair.round();
     drop(volume);

@@ -5,35 +5,33 @@
 //!
 //! Invariant: a repair changes no value and adds or removes no line.
 
-use serde_saphyr::granit_parser::{ErrorKind, Parser, ScanError};
+use serde_saphyr::granit_parser::{ErrorKind, Options, Parser, ScanError};
 
 /// Number of spaces that one repair adds to a line whose indentation has no meaning.
 const INDENT: usize = 64;
 
-/// A syntax error that cannot be repaired.
-pub(super) struct Unrepairable {
-    pub(super) error: ScanError,
-    /// The first under-indented line of a quoted scalar, which often follows a missing quote.
-    pub(super) dedented_line: Option<usize>,
-}
-
 /// Repairs `text`, whose first syntax error is `error`. Each repair subtracts the length of the
 /// text from `budget`, which bounds the quadratic cost of parsing it again.
-pub(super) fn repair(text: &str, mut error: ScanError, budget: &mut usize) -> Result<String, Unrepairable> {
-    let (mut text, mut dedented_line) = (text.to_owned(), None);
+pub(super) fn repair(text: &str, mut error: ScanError, budget: &mut usize) -> Result<String, ScanError> {
+    let mut text = text.to_owned();
     loop {
-        if *error.kind() == ErrorKind::InvalidQuotedScalarIndent {
-            dedented_line.get_or_insert(error.marker().line());
-        }
         *budget = budget.saturating_sub(text.len());
         if *budget == 0 || rewrite(&mut text, &error).is_none() {
-            return Err(Unrepairable { error, dedented_line });
+            return Err(error);
         }
         match first_error(&text) {
             Some(next) => error = next,
             None => return Ok(text),
         }
     }
+}
+
+/// Returns the first under-indented line of a quoted scalar, which often follows a missing quote.
+pub(super) fn dedented_line(text: &str) -> Option<usize> {
+    let mut options = Options::default();
+    options.strict_indentation = true;
+    let error = Parser::new_from_str_with_options(text, options).find_map(Result::err)?;
+    (*error.kind() == ErrorKind::InvalidQuotedScalarIndent).then(|| error.marker().line())
 }
 
 fn first_error(text: &str) -> Option<ScanError> {
@@ -49,9 +47,7 @@ fn rewrite(text: &mut String, error: &ScanError) -> Option<()> {
         // `a: "b"# comment`
         ErrorKind::CommentNotSeparated => (offset..offset, " ".to_owned()),
         // A continuation line of a quoted scalar may have any indentation.
-        ErrorKind::InvalidQuotedScalarIndent | ErrorKind::TabInIndentation => {
-            (line_start..line_start, " ".repeat(INDENT))
-        }
+        ErrorKind::TabInIndentation => (line_start..line_start, " ".repeat(INDENT)),
         // So may a line between brackets or braces.
         ErrorKind::TabInBlockIndentation if ends_in_flow_collection(&before[..line_start]) => {
             (line_start..line_start, " ".repeat(INDENT))

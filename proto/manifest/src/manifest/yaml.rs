@@ -12,8 +12,7 @@ use serde_saphyr::granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanErr
 use super::{
     MAX_BYTES, MAX_DEPTH, MAX_FILE_BYTES, MAX_FILE_VALUES,
     error::ManifestError,
-    repair::{self, Unrepairable},
-    scalar,
+    repair, scalar,
     span::{SourceSpan, SpanChildren},
     stream::{self, Chunk},
 };
@@ -88,7 +87,7 @@ pub(super) fn documents(text: &str, file: &str, options: Options) -> Result<Vec<
             composed => composed,
         };
         let (found, remaining) = composed.map_err(|failure| match failure {
-            Failure::Syntax(error) => syntax_error(Unrepairable { error, dedented_line: None }, chunk, file),
+            Failure::Syntax(error) => syntax_error(error, chunk, file),
             Failure::Invalid { line, message, hint } => ManifestError::Malformed {
                 file: file.to_owned(),
                 line,
@@ -104,7 +103,7 @@ pub(super) fn documents(text: &str, file: &str, options: Options) -> Result<Vec<
     Ok(documents)
 }
 
-fn syntax_error(Unrepairable { error, dedented_line }: Unrepairable, chunk: Chunk<'_>, file: &str) -> ManifestError {
+fn syntax_error(error: ScanError, chunk: Chunk<'_>, file: &str) -> ManifestError {
     let file_line = |line: usize| chunk.lines_before + line.max(1) as u64;
     let (message, hint) = match error.kind() {
         _ if chunk.text.contains('\0') => (
@@ -117,6 +116,7 @@ fn syntax_error(Unrepairable { error, dedented_line }: Unrepairable, chunk: Chun
             Some(EXPAND_ALIASES.to_owned()),
         ),
         _ => {
+            let dedented_line = repair::dedented_line(chunk.text).filter(|line| *line <= error.marker().line());
             let hint = dedented_line.map(|line| format!("check for an unclosed quote above line {}", file_line(line)));
             (one_line(&error.info(), MAX_MESSAGE_CHARS), hint)
         }

@@ -91,7 +91,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,
         writer: Writer::Editors,
-        effect: "The node on which a failover or a restore has left newer data. Removing it ends the problem `DataLeftBehind`.",
+        effect: "The nodes on which a failover or a restore has left newer data. Removing it ends the problem `DataLeftBehind`.",
     },
     Entry {
         key: "quorate.dev/track-writes",

@@ -14,9 +14,11 @@ pub struct StandbyStatus {
     pub project: Option<String>,
     /// The claims that are copied.
     pub claims: Vec<String>,
+    /// The claims that start empty after the loss of the primary.
+    pub left_out: Vec<String>,
     /// The node that has the data.
     pub primary: String,
-    /// Whether that node is Ready, so that a failover loses nothing.
+    /// Whether that node is Ready and still has the data, so that a failover loses nothing.
     pub is_primary_ready: bool,
     /// The node that keeps the copy.
     pub node: Option<String>,

@@ -4,6 +4,8 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use quorate_objects::meta::duration;
 
+use crate::standby::STANDBY;
+
 /// An annotation with an invalid value. It does not quote the value, which can hold a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the annotation {key} {requirement}")]
@@ -18,6 +20,13 @@ impl AnnotationError {
     pub(super) fn new(key: &'static str, requirement: impl Into<String>) -> Self {
         Self { key, requirement: requirement.into() }
     }
+}
+
+/// Checks the value of [`STANDBY`].
+#[must_use]
+pub fn check_standby(value: Option<&str>) -> Option<AnnotationError> {
+    let is_invalid = value.is_some_and(|value| value.parse::<bool>().is_err());
+    is_invalid.then(|| AnnotationError::new(STANDBY, "must be `true` or `false`"))
 }
 
 /// Parses a duration whose seconds must be within `limits`.

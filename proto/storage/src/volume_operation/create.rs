@@ -233,8 +233,8 @@ impl NewOperation {
         Ok(Operation { snapshot: Some(backup), restore_node, ..operation })
     }
 
-    /// Constructs the start of a claim and its companions on their standby: a move if their node is Ready, and otherwise a
-    /// restore from the standby's copy.
+    /// Constructs the start of a claim and its companions on their standby: a move if their node is Ready and has the
+    /// data, and otherwise a restore from the standby's copy.
     ///
     /// # Errors
     /// Fails if the claim has no standby node, if its pods cannot run there, or if writes would be lost without consent.
@@ -251,7 +251,9 @@ impl NewOperation {
         let standby = Standby::of_claim(snapshot, first).ok_or_else(missing)?;
         let target = &standby.node.as_ref().and_then(|node| live_node(snapshot, node)).ok_or_else(missing)?.object;
         let names = [standby.claim_names(), standby.left_out.clone()].concat();
-        if live_node(snapshot, &standby.primary).is_some_and(|primary| primary.object.as_node().is_ready()) {
+        let is_ready = live_node(snapshot, &standby.primary).is_some_and(|primary| primary.object.as_node().is_ready());
+        if is_ready && standby.report.damage().is_none() {
+            standby.current_node().ok_or_else(|| CreateError::StandbyBehind { claim: first.name().to_owned() })?;
             return self.move_volumes(snapshot, namespace, &names, Some(target.name()), force);
         }
         if !accepts_loss {

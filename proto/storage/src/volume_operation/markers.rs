@@ -17,10 +17,18 @@ const MAX_MARKERS: usize = 16;
 /// Stands for a copy that no operation has touched.
 const UNMARKED: &str = "unmarked";
 
+const RESTORED: &str = "-restored";
+
 /// Returns the marker of the copy that a restore creates.
 #[must_use]
 pub fn restored_marker(operation: &str) -> String {
-    format!("{operation}-restored")
+    format!("{operation}{RESTORED}")
+}
+
+/// Returns whether a marker is that of a restore.
+#[must_use]
+pub fn is_restored(marker: &str) -> bool {
+    marker.ends_with(RESTORED)
 }
 
 /// Returns the marker of the copy that a clone creates.

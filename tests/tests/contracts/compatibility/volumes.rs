@@ -57,6 +57,7 @@ fn volume_request_encoding_is_stable() {
             ("restore-project", restore_project),
             ("nodes", VolumeRequest::Nodes),
             ("writers", VolumeRequest::Writers { namespace: text("shop") }),
+            ("standbys", VolumeRequest::Standbys { namespace: Some(text("shop")) }),
         ],
     );
     golden.variants(
@@ -71,6 +72,7 @@ fn volume_request_encoding_is_stable() {
             ("restore-on", Intent::RestoreOn { snapshot: text("0f"), node: text("n2"), force: true }),
             ("checkpoint", Intent::Checkpoint { is_local: true }),
             ("restore-checkpoint", Intent::RestoreCheckpoint { operation: text("a1"), force: true }),
+            ("failover", Intent::Failover { accepts_loss: true, force: true }),
         ],
     );
     golden.close();

@@ -110,7 +110,7 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
     let parts = sources.values().flat_map(|claims| claims.chunks(MAX_VOLUMES));
     let groups = parts.map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.to_vec() });
     let intent = Intent::Move { node: Some(node.to_owned()), force: arguments.force };
-    let follower = OperationFollower::new(Goal::Success, Wait::start(wait));
+    let follower = OperationFollower::new(Goal::Arrival, Wait::start(wait));
     Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;
     if arguments.no_wait {
         return Ok(());
@@ -139,7 +139,7 @@ async fn switch(
     let namespace = session.namespace().to_owned();
     let groups = remaining.map(|claims| ClaimGroup { namespace: namespace.clone(), claims: claims.clone() });
     let intent = Intent::Failover { accepts_loss: false, force: arguments.force };
-    let follower = OperationFollower::new(Goal::Success, Wait::start(wait));
+    let follower = OperationFollower::new(Goal::Arrival, Wait::start(wait));
     Box::pin(start::start_all(session, groups.collect(), &intent, follower)).await?;
     if arguments.no_wait {
         return Ok(());
@@ -164,6 +164,10 @@ pub async fn check_failover(
         listed => listed?,
     };
     let Some(target) = nodes.iter().find(|node| Some(node.name()) == standby.node.as_deref()) else { return Ok(()) };
+    if target.as_node().spec().unschedulable() {
+        let error = ApiError::new(Reason::Conflict, what, format!("the standby's node {} is cordoned", target.name()));
+        return Err(error.hint(format!("run `quorate uncordon {}`", target.name())));
+    }
     let workloads = inventory::list(session, name, inventory::WORKLOAD_KINDS).await?;
     let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
     let project = Project { workloads, claims, ..Project::default() };

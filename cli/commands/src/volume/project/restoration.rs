@@ -30,6 +30,7 @@ use crate::volume::{
     backups, format,
     namespace_restore::{refusals, restore_objects},
     restore::{name_claims, replace_once},
+    standby,
 };
 
 /// The backups from which a project is restored.
@@ -81,6 +82,9 @@ impl Restoration {
         local_node: Option<&str>,
     ) -> Result<Self, CliError> {
         let what = failed(name);
+        if arguments.snapshot.is_none() {
+            Box::pin(standby::check_no_failover(session, name, &what)).await?;
+        }
         let project = Box::pin(Project::load(session, name)).await?;
         let nodes = match super::list_nodes(session).await {
             Err(error) if error.reason == Reason::Forbidden => Vec::new(),

@@ -339,7 +339,10 @@ fn offer_choice(context: &mut Context<'_>, usage: &Usage<'_>, local: Local, plac
         return;
     }
     let given = usage.given;
+    let standby = context.root.at(&["x-quorate", "standby"]);
+    let has_standby = standby.is_some_and(|setting| setting.is_map() || matches!(setting.boolean(), Ok(true)));
     let (message, hint) = match place {
+        Place::Host { .. } if has_standby => return,
         Place::Copy => (
             format!("`{given}` stays a copy for services that can fail over, so they see changes only after a restart"),
             format!("{} mounts the directory itself, and `copy` keeps this", path_choices::example(given, "volume")),

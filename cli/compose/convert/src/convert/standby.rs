@@ -4,33 +4,36 @@ use quorate_objects::{
     accessors::PodSpec,
     kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
 };
+use quorate_proto::rpc::volume::MAX_VOLUMES;
 use quorate_storage::{
     in_place::{HOST_PATH, SEPARATE},
     standby::{STANDBY, STANDBY_NODE},
 };
 use serde_json::json;
 
-use super::{context::Context, known_keys, update};
+use super::{context::Context, graph::Group, known_keys, placement::Constraints, update};
 use crate::{
     cluster::PIN_CLAIM,
     diagnostic::Result,
+    node::Node,
     project::{Resource, Service},
 };
 
 /// Returns whether the project asks for a standby.
-pub(super) fn apply(context: &mut Context<'_>, services: &[Service], volumes: &mut [Resource]) -> Result<bool> {
+pub(super) fn apply(
+    context: &mut Context<'_>,
+    groups: &[Group<'_>],
+    services: &[Service],
+    volumes: &mut [Resource],
+) -> Result<bool> {
     let root = context.root;
     let Some(setting) = root.at(&["x-quorate", "standby"]) else { return Ok(false) };
     if setting.is_map() {
         known_keys::check_map(setting, "node exclude")?;
-    } else if !setting.boolean()? {
+    } else if !setting.boolean().map_err(|error| error.hint("to name its node, write `standby: {node: NAME}`"))? {
         return Ok(false);
     }
     let node = setting.text_of("node")?;
-    let nodes = context.site.cluster.as_ref().map(|cluster| &cluster.nodes).filter(|nodes| !nodes.is_empty());
-    if let Some(name) = node.filter(|name| nodes.is_some_and(|nodes| !nodes.contains_key(*name))) {
-        return Err(setting.report(format!("the standby's node {name} is not in the cluster, or runs no pods")));
-    }
     for service in services.iter().filter(|service| service.workload.object["kind"] != *DAEMONSETS.kind) {
         let devices = root.at(&["services", &service.name]).map(|node| node.items_of("devices")).transpose()?;
         let has_devices = devices.is_some_and(|devices| !devices.is_empty());
@@ -38,9 +41,15 @@ pub(super) fn apply(context: &mut Context<'_>, services: &[Service], volumes: &m
             return Err(setting.report(format!("the standby could never take over, because {obstacle}")));
         }
     }
+    check_nodes(context, setting, groups, services)?;
     let excluded = update::named_claims(context, setting.get("exclude"), services, volumes)?;
     let mut claims: Vec<&mut Resource> = volumes.iter_mut().collect();
     claims.retain(|claim| claim.object["kind"] == *PERSISTENTVOLUMECLAIMS.kind);
+    if claims.len() > MAX_VOLUMES {
+        let error =
+            setting.report(format!("a standby holds {MAX_VOLUMES} claims, and the project has {}", claims.len()));
+        return Err(error.hint("mount a common parent directory instead of several bind mounts, or split the project"));
+    }
     if let Some(name) = excluded.iter().find(|name| claims.iter().all(|it| it.object["metadata"]["name"] != **name)) {
         let remedy = format!("run `quorate annotate pvc {name} {STANDBY}=false` instead");
         return Err(setting.report(format!("the standby cannot exclude the external volume {name}: {remedy}")));
@@ -60,6 +69,34 @@ pub(super) fn apply(context: &mut Context<'_>, services: &[Service], volumes: &m
     Ok(true)
 }
 
+/// Checks that the services with data may run on two nodes, of which the named one is one. A cluster of one node may grow.
+fn check_nodes(context: &Context<'_>, setting: &Node, groups: &[Group<'_>], services: &[Service]) -> Result<()> {
+    let known = context.site.cluster.as_ref().map(|cluster| &cluster.nodes);
+    let Some(nodes) = known.filter(|nodes| !nodes.is_empty()) else { return Ok(()) };
+    let named = setting.text_of("node")?;
+    if let Some(name) = named.filter(|name| !nodes.contains_key(*name)) {
+        return Err(setting.report(format!("the standby's node {name} is not in the cluster, or runs no pods")));
+    }
+    let mut allowed: Vec<&str> = nodes.keys().map(String::as_str).collect();
+    for group in groups.iter().filter(|group| services.iter().any(|it| it.name == group.name() && has_data(it))) {
+        let constraints = Constraints::read(group)?;
+        allowed.retain(|name| constraints.allows(name, nodes.get(*name)));
+        let lacking = match named {
+            Some(name) if !allowed.contains(&name) => format!("exclude node {name}"),
+            _ if nodes.len() > 1 && allowed.len() < 2 => "leave no second node".to_owned(),
+            _ => continue,
+        };
+        let because = format!("the constraints of service {} {lacking}", group.name());
+        let error = setting.report(format!("the standby could never take over, because {because}"));
+        return Err(error.hint("let the services with data run on the standby's node too"));
+    }
+    Ok(())
+}
+
+fn has_data(service: &Service) -> bool {
+    !service.claims.is_empty() || !service.storage.host_paths.is_empty()
+}
+
 /// Returns why a service could not start with its data on another node, and the remedy.
 fn obstacle(service: &Service, has_devices: bool, volumes: &[Resource]) -> Option<String> {
     let (name, storage) = (&service.name, &service.storage);
@@ -75,10 +112,9 @@ fn obstacle(service: &Service, has_devices: bool, volumes: &[Resource]) -> Optio
              project's directory, or set the path to `volume` under `x-quorate.paths`"
         ));
     }
-    let has_data = !service.claims.is_empty() || !storage.host_paths.is_empty();
     // A device pins a service only once its node is known.
     let tie = storage.pinned_by.as_deref().filter(|_| storage.is_tied_to_node);
-    let reason = tie.or(has_devices.then_some("its devices")).filter(|_| has_data)?;
+    let reason = tie.or(has_devices.then_some("its devices")).filter(|_| has_data(service))?;
     Some(format!(
         "service {name} stays on its node for {reason}: remove that tie, or give it to a service without data"
     ))

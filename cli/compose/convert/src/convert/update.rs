@@ -112,6 +112,7 @@ pub(super) fn named_claims(
         if path.is_none() && root.definition("volumes", given).is_none() {
             return Err(node.report(format!("volume `{given}` is not defined under the top-level `volumes`")));
         }
+        let mut named = BTreeSet::new();
         let is_below = |directory: &Path| path.as_ref().is_some_and(|path| directory.starts_with(path));
         for mount in services.iter().flat_map(|service| &service.claims) {
             let is_named = match &mount.origin {
@@ -120,12 +121,17 @@ pub(super) fn named_claims(
                 ClaimOrigin::Bind { directory } => is_below(directory),
                 ClaimOrigin::Nfs | ClaimOrigin::Anonymous { .. } => false,
             };
-            claims.extend(is_named.then(|| mount.claim.clone()));
+            named.extend(is_named.then(|| mount.claim.clone()));
         }
         for metadata in volumes.iter().map(|volume| &volume.object["metadata"]) {
             let is_named = metadata["annotations"][HOST_PATH].as_str().is_some_and(|it| is_below(Path::new(it)));
-            claims.extend(metadata["name"].as_str().filter(|_| is_named).map(str::to_owned));
+            named.extend(metadata["name"].as_str().filter(|_| is_named).map(str::to_owned));
         }
+        if named.is_empty() && path.is_some() {
+            let warning = node.report(format!("`{given}` is not a volume of its own, so this leaves nothing out"));
+            context.warn(warning.hint("only a whole mount that lies in no other one can be left out"));
+        }
+        claims.extend(named);
     }
     Ok(claims)
 }

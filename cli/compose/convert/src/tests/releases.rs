@@ -1,6 +1,7 @@
 //! Tests of domains, of the order of an update, and of what a failed one leads to.
 
 use super::*;
+use crate::{Cluster, Site};
 
 const DOMAIN: &str = "restart: always\nx-quorate: {domain: Shop.Example.com, port: 80}";
 
@@ -89,6 +90,28 @@ fn standby_annotates_the_claims_and_refuses_what_could_not_take_over() {
         ("deploy: {placement: {constraints: [node.hostname==n1]}}", "true", "stays on its node for its constraints"),
     ] {
         assert!(error(&file(keys, standby)).contains(expected), "{}", error(&file(keys, standby)));
+    }
+}
+
+#[test]
+fn standby_needs_a_second_node_and_few_claims() {
+    let nodes = ["n1", "n2", "n3"].map(|name| (name.to_owned(), [].into()));
+    let cluster = Cluster { node_count: 3, nodes: nodes.into(), ..Cluster::default() };
+    let options = Options { site: Site { cluster: Some(cluster), ..Site::default() }, ..options() };
+    for (volumes, constraints, standby, expected) in [
+        (16, "node.hostname!=n2", "true", None),
+        (17, "", "true", Some("holds 16 claims")),
+        (1, "node.hostname!=n2", "{node: n2}", Some("exclude node n2")),
+        (1, "node.hostname!=n2, node.hostname!=n3", "true", Some("leave no second node")),
+    ] {
+        let list = |item: fn(u32) -> String| (0..volumes).map(item).collect::<Vec<_>>().join(", ");
+        let (mounts, volumes) = (list(|n| format!("'v{n}:/v{n}'")), list(|n| format!("v{n}: {{}}")));
+        let service = web(&format!("volumes: [{mounts}]\ndeploy: {{placement: {{constraints: [{constraints}]}}}}"));
+        let file = format!("{service}volumes: {{{volumes}}}\nx-quorate: {{standby: {standby}}}\n");
+        match (convert_files(&options, &[("compose.yaml", &file)]).err(), expected) {
+            (Some(error), Some(expected)) => assert!(error.contains(expected), "{error}"),
+            (error, expected) => assert_eq!(error.as_deref(), expected),
+        }
     }
 }
 

@@ -136,7 +136,7 @@ function failOver(title, standbys, request) {
   const body = () => lost.length === 0
     ? h("p", null, "Its pods stop, send their last changes, and start on the standby. Nothing is lost.")
     : lost.map(({ primary, node, copy }) => h("p", null,
-      `Node ${primary} is not Ready. The standby on ${node} has every write up to ${new Date(1000 * (copy?.time ?? 0)).toLocaleString()}. `,
+      `Node ${primary} is not Ready or lacks the data. The standby on ${node} has every write up to ${new Date(1000 * (copy?.time ?? 0)).toLocaleString()}. `,
       `Later writes are lost to the project, and stay on ${primary}.`));
   confirm({ title: `Fail ${title} over?`, verb: "Fail over", isDestructive: true, body }, () => request({ failover: { acceptsLoss: lost.length > 0 } }));
 }

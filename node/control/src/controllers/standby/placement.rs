@@ -50,7 +50,7 @@ impl Placer<'_> {
             record.node = former.filter(|node| node.object.as_node().is_ready()).map(|node| NodeRef::new(&node.object));
         }
         let current = record.node.as_ref().and_then(|node| create::live_node(objects, node)).map(|node| &node.object);
-        let is_primary_ready = self.group.primary.as_node().is_ready();
+        let is_primary_ready = self.group.primary.as_node().is_ready() && record.report.damage().is_none();
         // Without its primary, a copy cannot be replaced, and may be all that is left.
         let kept = current.filter(|node| !is_primary_ready || self.may_keep(node));
         let mut node = kept;
@@ -68,6 +68,7 @@ impl Placer<'_> {
         {
             record.obstacle.get_or_insert_with(|| error.to_string());
         }
+        record.obstacle = record.obstacle.take().or_else(|| node.and_then(refusal_of_pods));
         record.node = node.map(NodeRef::new);
         if before.is_some_and(|before| before.node != record.node) {
             record.report = Report::default();
@@ -139,8 +140,22 @@ impl Placer<'_> {
             match (self.wanted_node(), refusals.is_empty()) {
                 (Some(wanted), true) => format!("the cluster has no node {wanted}"),
                 (None, true) => "the cluster has no second node".to_owned(),
-                (_, false) => format!("no other node can run its pods ({})", refusals.join("; ")),
+                (Some(wanted), false) => {
+                    format!("the named node {wanted} cannot run its pods ({})", refusals.join("; "))
+                }
+                (None, false) => format!("no other node can run its pods ({})", refusals.join("; ")),
             }
         })
     }
+}
+
+/// Returns why a node that is Ready takes no pods at present.
+fn refusal_of_pods(node: &Object) -> Option<String> {
+    let name = node.name();
+    if node.as_node().spec().unschedulable() {
+        return Some(format!("node {name} is cordoned: run `quorate uncordon {name}`"));
+    }
+    let has_pressure = condition_field(node, "DiskPressure", "status") == Some("True");
+    has_pressure
+        .then(|| format!("node {name} takes no pods while its disk is nearly full, and for five minutes afterwards"))
 }

@@ -9,6 +9,7 @@ use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
     in_place, persistent_volume,
     replicated_volume::{self, SLOT},
+    standby::LeftData,
     volume_backup::restores::{self, PastRestore},
     volume_operation::{Action, HOLD, create::Hold, markers},
     volume_space::USED_BYTES,
@@ -30,6 +31,9 @@ pub(super) fn moved_volumes(change: &mut Change<'_>) -> Result<(), Obstacle> {
     change.expect(target);
     for volume in change.volumes() {
         persistent_volume::assign(change.edit(volume), &target.object);
+    }
+    for claim in change.claims() {
+        LeftData::record_arrival(change.edit(claim), target.object.name(), None);
     }
     let source_marker = persistent_volume::source_marker(&change.operation.id);
     let target_marker = persistent_volume::target_marker(&change.operation.id);

@@ -11,6 +11,7 @@ use quorate_storage::{
     backup_target::BackupTarget,
     in_place, persistent_volume,
     replicated_volume::Slot,
+    standby::Standby,
     volume_operation::{
         Action, LOCK, NodeRef, Operation, Origin,
         create::{self, ClaimData, CreateError, Hold},
@@ -106,6 +107,11 @@ fn start_move(
         return Err(CreateError::PinClaim { claim, node }.into());
     }
     create::check_replaceable_pods(change.objects, &claims, force)?;
+    for standby in claims.iter().filter_map(|claim| Standby::of_claim(change.objects, claim)) {
+        if let Some(damage) = standby.report.damage() {
+            return Err(CreateError::PrimaryDamaged { damage, command: standby.failover_command() }.into());
+        }
+    }
     let named = change.operation.target().map(|target| target.name.clone());
     // A failover may have brought the volumes there meanwhile.
     if named.as_deref() == Some(source.object.name()) {

@@ -11,7 +11,7 @@ use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
     persistent_volume,
     replicated_volume::Slot,
-    standby::LEFT_DATA,
+    standby::LeftData,
     volume_operation::{
         Action, Operation,
         create::{self, ClaimData, Hold},
@@ -121,9 +121,8 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
                         create::serving_node(change.objects, &volume.object).filter(|old| old.key != node.key);
                     let next = change.edit(claim);
                     Hold::Unrestored.set(next);
-                    if let Some(old) = left_on.filter(|_| Slot::of(&volume.object).is_none()) {
-                        next.set(&["metadata", "annotations", LEFT_DATA], old.object.name());
-                    }
+                    let left_on = left_on.filter(|_| Slot::of(&volume.object).is_none());
+                    LeftData::record_arrival(next, node.object.name(), left_on.map(|old| old.object.name()));
                     let next = change.edit(volume);
                     if Slot::of(next).is_none() && !persistent_volume::is_on(next, &node.object) {
                         markers::outdate_copies(next);
@@ -146,14 +145,16 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
     Ok(())
 }
 
-/// Removes the claims' pods from the nodes that are not Ready. Those cannot confirm that the pods have stopped, and
-/// whatever the pods still write goes to copies that are given up.
+/// Removes the claims' pods from the nodes whose copies are given up. One that is not Ready cannot confirm that the pods
+/// have stopped, and whatever they still write goes to those copies.
 fn remove_stranded_pods(change: &mut Change<'_>) {
     let objects = change.objects;
     for pod in create::pods_using(objects, &objects_of(&change.claims())) {
         let node = pod.object.as_pod().node_name().and_then(|name| objects.find(&NODES, None, name));
         if node.is_some_and(|node| !node.object.as_node().is_ready()) {
             change.deletions.push(force_delete(Txn::new(), pod, change.context.wall));
+        } else if node.is_some() && change.operation.is_failover() && pod.object.as_pod().is_active() {
+            delete_pods(change, &[pod]);
         }
     }
 }

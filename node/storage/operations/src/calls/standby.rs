@@ -93,6 +93,8 @@ pub(super) fn role(snapshot: &Snapshot, node_uid: &str, name: &str) -> Result<Op
 pub(super) fn plan_report(snapshot: &Snapshot, node_uid: &str, reported: &PrimaryReport) -> Result<Txn, CallError> {
     let found = Standby::find(snapshot, &reported.name)?.map(|(_, standby)| standby);
     let own = found.filter(|standby| standby.primary.uid == node_uid && standby.node == reported.node);
+    // The report from before a restore is about data that has been replaced.
+    let own = own.filter(|standby| standby.restored_in <= reported.term);
     let mut standby = own.ok_or(CallError::Superseded)?;
     standby.term = standby.term.max(reported.term);
     standby.report = Report { delay: reported.report.delay.as_deref().map(one_line), ..reported.report.clone() };

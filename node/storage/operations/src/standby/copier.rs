@@ -3,21 +3,25 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
-use quorate_objects::{compose::release::RELEASE, record::cluster_id};
+use quorate_objects::{compose::release::RELEASE, kinds::PERSISTENTVOLUMECLAIMS, record::cluster_id};
 use quorate_standby::protocol::{
     Findings, PoolRequest, PoolState, Round, Scope, SourceReply, SourceRequest, SourceSettings, Volume,
 };
-use quorate_storage::standby::{Standby, StandbyVolume};
+use quorate_storage::{
+    in_place::InPlace,
+    standby::{Standby, StandbyVolume},
+};
 use quorate_volume::{error::VolumeError, layout::disk_identity::Purpose};
 
 use super::{
     SessionError,
-    keeper::PoolProcess,
     link::{Body, Link},
     notes_directory,
-    process::Process,
 };
-use crate::VolumeHost;
+use crate::{
+    VolumeHost,
+    standby_state::{pool::PoolProcess, process::Process},
+};
 
 /// The pool that a copier fills.
 pub(super) enum Destination<'a> {
@@ -49,12 +53,30 @@ pub(super) fn present_round(host: &VolumeHost, standby: &Standby) -> Round {
     }
 }
 
+/// Checks that the disks of a standby's volumes are mounted.
+pub(super) async fn check_disks(host: &VolumeHost, standby: &Standby) -> Result<(), VolumeError> {
+    for claim in standby.claims(&host.snapshot()) {
+        Box::pin(host.layout().check_identity(&claim.object, Purpose::Use)).await?;
+    }
+    Ok(())
+}
+
 async fn locate(host: &VolumeHost, volume: &StandbyVolume) -> Result<Volume, VolumeError> {
     let (name, layout) = (volume.volume.clone(), host.layout());
     match &volume.in_place {
         Some(place) => Ok(Volume { name, directory: layout.resolve(place).await?, files: place.files.clone() }),
         None => Ok(Volume { directory: layout.existing(&name).await?, name, files: None }),
     }
+}
+
+/// Describes a volume that is left out as one without files, so that it fails over with its owner and its mode.
+async fn locate_root(host: &VolumeHost, namespace: &str, claim: &str) -> Option<Volume> {
+    let snapshot = host.snapshot();
+    let stored = &snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(namespace), claim)?.object;
+    let (volume, in_place) = (stored.as_claim().bound_volume()?.to_owned(), InPlace::of(stored).ok()?);
+    let located = locate(host, &StandbyVolume { claim: claim.to_owned(), volume, in_place, marker: None }).await;
+    let located = located.inspect_err(|error| tracing::info!(%error, claim, "failed to find an excluded volume"));
+    Some(Volume { files: Some(Vec::new()), ..located.ok()? })
 }
 
 impl<'a> Copier<'a> {
@@ -64,12 +86,13 @@ impl<'a> Copier<'a> {
         standby: &Standby,
         destination: Destination<'a>,
     ) -> Result<Self, SessionError> {
-        for claim in standby.claims(&host.snapshot()) {
-            Box::pin(host.layout().check_identity(&claim.object, Purpose::Use)).await?;
-        }
+        Box::pin(check_disks(host, standby)).await?;
         let mut volumes = Vec::new();
         for volume in &standby.volumes {
             volumes.push(Box::pin(locate(host, volume)).await?);
+        }
+        for claim in &standby.left_out {
+            volumes.extend(Box::pin(locate_root(host, &standby.namespace, claim)).await);
         }
         let source = Process::source(&notes_directory(host).join(&standby.name))?;
         let mut copier = Self { source, destination, round: None, pending_bytes: 0 };
@@ -87,7 +110,7 @@ impl<'a> Copier<'a> {
             origin: format!("{} {}", standby.primary.uid, standby.term),
             seed,
             tracks_writes: host.tracks_writes(),
-            is_new_term: copier.round.as_ref().is_none_or(|round| round.term < standby.term),
+            is_restored: copier.round.as_ref().is_none_or(|round| round.term < standby.restored_in),
         };
         copier.ask_source(SourceRequest::Start(settings)).await?;
         Ok(copier)

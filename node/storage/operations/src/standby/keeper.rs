@@ -11,45 +11,24 @@ use quorate_peer::{self as peer, LinkError, Reader, Writer};
 use quorate_proto::ids::NodeId;
 use quorate_standby::{
     pool,
-    protocol::{MAX_FRAME, MAX_SEGMENT, PoolRequest, PoolState},
+    protocol::{MAX_FRAME, PoolRequest, PoolState},
 };
 use quorate_storage::standby::Standby;
-use quorate_volume::{error::VolumeError, files, space::Space};
+use quorate_volume::{error::VolumeError, files};
 use tokio::{io::AsyncWriteExt as _, time::timeout};
 
 use super::{
     SessionError, copies_directory,
     link::{Answer, Body, Call, Refusal},
-    process::Process,
     read_term,
 };
-use crate::VolumeHost;
+use crate::{
+    VolumeHost,
+    standby_state::pool::{Keeper, PoolProcess, Session},
+};
 
 /// Time that a primary has to send a call. It allows for a segment on a link with 100 kbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// The holder of one copy. Its lock excludes every other user of the copy's directory.
-#[derive(Default)]
-pub(super) struct Keeper {
-    session: Option<Session>,
-}
-
-struct Session {
-    primary: NodeId,
-    id: u64,
-    /// The number of calls that have been answered.
-    answered: u64,
-    last_state: PoolState,
-    pool: PoolProcess,
-}
-
-/// The process that keeps a copy, with the checks that its requests need.
-pub(super) struct PoolProcess {
-    host: VolumeHost,
-    name: String,
-    process: Process,
-    journal_bytes: u64,
-}
 
 /// Serves one call of the node `from`.
 ///
@@ -82,7 +61,7 @@ async fn answer(host: &VolumeHost, from: NodeId, call: Call) -> Answer {
         None => return Err(Refusal::Ended("it has restarted, or has had to give up the round".to_owned())),
     };
     if call.sequence == session.answered {
-        let state = Box::pin(session.pool.answer(call.body, call.term)).await;
+        let state = Box::pin(perform(host, &mut session.pool, call)).await;
         session.last_state = state.map_err(|error| Refusal::Ended(error.to_string()))?;
         session.answered += 1;
     }
@@ -98,15 +77,11 @@ impl Keeper {
         }
         self.end_session();
         let ended = |error: SessionError| Refusal::Ended(error.to_string());
-        let mut pool = Box::pin(PoolProcess::start(host, &call.standby)).await.map_err(ended)?;
+        let mut pool = Box::pin(start_pool(host, &call.standby)).await.map_err(ended)?;
         let copied = pool.ask(PoolRequest::Read).await.map_err(ended)?.round.map_or(0, |round| round.term);
         let own = copied.max(read_term(host, &call.standby).await.map_err(|error| later(&error))?);
         if own > call.term {
-            return Err(Refusal::Ended(format!(
-                "it has newer data (term {own}) than the primary (term {}), as after a restore of the store; nothing is \
-                 copied until the standby is turned off and on again, which gives that data up",
-                call.term
-            )));
+            return Err(Refusal::Newer(own));
         }
         pool.check_room().await.map_err(|error| ended(error.into()))?;
         Ok(Session { primary: from, id: call.session, answered: 0, last_state: PoolState::default(), pool })
@@ -132,57 +107,31 @@ pub(super) fn directory(host: &VolumeHost, name: &str) -> PathBuf {
     copies_directory(host).join(name)
 }
 
-impl PoolProcess {
-    /// The caller must hold the lock of the copy's [`Keeper`], whose session must have ended.
-    pub(super) async fn start(host: &VolumeHost, name: &str) -> Result<Self, SessionError> {
-        // Without its disk, the copy would go below the mount point.
-        host.layout().check_disk(&[]).await?;
-        files::blocking("create", host.layout().volumes(), |volumes| atomic_file::create_directory(volumes, 0o755))
-            .await?;
-        let process = Process::pool(&directory(host, name))?;
-        Ok(Self { host: host.clone(), name: name.to_owned(), process, journal_bytes: 0 })
-    }
+/// The caller must hold the lock of the copy's [`Keeper`], whose session must have ended.
+pub(super) async fn start_pool(host: &VolumeHost, name: &str) -> Result<PoolProcess, SessionError> {
+    // Without its disk, the copy would go below the mount point.
+    host.layout().check_disk(&[]).await?;
+    files::blocking("create", host.layout().volumes(), |volumes| atomic_file::create_directory(volumes, 0o755)).await?;
+    PoolProcess::start(host.standbys.clone(), name, directory(host, name))
+}
 
-    async fn answer(&mut self, body: Body, term: u64) -> Result<PoolState, SessionError> {
-        match body {
-            // Another node must not choose a path here.
-            Body::Pool(PoolRequest::Stage { .. }) => Err(SessionError::Child("a primary stages nothing".to_owned())),
-            Body::Pool(PoolRequest::Commit(round)) if round.term != term => {
-                Err(SessionError::Child("the round belongs to another term".to_owned()))
-            }
-            Body::Pool(request) => self.ask(request).await,
-            Body::Unchanged(time) => {
-                if let Some(round) = self.host.standbys.0.lock().rounds.get_mut(&self.name) {
-                    round.time = time;
-                }
-                Ok(PoolState::default())
-            }
+async fn perform(host: &VolumeHost, pool: &mut PoolProcess, call: Call) -> Result<PoolState, SessionError> {
+    match call.body {
+        // Another node must not choose a path here.
+        Body::Pool(PoolRequest::Stage { .. }) => Err(SessionError::Child("a primary stages nothing".to_owned())),
+        Body::Pool(PoolRequest::Commit(round)) if round.term != call.term => {
+            Err(SessionError::Child("the round belongs to another term".to_owned()))
         }
-    }
-
-    pub(super) async fn ask(&mut self, request: PoolRequest) -> Result<PoolState, SessionError> {
-        if matches!(request, PoolRequest::Append(_))
-            && let Err(error) = self.check_room().await
-        {
-            self.process.ask(&PoolRequest::Discard).await?;
-            return Err(error.into());
-        }
-        let state = self.process.ask(&request).await?;
-        self.journal_bytes = state.journal_bytes;
-        let rounds = &mut self.host.standbys.0.lock().rounds;
-        match &state.round {
-            Some(round) if matches!(request, PoolRequest::Commit(_)) || !rounds.contains_key(&self.name) => {
-                rounds.insert(self.name.clone(), round.clone());
+        Body::Pool(request) => pool.ask(request).await,
+        Body::Unchanged(time) => {
+            if files::blocking("read", &directory(host, &call.standby), pool::last_round).await?.is_none() {
+                host.standbys.0.lock().rounds.remove(&call.standby);
+                return Err(SessionError::Child("its copy has been deleted".to_owned()));
             }
-            Some(_) => {}
-            None => drop(rounds.remove(&self.name)),
+            if let Some(round) = host.standbys.0.lock().rounds.get_mut(&call.standby) {
+                round.time = time;
+            }
+            Ok(PoolState::default())
         }
-        Ok(state)
-    }
-
-    /// A commit can take as much room again as its journal, and must never run out of it.
-    async fn check_room(&self) -> Result<(), VolumeError> {
-        let space = Space::measure(&directory(&self.host, &self.name)).await?;
-        space.admit(self.journal_bytes.saturating_add(2 * MAX_SEGMENT as u64))
     }
 }

@@ -46,6 +46,8 @@ pub(super) enum Refusal {
     Later(String),
     /// The session is over.
     Ended(String),
+    /// The keeper's node has data of this later term.
+    Newer(u64),
 }
 
 pub(super) type Answer = Result<PoolState, Refusal>;
@@ -71,6 +73,7 @@ impl Link<'_> {
                 Err(Refusal::Ended(because)) => {
                     break Err(SessionError::Refused { node: self.node.name.clone(), because });
                 }
+                Err(Refusal::Newer(term)) => break Err(SessionError::Outdated(term)),
                 Err(Refusal::Later(because)) => {
                     self.delay.send_replace(Some(format!("node {}: {because}", self.node.name)))
                 }

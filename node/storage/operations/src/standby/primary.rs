@@ -17,20 +17,22 @@ use quorate_storage::{
     standby::{MAX_LAG, Report, Standby},
     volume_operation::{NodeRef, create::held_reason},
 };
+use quorate_volume::error::VolumeError;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     time::sleep,
 };
 
 use super::{
     SessionError,
-    copier::{Copier, Destination, present_round, unless_differing},
+    copier::{Copier, Destination, check_disks, present_round, unless_differing},
     link::{Body, Call, Link},
     raise_term,
 };
 use crate::{
     VolumeHost,
     calls::{service::one_line, standby::PrimaryReport},
+    standby_state::LastRound,
 };
 
 /// The time between the starts of two rounds.
@@ -61,19 +63,14 @@ const DAY: Duration = Duration::from_hours(24);
 /// The number of rounds over which a comparison is spread at most. They take about eight hours.
 const COMPARISON_SHARES: u64 = 3000;
 
-/// The delays before a new session. Each reads all data on both nodes.
-const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_mins(5));
+/// The delays before a new session.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(20));
+const MAX_REST: Duration = Duration::from_mins(5);
 
 /// The cause of a lag for which nothing else is known.
 const USUAL_DELAY: &str = "its data takes that long to read and to send";
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The request of a move whose pods have stopped, for a round with all their writes.
-pub(super) struct LastRound {
-    pub operation: String,
-    pub done: oneshot::Sender<Result<(), String>>,
-}
 
 struct Primary {
     host: VolumeHost,
@@ -84,11 +81,12 @@ struct Primary {
     delay: watch::Sender<Option<String>>,
 }
 
+#[derive(Clone)]
 struct Progress {
     /// The point in time of the last round, or else the start of the task.
     copied_at: Instant,
-    has_copy: bool,
-    difference: Option<i64>,
+    /// What the record should say. Its delay is the one from before the task, until a round has ended that.
+    report: Report,
 }
 
 /// The rounds with one pair of processes.
@@ -114,8 +112,7 @@ pub(super) async fn run(host: VolumeHost, mut standby: Standby, mut requests: mp
         }
         sleep(backoff.next_delay()).await;
     };
-    let Report { has_copy, difference, .. } = standby.report;
-    let progress = Mutex::new(Progress { copied_at: host.clock.now(), has_copy, difference });
+    let progress = Mutex::new(Progress { copied_at: host.clock.now(), report: standby.report.clone() });
     let primary = Primary { host, standby, progress, delay: watch::Sender::default() };
     tokio::select! {
         never = Box::pin(primary.copy(&mut requests)) => never,
@@ -128,17 +125,41 @@ impl Primary {
         let Some(node) = &self.standby.node else { std::future::pending::<!>().await };
         let mut backoff = RETRY;
         loop {
-            let before = self.progress.lock().copied_at;
+            let Progress { copied_at: before, report } = self.progress.lock().clone();
+            if let Some(claim) = report.emptied {
+                self.delay.send_replace(Some(SessionError::Emptied(claim).to_string()));
+                // This fails the last round of a move at once.
+                requests.close();
+                while requests.recv().await.is_some() {}
+                std::future::pending::<!>().await;
+            }
+            let began = self.host.clock.now();
             let Err(error) = Box::pin(self.run_session(node, requests)).await;
             tracing::warn!(%error, "the rounds of a standby have stopped; starting again");
             self.delay.send_replace(Some(error.to_string()));
-            if matches!(error, SessionError::Differs) {
-                self.progress.lock().difference = Some(self.host.clock.wall().as_second());
-            }
+            Box::pin(self.note_failure(&error)).await;
+            // A session reads all data on both nodes, so one that keeps failing gets at most half of the time.
+            let mut rest = self.host.clock.now().since(began).min(MAX_REST);
             if self.progress.lock().copied_at != before {
-                backoff = RETRY;
+                (backoff, rest) = (RETRY, Duration::ZERO);
             }
-            sleep(backoff.next_delay()).await;
+            sleep(backoff.next_delay().max(rest)).await;
+        }
+    }
+
+    async fn note_failure(&self, error: &SessionError) {
+        let disks = Box::pin(check_disks(&self.host, &self.standby)).await;
+        let is_missing =
+            |error: &VolumeError| matches!(error, VolumeError::DiskChanged { .. } | VolumeError::Missing(_));
+        let report = &mut self.progress.lock().report;
+        report.lacks_disk = disks.as_ref().is_err_and(is_missing);
+        match error {
+            SessionError::Differs => report.difference = Some(self.host.clock.wall().as_second()),
+            SessionError::Volume(error) => report.lacks_disk |= is_missing(error),
+            SessionError::Outdated(_) => report.is_outdated = true,
+            // The files of a disk that is not mounted return with it.
+            SessionError::Emptied(claim) if !report.lacks_disk => report.emptied = Some(claim.clone()),
+            _ => {}
         }
     }
 
@@ -158,7 +179,10 @@ impl Primary {
         };
         let copier =
             Box::pin(Copier::start(host, standby, Destination::Remote(Link { host, node, call, delay }))).await?;
-        self.progress.lock().has_copy = copier.round.is_some();
+        {
+            let report = &mut self.progress.lock().report;
+            (report.has_copy, report.lacks_disk, report.is_outdated) = (copier.round.is_some(), false, false);
+        }
         let now = host.clock.now();
         let mut session =
             Session { primary: self, copier, unconfirmed: 0, rested_at: now, compare_from: now, tracking_error: None };
@@ -167,9 +191,16 @@ impl Primary {
             tokio::select! {
                 biased;
                 Some(request) = requests.recv() => {
-                    let outcome = Box::pin(session.last_round(request.operation)).await?;
+                    let outcome = Box::pin(session.last_round(request.operation)).await;
+                    if let Err(error) = &outcome {
+                        // The failure of the move ends this task, and starts the pods on what may be an empty volume.
+                        Box::pin(self.note_failure(error)).await;
+                        let report = self.progress.lock().report.clone();
+                        self.send_report(report).await;
+                    }
                     // The move may have been cancelled.
-                    let _ = request.done.send(outcome);
+                    let _ = request.done.send(outcome.as_ref().map_or_else(|error| Err(error.to_string()), Clone::clone));
+                    drop(outcome?);
                 }
                 () = sleep(due.max(session.rested_at).since(host.clock.now())) => {
                     let (began, unconfirmed) = (host.clock.now(), session.unconfirmed);
@@ -213,11 +244,12 @@ impl Primary {
             let (now, wall) = (host.clock.now(), host.clock.wall().as_second());
             let mut report = {
                 let progress = self.progress.lock();
-                let is_behind = standby.node.is_some() && now.since(progress.copied_at) > MAX_LAG;
+                let is_late = progress.report.delay.is_some() || now.since(progress.copied_at) > MAX_LAG;
+                let is_behind = standby.node.is_some() && is_late;
                 Report {
-                    has_copy: progress.has_copy,
                     delay: is_behind.then(|| one_line(self.delay.borrow().as_deref().unwrap_or(USUAL_DELAY))),
-                    difference: progress.difference.filter(|time| wall.abs_diff(*time) < DAY.as_secs()),
+                    difference: progress.report.difference.filter(|time| wall.abs_diff(*time) < DAY.as_secs()),
+                    ..progress.report.clone()
                 }
             };
             if report.delay.is_some() && stored.report.delay.is_some() && now.since(written_at) < MAX_LAG {
@@ -227,10 +259,14 @@ impl Primary {
                 continue;
             }
             written_at = now;
-            let report = PrimaryReport { name: stored.name, node: standby.node.clone(), term: standby.term, report };
-            if let Err(error) = host.calls.report_standby(report).await {
-                tracing::debug!(%error, "failed to report on a standby; retrying");
-            }
+            self.send_report(report).await;
+        }
+    }
+
+    async fn send_report(&self, report: Report) {
+        let Standby { name, node, term, .. } = self.standby.clone();
+        if let Err(error) = self.host.calls.report_standby(PrimaryReport { name, node, term, report }).await {
+            tracing::debug!(%error, "failed to report on a standby; retrying");
         }
     }
 }
@@ -247,9 +283,11 @@ impl Session<'_> {
         }
         let (began, round) = (host.clock.now(), present_round(host, standby));
         let findings = self.copier.pass(Scope::All).await?;
-        if let Err(reason) = self.review(&findings) {
-            return Ok(Err(reason));
+        // An operation empties a volume for a moment when it replaces the data.
+        if findings.emptied.is_some() && self.primary.steady_claims() != claims {
+            return Ok(Err("its files keep changing".to_owned()));
         }
+        self.review(&findings)?;
         if self.copier.pending_bytes == 0 && self.primary.steady_claims() == claims {
             return self.commit(round, began).await.map(Ok);
         }
@@ -318,9 +356,7 @@ impl Session<'_> {
         if !is_confirmed || self.primary.steady_claims() != claims {
             return Ok(Err("its files keep changing".to_owned()));
         }
-        if let Err(reason) = self.review(&findings) {
-            return Ok(Err(reason));
-        }
+        self.review(&findings)?;
         self.commit(round, began).await?;
         if frozen_for * REST_PER_FREEZE > INTERVAL {
             let millis = frozen_for.as_millis();
@@ -334,14 +370,12 @@ impl Session<'_> {
         let Primary { host, standby, .. } = self.primary;
         let (began, round) = (host.clock.now(), Round { operation: Some(operation), ..present_round(host, standby) });
         let findings = self.copier.pass(Scope::All).await?;
-        if let Err(reason) = self.review(&findings) {
-            return Ok(Err(reason));
-        }
+        self.review(&findings)?;
         self.commit(round, began).await.map(Ok)
     }
 
-    /// Returns why the result of a pass must not become the copy.
-    fn review(&mut self, findings: &Findings) -> Outcome {
+    /// Fails if the result of a pass must not become the copy.
+    fn review(&mut self, findings: &Findings) -> Result<(), SessionError> {
         if findings.tracking_error != self.tracking_error {
             self.tracking_error.clone_from(&findings.tracking_error);
             tracing::info!(
@@ -350,20 +384,14 @@ impl Session<'_> {
             );
         }
         let volumes = &self.primary.standby.volumes;
-        let Some(volume) = volumes.iter().find(|volume| Some(&volume.volume) == findings.emptied.as_ref()) else {
-            return Ok(());
-        };
-        Err(format!(
-            "the volume of claim {} is missing or has become empty, so the standby keeps its last copy; mount its disk, or \
-             create any file in it if it is meant to be empty",
-            volume.claim
-        ))
+        let emptied = volumes.iter().find(|volume| Some(&volume.volume) == findings.emptied.as_ref());
+        emptied.map_or(Ok(()), |volume| Err(SessionError::Emptied(volume.claim.clone())))
     }
 
     async fn commit(&mut self, round: Round, began: Instant) -> Result<(), SessionError> {
         self.copier.commit(round).await?;
         let mut progress = self.primary.progress.lock();
-        (progress.copied_at, progress.has_copy) = (began, true);
+        (progress.copied_at, progress.report.has_copy, progress.report.delay) = (began, true, None);
         self.primary.delay.send_replace(None);
         Ok(())
     }

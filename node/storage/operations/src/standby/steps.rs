@@ -16,10 +16,12 @@ use tokio::{
 use super::{
     SessionError,
     copier::{Copier, Destination, present_round},
-    keeper::PoolProcess,
-    primary::LastRound,
+    keeper::start_pool,
 };
-use crate::step::{Step, StepError, volume_name};
+use crate::{
+    standby_state::LastRound,
+    step::{Step, StepError, volume_name},
+};
 
 /// The time for the last round of a move. Its pods are down meanwhile, and start again on their node if it fails.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -78,7 +80,7 @@ pub(crate) async fn stage(step: &Step, begun: &BTreeSet<String>) -> Result<BTree
     let keeper = host.standbys.keeper(name);
     let mut keeper = keeper.lock().await;
     keeper.end_session();
-    let mut pool = PoolProcess::start(host, name).await?;
+    let mut pool = start_pool(host, name).await?;
     let round = pool.ask(PoolRequest::Read).await?.round;
     let Some(round) = round.filter(|round| operation.is_failover() || round.operation.as_ref() == Some(&operation.id))
     else {
@@ -130,7 +132,7 @@ async fn copy_own_volumes(step: &Step, name: &str) -> Result<(), StepError> {
     // A copy from an earlier move may share its files with the volumes.
     keeper.delete(host, name).await?;
     let former = Standby { primary: own, term: record.term.saturating_sub(1), ..record };
-    let pool = Box::new(PoolProcess::start(host, name).await?);
+    let pool = Box::new(start_pool(host, name).await?);
     let mut copier = Box::pin(Copier::start(host, &former, Destination::Local(pool))).await?;
     let round = Round { time: step.operation.phase_started.saturating_mul(1000), ..present_round(host, &former) };
     if let Some(volume) = copier.pass(Scope::All).await?.emptied {

@@ -37,6 +37,7 @@ struct Assignment {
     term: u64,
     node: Option<NodeRef>,
     volumes: Vec<StandbyVolume>,
+    left_out: Vec<String>,
     tracks_writes: bool,
 }
 
@@ -55,8 +56,8 @@ pub fn spawn(host: VolumeHost, runner: &Runner) {
         let Some(own) = snapshot.node_by_id(host.own).filter(|_| present != seen) else { return };
         let mut next = BTreeMap::new();
         for (_, standby) in Standby::readable(&snapshot).filter(|(_, it)| it.primary.uid == own.object.uid()) {
-            let Standby { name, term, node, volumes, .. } = standby.clone();
-            let assignment = Assignment { term, node, volumes, tracks_writes: present.1 };
+            let Standby { name, term, node, volumes, left_out, .. } = standby.clone();
+            let assignment = Assignment { term, node, volumes, left_out, tracks_writes: present.1 };
             let task = running.remove(&name).filter(|(known, _)| *known == assignment).unwrap_or_else(|| {
                 let (sender, requests) = mpsc::channel(1);
                 host.standbys.0.lock().primaries.insert(name.clone(), sender);

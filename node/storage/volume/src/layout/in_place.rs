@@ -385,12 +385,13 @@ async fn rename_entry(from: &Path, to: &Path) -> Result<(), VolumeError> {
     .await
 }
 
-/// Gives a directory the owner and the mode of another. PostgreSQL, for one, checks both.
+/// Gives a directory the owner, the mode and the ACLs of another. PostgreSQL, for one, checks the first two.
 async fn copy_attributes(work: &WorkDir, from: &Path, to: &Path) -> Result<(), VolumeError> {
     for program in ["chown", "chmod"] {
         work.program(program, &["--reference"]).arg(from).arg("--").arg(to).run().await?;
     }
-    Ok(())
+    let from = from.to_owned();
+    files::blocking("set the attributes of", to, move |to| quorate_standby::attributes::copy(&from, to)).await
 }
 
 async fn create_directory(path: &Path) -> Result<(), VolumeError> {

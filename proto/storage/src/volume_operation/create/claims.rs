@@ -13,6 +13,7 @@ use super::{error::CreateError, hold::Hold, pods::pods_using};
 use crate::{
     in_place, persistent_volume,
     replicated_volume::{Health, ReplicatedVolume, Slot, record::Phase},
+    standby::Standby,
     volume_operation::NodeRef,
 };
 
@@ -88,7 +89,7 @@ pub fn claim_data<'a>(snapshot: &'a Snapshot, claim: &Object) -> Result<ClaimDat
 /// Like [`claim_data`], for an operation with this `restore_node`. A copy on another node counts as lost.
 ///
 /// # Errors
-/// Also fails if that other node is Ready, or if the volume is replicated.
+/// Also fails if that other node is Ready and still has the data, or if the volume is replicated.
 pub fn remaining_data<'a>(
     snapshot: &'a Snapshot,
     claim: &Object,
@@ -99,10 +100,12 @@ pub fn remaining_data<'a>(
     if restore_node.is_none_or(|named| named.uid == node.object.uid()) {
         return Ok(data);
     }
+    let mut standbys = Standby::readable(snapshot);
+    let is_damaged = restore_node.is_some_and(|named| standbys.any(|(_, it)| it.replaces_damaged(claim, named)));
     let (claim, name) = (claim.name().to_owned(), node.object.name().to_owned());
     if Slot::of(&volume.object).is_some() {
         Err(CreateError::ServedElsewhere { claim, node: name })
-    } else if node.object.as_node().is_ready() {
+    } else if node.object.as_node().is_ready() && !is_damaged {
         Err(CreateError::DataElsewhere { claim, node: name })
     } else {
         Ok(ClaimData::Lost(volume))

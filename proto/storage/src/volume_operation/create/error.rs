@@ -299,8 +299,24 @@ pub enum CreateError {
         /// The claim.
         claim: String,
     },
+    /// A switch needs a recent copy. An ordinary move to its node would delete that copy.
+    #[error("the standby of claim {claim} is behind, so it cannot take over without loss: see `quorate problems`")]
+    StandbyBehind {
+        /// The claim.
+        claim: String,
+    },
+    /// Only the standby may still have the data of a move.
+    #[error("{damage}, so the standby may have the only copy: run `{command}`, or turn the standby off")]
+    PrimaryDamaged {
+        /// What has happened to the data.
+        damage: String,
+        /// The command that starts from the copy.
+        command: String,
+    },
     /// A failover that was meant to lose nothing has met a node that is not Ready.
-    #[error("node {node} is no longer Ready, so writes would be lost: repeat the command to see which")]
+    #[error(
+        "node {node} is no longer Ready or has lost the data, so writes would be lost: repeat the command to see which"
+    )]
     PrimaryLost {
         /// The node that has the data.
         node: String,

@@ -1,7 +1,7 @@
 //! Standbys: their records, their nodes, and the operations that use their copies.
 
 use quorate_objects::{feature_gate::ClusterRelease, record::Record};
-use quorate_storage::standby::{LEFT_DATA, STANDBY, STANDBY_NODE, Standby};
+use quorate_storage::standby::{LEFT_DATA, LeftData, Report, STANDBY, STANDBY_NODE, Standby};
 
 use super::*;
 
@@ -32,8 +32,12 @@ impl Cluster {
     }
 
     fn report_copy(&mut self) {
+        self.edit_report(|report| report.has_copy = true);
+    }
+
+    fn edit_report(&mut self, edit: impl FnOnce(&mut Report)) {
         let mut standby = self.standby();
-        standby.report.has_copy = true;
+        edit(&mut standby.report);
         self.commit(&Record::write(&standby, &self.objects, Txn::new()).unwrap()).unwrap();
         self.run();
     }
@@ -84,6 +88,62 @@ fn failover_ends_the_operation_on_the_lost_node_and_names_the_data_that_stays() 
     assert_eq!(cluster.roles(), "n2 n3 2");
     assert_eq!(cluster.show(), ["db n2 Ready"]);
     assert_eq!(cluster.stored_claim(DATA).annotation(LEFT_DATA), Some("n1"));
+}
+
+#[test]
+fn emptied_primary_keeps_its_standby_node_and_is_given_up_only_with_consent() {
+    let mut cluster = with_standby();
+    cluster.edit_report(|report| report.emptied = Some(DATA.to_owned()));
+    cluster.patch(&claim_key(DATA), &annotation(STANDBY_NODE, "n3"));
+    cluster.run();
+    assert_eq!(cluster.roles(), "n1 n2 1");
+    assert!(matches!(cluster.plan_failover(false), Err(CreateError::PrimaryLost { .. })));
+    let id = cluster.start_operation(cluster.plan_failover(true));
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().report.damage()), ("n2 n3 2", None));
+    assert_eq!(cluster.show(), ["db n2 Ready"]);
+}
+
+#[test]
+fn no_move_ends_the_protection_of_the_only_copy() {
+    let mut cluster = with_standby();
+    let switch = cluster.start_operation(cluster.plan_failover(false));
+    cluster.complete_steps_until(&switch, Phase::Stopping);
+    cluster.edit_report(|report| report.emptied = Some(DATA.to_owned()));
+    cluster.lose("n2");
+    cluster.advance(120);
+    cluster.partitioned.clear();
+    cluster.advance(10);
+    cluster.complete_steps_until(&switch, Phase::Failed);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().restored_in), ("n1 n2 2", 0));
+    for target in ["n2", "n3"] {
+        let id = cluster.start_operation(cluster.plan_move(DATA, Some(target)));
+        assert!(cluster.operation_error(&id).contains("may have the only copy"));
+    }
+
+    cluster.edit_report(|report| (report.emptied, report.delay) = (None, Some("slow".to_owned())));
+    assert!(matches!(cluster.plan_failover(true), Err(CreateError::StandbyBehind { .. })));
+    cluster.edit_report(|report| report.is_outdated = true);
+    assert!(cluster.plan_failover(true).unwrap().is_failover());
+}
+
+#[test]
+fn left_data_is_remembered_for_each_node_and_set_aside_by_a_return() {
+    let mut claim = database().stored_claim(DATA).clone();
+    for (node, lost, expected) in [("n2", Some("n1"), "n1"), ("n3", Some("n2"), "n1,n2"), ("n1", None, "n1:aside,n2")] {
+        LeftData::record_arrival(&mut claim, node, lost);
+        assert_eq!(claim.annotation(LEFT_DATA), Some(expected));
+    }
+}
+
+#[test]
+fn cordoned_standby_node_keeps_its_copy_and_is_an_obstacle() {
+    let mut cluster = with_standby();
+    for is_cordoned in [true, false] {
+        cluster.patch(&node_key("n2"), &json!({"spec": {"unschedulable": is_cordoned}}));
+        cluster.run();
+        assert_eq!((cluster.roles().as_str(), cluster.standby().obstacle.is_some()), ("n1 n2 1", is_cordoned));
+    }
 }
 
 #[test]

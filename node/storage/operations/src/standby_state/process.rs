@@ -14,7 +14,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 use super::SessionError;
 
 /// Dropping it kills the process, whose files are made for that.
-pub(super) struct Process {
+pub(crate) struct Process {
     input: ChildStdin,
     output: ChildStdout,
     child: Child,
@@ -22,12 +22,12 @@ pub(super) struct Process {
 
 impl Process {
     /// Starts the reader of a primary's volumes, which keeps its notes in `directory`.
-    pub(super) fn source(directory: &Path) -> Result<Self, SessionError> {
+    pub(crate) fn source(directory: &Path) -> Result<Self, SessionError> {
         Self::start(&["standby-files", "--source", "--"], directory)
     }
 
     /// Starts the keeper of the copy in `directory`.
-    pub(super) fn pool(directory: &Path) -> Result<Self, SessionError> {
+    pub(crate) fn pool(directory: &Path) -> Result<Self, SessionError> {
         Self::start(&["standby-files", "--"], directory)
     }
 
@@ -43,16 +43,16 @@ impl Process {
         Ok(Self { input, output, child })
     }
 
-    pub(super) async fn send(&mut self, request: &impl Serialize) -> Result<(), SessionError> {
+    pub(crate) async fn send(&mut self, request: &impl Serialize) -> Result<(), SessionError> {
         peer::send(&mut self.input, request, MAX_FRAME).await.map_err(|error| self.lost(&error))
     }
 
-    pub(super) async fn receive<Reply: DeserializeOwned>(&mut self) -> Result<Reply, SessionError> {
+    pub(crate) async fn receive<Reply: DeserializeOwned>(&mut self) -> Result<Reply, SessionError> {
         peer::receive(&mut self.output, MAX_FRAME).await.map_err(|error| self.lost(&error))
     }
 
     /// Exchanges a request with a pool.
-    pub(super) async fn ask(&mut self, request: &PoolRequest) -> Result<PoolState, SessionError> {
+    pub(crate) async fn ask(&mut self, request: &PoolRequest) -> Result<PoolState, SessionError> {
         // A pool that cannot be recovered says so and ends, perhaps before the request is written.
         let sent = self.send(request).await;
         let reply = self.receive::<PoolReply>().await.map_err(|error| sent.err().unwrap_or(error))?;

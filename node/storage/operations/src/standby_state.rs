@@ -1,0 +1,74 @@
+//! What a node has in memory of its standbys: the keepers of its copies, and the ways to its primaries.
+
+pub(crate) mod pool;
+pub(crate) mod process;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use quorate_proto::{clock::Timestamp, rpc::volume::StandbyCopy};
+use quorate_standby::protocol::Round;
+use quorate_volume::error::VolumeError;
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot};
+
+use self::pool::Keeper;
+
+/// The state of a node's standbys. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Standbys(pub(crate) Arc<Mutex<Registry>>);
+
+/// Each map is by the name of the record.
+#[derive(Default)]
+pub(crate) struct Registry {
+    keepers: BTreeMap<String, Arc<tokio::sync::Mutex<Keeper>>>,
+    /// The last round of each whole copy. Its time also counts the rounds that found nothing.
+    pub rounds: BTreeMap<String, Round>,
+    /// The way to each primary's task.
+    pub primaries: BTreeMap<String, mpsc::Sender<LastRound>>,
+}
+
+impl Standbys {
+    /// Returns the whole copies that this node keeps, by the name of their record.
+    #[must_use]
+    pub fn copies(&self, now: Timestamp) -> BTreeMap<String, StandbyCopy> {
+        let describe = |round: &Round| StandbyCopy {
+            time: round.time / 1000,
+            lag_seconds: u64::try_from(now.as_millisecond().saturating_sub(round.time) / 1000).unwrap_or_default(),
+            release: round.release.clone(),
+        };
+        self.0.lock().rounds.iter().map(|(name, round)| (name.clone(), describe(round))).collect()
+    }
+
+    pub(crate) fn round(&self, name: &str) -> Option<Round> {
+        self.0.lock().rounds.get(name).cloned()
+    }
+
+    pub(crate) fn keeper(&self, name: &str) -> Arc<tokio::sync::Mutex<Keeper>> {
+        Arc::clone(self.0.lock().keepers.entry(name.to_owned()).or_default())
+    }
+}
+
+/// The request of a move whose pods have stopped, for a round with all their writes.
+pub(crate) struct LastRound {
+    pub operation: String,
+    pub done: oneshot::Sender<Result<(), String>>,
+}
+
+/// The reason why a session of rounds has ended. The tenant reads it.
+#[derive(Debug, Error)]
+pub(crate) enum SessionError {
+    #[error(transparent)]
+    Volume(#[from] VolumeError),
+    /// A child process has failed, and says why.
+    #[error("{0}")]
+    Child(String),
+    #[error("node {node}: {because}")]
+    Refused { node: String, because: String },
+    #[error("a comparison has found a difference, so all data is read again")]
+    Differs,
+    #[error("the volume of claim {0} has become empty, so the standby keeps its last copy")]
+    Emptied(String),
+    #[error("the standby's node has data of the later term {0}, as after a restore of the store, so nothing is copied")]
+    Outdated(u64),
+}
