@@ -78,11 +78,12 @@ async fn perform(Run { mut job, api, mutant, mut result }: Run, clock: Arc<dyn C
     if mutant.is_some_and(|mutant| !mutant.accepts(&mut job)) {
         return result.closed().await;
     }
+    let last_write = Arc::new(Mutex::default());
     let handler = move |request: Request| {
-        let api = api.clone();
+        let (api, last_write) = (api.clone(), Arc::clone(&last_write));
         let responses = async move {
             match mutant {
-                Some(mutant) => Box::pin(mutant.handle(&api, request)).await,
+                Some(mutant) => Box::pin(mutant.handle(&api, request, &last_write)).await,
                 None => handle(&api, api.authenticate().await, request),
             }
         };

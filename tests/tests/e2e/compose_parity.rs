@@ -158,7 +158,10 @@ fn check_dry_run(cluster: &DevCluster, shop: &ProjectDirectory<'_>) {
     let before = objects();
     assert_eq!(shop.compose_ok("--dry-run up"), "");
     shop.write("compose.yaml", &format!("{BASE}{}", SHOP.replace("LEVEL: info", "LEVEL: debug")));
-    assert_eq!(shop.compose_ok("--dry-run up"), "deployment.apps/worker would be updated\n");
+    assert_eq!(
+        shop.compose_ok("--dry-run up"),
+        "the data of store would be copied first\ndeployment.apps/worker would be updated\n"
+    );
     shop.write("compose.yaml", &format!("{BASE}{SHOP}"));
 
     assert_eq!(shop.compose_ok("--dry-run stop queue"), "queue would be stopped\n");

@@ -63,7 +63,12 @@ const STORIES: [(&[Event], Mutant, Invariant); 9] = {
         (&[Up(SlowWeb)], Mutant::NoObservation, Invariant::OutcomeIsObserved),
         (&[Up(Good), Stop, ROLLBACK], Mutant::ForgottenStop, Invariant::OnlyWhatWasAsked),
         (&[Up(Good), Rest, ROLLBACK_WITH_DATA], Mutant::NoHold, Invariant::DataStaysWithRelease),
-        (&[Up(Good), Rest, Up(Good), Rest, ROLLBACK_WITH_DATA], Mutant::StaleCopy, Invariant::LossIsAnnounced),
+        // The mutant repeats a request's ID, which counts for one user, so one of the two must deploy twice.
+        (
+            &[Up(Good), Rest, Up(Good), Rest, Up(Good), Rest, ROLLBACK_WITH_DATA],
+            Mutant::StaleCopy,
+            Invariant::LossIsAnnounced,
+        ),
         (&[Up(OfGuest)], Mutant::BorrowedRights, Invariant::NoRightsGained),
     ]
 };

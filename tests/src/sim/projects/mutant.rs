@@ -6,9 +6,14 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use quorate_apiserver::Caller;
 use quorate_node::server::delegated::DelegatedApi;
-use quorate_objects::{compose::project::OperationJob, kinds::INGRESSES, pod::run_state::STOPPED};
+use quorate_objects::{
+    compose::project::OperationJob,
+    kinds::{DEPLOYMENTS, INGRESSES},
+    pod::run_state::STOPPED,
+};
 use quorate_proto::{
     error::Reason,
     ids::RequestId,
@@ -24,7 +29,7 @@ use serde_json::json;
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mutant {
-    /// An operation that another one has replaced keeps writing.
+    /// An operation that another one has replaced keeps repeating its last write of a workload.
     ReplacedRunGoesOn,
     /// No leader continues an interrupted operation.
     NoContinuation,
@@ -60,9 +65,20 @@ impl Mutant {
         true
     }
 
-    /// Handles a request of a run.
-    pub(super) async fn handle(self, api: &DelegatedApi, mut request: Request) -> BoxStream<'static, Response> {
+    /// Handles a request of a run. `last_write` has the run's last write of a Deployment.
+    pub(super) async fn handle(
+        self,
+        api: &DelegatedApi,
+        mut request: Request,
+        last_write: &Mutex<Option<WriteRequest>>,
+    ) -> BoxStream<'static, Response> {
         self.change(&mut request);
+        if let Request::Write(write @ WriteRequest { operation: WriteOperation::Apply(object), dry_run: false, .. }) =
+            &request
+            && mentions(object, &DEPLOYMENTS.kind)
+        {
+            *last_write.lock() = Some(write.clone());
+        }
         let mut responses = super::handle(api, api.authenticate().await, request.clone());
         let Some(mut first) = responses.next().await else { return responses };
         if let Response::Error(error) = &mut first {
@@ -74,7 +90,16 @@ impl Mutant {
                 (Self::ReplacedRunGoesOn, Reason::Unauthorized) if matches!(request, Request::Project(_)) => {
                     first = Response::Overview(Document("{}".into()));
                 }
-                (Self::ReplacedRunGoesOn, Reason::Unauthorized) => return as_administrator(api, request),
+                (Self::ReplacedRunGoesOn, Reason::Unauthorized) => {
+                    let repeated = last_write.lock().as_mut().map(|write| {
+                        write.request = RequestId(write.request.0.wrapping_add(1));
+                        Request::Write(write.clone())
+                    });
+                    if let Some(write) = repeated {
+                        as_administrator(api, write).next().await;
+                    }
+                    return as_administrator(api, request);
+                }
                 _ => {}
             }
         }

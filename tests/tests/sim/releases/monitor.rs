@@ -140,8 +140,10 @@ impl Monitor {
         self.check_serving_pod(&snapshot);
         self.check_data(sim, &snapshot, &running, &operation);
         let pods = snapshot.list_in(&PODS, NAMESPACE).map(|stored| &stored.object);
-        let finished =
-            pods.filter(|pod| task::has_finished(pod) && !task::has_inherited_exit(pod)).filter_map(image_of);
+        // A task that nothing waits for is a Job.
+        let has_finished = |pod: &Object| task::has_finished(pod) || pod.as_pod().status().phase() == Some("Succeeded");
+        let has_run = |pod: &&Object| has_finished(pod) && !pod.is_terminating() && !task::has_inherited_exit(pod);
+        let finished = pods.filter(has_run).filter_map(image_of);
         self.finished_tasks.extend(finished.filter(|(name, _)| *name == "seed").map(|(_, version)| version));
         self.coverage.extend((operation.starts > 1).then_some("a leader has continued an operation"));
     }
