@@ -349,6 +349,18 @@ fn change_outside_the_busy_entries_is_not_confirmed() {
 }
 
 #[test]
+fn new_files_soon_leave_the_frozen_pass() {
+    let volume = TempDir::new().unwrap();
+    let mut pair = Pair::new(volume.path(), false, Arc::new(Later));
+    pair.round();
+    shell(volume.path(), "for n in $(seq 200); do echo $n >$n; done; sleep 0.02");
+    for _ in 0..5 {
+        pair.round();
+    }
+    assert!(pair.ask(&SourceRequest::Pass(Scope::Busy)).entries < 10);
+}
+
+#[test]
 fn comparison_finds_damage_and_a_restart_repairs_it() {
     let (volume, mut pair) = shop();
     shell(volume.path(), "head -c 9M /dev/urandom >db/more");

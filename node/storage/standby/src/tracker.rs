@@ -132,6 +132,17 @@ impl Tracker {
         }
     }
 
+    /// Makes blocks of a file that has just been read candidates again: those that `differed`, and those that have moved
+    /// since its observation. Ranges can be shifted or cloned and then put back without any write, so what a read has
+    /// seen in between counts only once the next one has confirmed it.
+    pub(crate) fn review_read(&mut self, id: Id, file: &File, differed: &Ranges) -> io::Result<()> {
+        let Some(mut tracked) = self.files.remove(&id) else { return Ok(()) };
+        let Some(extents) = Extents::read(file)? else { return Ok(()) };
+        tracked.written.extend(differed.iter().chain(extents.remapped_since(&tracked.extents)));
+        self.files.insert(id, tracked);
+        Ok(())
+    }
+
     pub(crate) fn forget(&mut self, id: Id) {
         self.files.remove(&id);
     }

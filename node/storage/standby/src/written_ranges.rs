@@ -59,6 +59,15 @@ impl WrittenRanges {
         let bytes = changed.iter().map(|blocks| blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES);
         Ok(Knowledge::Changed(bytes.collect()))
     }
+
+    /// Ends the read of a file. What has moved meanwhile counts as changed in the next pass, even if it moves back.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be mapped.
+    pub fn end_read(&mut self, key: u64, file: &File) -> io::Result<()> {
+        let id = Id { origin: key, inode: file.metadata()?.ino(), kind: Kind::File };
+        self.tracker.review_read(id, file, &Ranges::default())
+    }
 }
 
 /// Returns the blocks below `end` that have no data.

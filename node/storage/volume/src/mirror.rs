@@ -206,8 +206,9 @@ impl Mirror<'_> {
             let staged = self.work.staged(self.name)?;
             let (update, plain) = (Update { volume: &volume, copy: &staged, list, activity }, Updater::default());
             match Box::pin(self.updater.unwrap_or(&plain).update(self.work, update, on_bytes)).await {
-                Ok(()) => return Ok(true),
-                // rsync copes with files that vanish or shrink, and with kernels before 5.6.
+                Ok(is_complete) if is_complete || activity == Activity::Live => return Ok(is_complete),
+                // rsync knows what a missing file means in a quiet pass, and copes with kernels before 5.6.
+                Ok(_) => {}
                 Err(error) => tracing::warn!(%error, "failed to update large files by block; copying them whole"),
             }
         }

@@ -116,17 +116,18 @@ impl Transfer<'_, '_> {
         } else {
             hashes.used_blocks()?.iter().chain(data.iter()).collect()
         };
-        let mut has_differed = false;
+        let mut differed = Ranges::default();
         let all = blocks::covering(0..self.size);
         for chunk in candidates.within(all.clone()).flat_map(blocks::chunks) {
-            has_differed |= self.update(&hashes, &chunk, &data)?;
+            self.update(&hashes, &chunk, &data, &mut differed)?;
         }
+        self.state.tracker.review_read(self.id, &self.file, &differed)?;
         for (block, seen) in suspects.into_iter().filter(|(block, _)| all.contains(block)) {
             let chunk = block..block + 1;
             let current = self.state.hasher.block(self.state.buffer.read_all(&self.file, self.size, &chunk)?);
             self.findings.differs |= current == seen && hashes.read(&chunk)? != [seen];
         }
-        Ok(has_differed)
+        Ok(differed.count() > 0)
     }
 
     /// Returns the hashes of what the pool has, after giving it the file if it had none.
@@ -145,13 +146,13 @@ impl Transfer<'_, '_> {
         self.state.notes.create_hashes(self.id)
     }
 
-    /// Sends the blocks of a chunk whose hashes are new. Returns whether there were any.
-    fn update(&mut self, hashes: &Hashes, chunk: &Range<u64>, data: &Ranges) -> io::Result<bool> {
+    /// Sends the blocks of a chunk whose hashes are new, and adds them to `differed`.
+    fn update(&mut self, hashes: &Hashes, chunk: &Range<u64>, data: &Ranges, differed: &mut Ranges) -> io::Result<()> {
         let bytes = self.state.buffer.read(&self.file, self.size, chunk, data)?;
         self.findings.read_bytes += bytes.len() as u64;
         let (new, old) = (self.state.hasher.blocks(bytes), hashes.read(chunk)?);
         if new == old {
-            return Ok(false);
+            return Ok(());
         }
         // For each block, `None` if it has not changed, and otherwise whether it has only zeros.
         let changes: Vec<Option<bool>> =
@@ -167,11 +168,11 @@ impl Transfer<'_, '_> {
                     Operation::Write { file, offset, data: Bytes::copy_from_slice(&blocks[..within_file]) }
                 }
             });
+            differed.extend(run[0].map(|_| blocks::covering(offset..offset + length)));
             operation.iter().try_for_each(|operation| self.output.send(operation)).map_err(io::Error::other)?;
             (offset, rest) = (offset + length, after);
         }
-        hashes.write(chunk.start, &new)?;
-        Ok(true)
+        hashes.write(chunk.start, &new)
     }
 
     fn send(&mut self, operation: &Operation) -> io::Result<()> {

@@ -31,6 +31,9 @@ const LONGEST_WRITE: Duration = Duration::from_secs(60);
 /// The number of passes for which a changed entry stays busy. They take about half an hour.
 const BUSY_PASSES: u64 = 500;
 
+/// The same for a new entry. Most, such as uploads, never change again.
+const NEW_PASSES: u64 = 4;
+
 pub(super) struct Pass<'a, 'o> {
     state: &'a mut State,
     output: &'a mut Output<'o>,
@@ -161,7 +164,7 @@ impl<'a, 'o> Pass<'a, 'o> {
         let mut next = Note { held, stamp: Some(stamp), is_settled: age >= SETTLE_TIME, busy_until };
         let has_new_stamp = self.state.pass > 1 && own.is_none_or(|note| note.stamp != Some(stamp));
         if has_new_stamp {
-            next.busy_until = self.state.pass + BUSY_PASSES;
+            next.busy_until = self.state.pass + if own.is_some() { BUSY_PASSES } else { NEW_PASSES };
         }
         match id.kind {
             Kind::Directory => {

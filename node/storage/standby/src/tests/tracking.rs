@@ -3,7 +3,9 @@
 
 use std::{
     env,
+    fs::File,
     io::{BufRead as _, BufReader},
+    os::fd::AsFd as _,
     path::{Path, PathBuf},
     process::{Child, Stdio},
     sync::Arc,
@@ -14,7 +16,10 @@ use quorate_process::Program;
 use tempfile::TempDir;
 
 use super::{Pair, describe, shell};
-use crate::tracker::Safeguard;
+use crate::{
+    tracker::Safeguard,
+    written_ranges::{Knowledge, WrittenRanges},
+};
 
 /// The number of rounds within which the lack of a safeguard must show.
 const MUTANT_ROUNDS: u64 = 300;
@@ -117,7 +122,7 @@ fn root_each_safeguard_of_the_tracker_is_needed() {
     let silence =
         "for event in block_bio_queue block_rq_complete; do echo 'dev == 1' >events/block/$event/filter; done";
     // The smallest buffer overflows between two reads.
-    let overflow = "echo 1 >buffer_size_kb; for n in $(seq 2000); do echo 1 >trace_marker; done";
+    let overflow = "echo 1 >buffer_size_kb; sync -f $OLDPWD/mount; for n in $(seq 2000); do echo 1 >trace_marker; done";
     for (safeguard, fault) in [
         (Safeguard::WriteBack, None),
         (Safeguard::Remapping, None),
@@ -140,8 +145,32 @@ fn root_each_safeguard_of_the_tracker_is_needed() {
             assert!((0..30).all(|_| disk.round(&mut guarded).0), "{safeguard:?} does not help");
         }
         let mut mutant = tampered(true);
-        assert!((0..MUTANT_ROUNDS).any(|_| !disk.round(&mut mutant).0), "{safeguard:?} is not needed");
+        let mut misses_a_write = |_| {
+            // Whether an overflow swallows a write depends on when the tracer's buffer is read.
+            fault.filter(|script| *script == overflow).inspect(|script| disk.tamper(&mutant, script));
+            !disk.round(&mut mutant).0
+        };
+        assert!((0..MUTANT_ROUNDS).any(&mut misses_a_write), "{safeguard:?} is not needed");
     }
+}
+
+#[test]
+fn root_range_that_moves_during_a_read_and_back_is_read_again() {
+    let disk = Disk::new("ext4");
+    let directory = disk.directory.path().join("mount");
+    shell(&directory, "head -c 1M /dev/urandom >shifted");
+    let [file, parent] = [directory.join("shifted"), directory.clone()].map(|path| File::open(path).unwrap());
+    let mut written = WrittenRanges::new(disk.writer.as_ref().unwrap().id().into());
+    let observe = |written: &mut WrittenRanges| {
+        written.begin_pass();
+        written.observe(1, &file, parent.as_fd()).unwrap()
+    };
+    (0..3).for_each(|_| drop(observe(&mut written)));
+    shell(&directory, "fallocate --insert-range -o 0 -l 8192 shifted");
+    written.end_read(1, &file).unwrap();
+    shell(&directory, "fallocate --collapse-range -o 0 -l 8192 shifted");
+    let Knowledge::Changed(ranges) = observe(&mut written) else { panic!("the file is not tracked") };
+    assert!(ranges.iter().any(|range| range.contains(&500_000)), "{ranges:?}");
 }
 
 #[test]

@@ -39,6 +39,9 @@ const CHUNK_BYTES: usize = 128 << 10;
 const WINDOW_BYTES: u64 = 256 << 20;
 const MAX_THREADS: usize = 4;
 
+/// The line for a file that has vanished or shrunk during its update.
+pub(super) const SKIPPED: &str = "skipped";
+
 /// A way to find the blocks that differ. A request is its number and the path of a list, and ends with a zero byte.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Method {
@@ -110,7 +113,14 @@ pub fn serve(volume: &Path, copy: &Path, mut progress: impl Write) -> io::Result
                 progress.flush()
             };
             let describe = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
-            let (length, found) = trees.update(path, method.unwrap_or_default(), &mut report).map_err(describe)?;
+            let (length, found) = match trees.update(path, method.unwrap_or_default(), &mut report) {
+                // A database recycles its log files all the time, which must not end the trace of the others.
+                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {
+                    writeln!(progress, "{SKIPPED}")?;
+                    continue;
+                }
+                updated => updated.map_err(describe)?,
+            };
             done_before = done_before.saturating_add(length);
             outcome = outcome.max(found);
         }
@@ -163,6 +173,7 @@ impl Trees {
                 if knowledge == Knowledge::Untracked { Outcome::Untracked } else { Outcome::Started }
             }
         };
+        self.written.end_read(earlier.ino(), &pair.source)?;
         // With another mtime, the comparison of the trees would copy the file again.
         pair.copy.set_modified(metadata.modified()?)?;
         if outcome != Outcome::Untracked {

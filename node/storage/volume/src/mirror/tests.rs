@@ -173,6 +173,21 @@ async fn root_quiet_pass_updates_a_large_file_by_block_and_keeps_the_baseline() 
 }
 
 #[tokio::test]
+async fn file_that_vanishes_does_not_end_the_update_of_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let work = Layout::new(dir.path()).open_work("op").await.unwrap();
+    let [volume, copy, list] = ["volume", "copy", "list"].map(|name| dir.path().join(name));
+    for (directory, contents) in [(&volume, "new"), (&copy, "old")] {
+        fs::create_dir(directory).unwrap();
+        fs::write(directory.join("table"), contents).unwrap();
+    }
+    fs::write(&list, "./recycled\0./table\0").unwrap();
+    let update = Update { volume: &volume, copy: &copy, list: &list, activity: Activity::Live };
+    assert!(!Updater::default().update(&work, update, &|_| {}).await.unwrap());
+    assert_eq!(fs::read(copy.join("table")).unwrap(), b"new");
+}
+
+#[tokio::test]
 async fn path_beyond_the_limit_is_refused_before_the_copy() {
     let dir = tempfile::tempdir().unwrap();
     let layout = Layout::new(dir.path());

@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::blocks::{Method, Outcome};
+use super::blocks::{Method, Outcome, SKIPPED};
 use crate::{error::VolumeError, files, layout::WorkDir, manifest::Activity};
 
 /// The arguments that make the running executable call [`super::blocks::serve`]. Unit tests have no `quorate` executable.
@@ -45,6 +45,12 @@ pub(super) struct Update<'a> {
     pub activity: Activity,
 }
 
+struct Answer {
+    child: Child,
+    outcome: Outcome,
+    is_complete: bool,
+}
+
 impl Updater {
     /// Sets the method of the following updates. Returns whether one of them should be made before pods are frozen.
     pub(crate) async fn switch_to(&self, method: Method) -> bool {
@@ -60,13 +66,13 @@ impl Updater {
         let _ = timeout(STOP_TIMEOUT, child.wait()).await;
     }
 
-    /// Updates the contents and mtimes of some files.
+    /// Updates the contents and mtimes of some files. Returns `false` if one has vanished or shrunk meanwhile.
     pub(super) async fn update(
         &self,
         work: &WorkDir,
         update: Update<'_>,
         on_bytes: &(dyn Fn(u64) + Sync),
-    ) -> Result<(), VolumeError> {
+    ) -> Result<bool, VolumeError> {
         let failed = VolumeError::io("update the large files in", update.copy);
         let mut state = self.0.lock().await;
         let earlier = state.child.take();
@@ -76,10 +82,12 @@ impl Updater {
             let child = earlier.map_or_else(|| start(work, &update), Ok)?;
             ask(child, method, update.list, on_bytes).await
         };
-        let (child, outcome) = answer.await.map_err(failed)?;
+        let Answer { child, outcome, is_complete } = answer.await.map_err(failed)?;
         state.is_behind |= outcome == Outcome::Started;
-        state.child = (outcome != Outcome::Untracked).then_some(child);
-        Ok(())
+        // A request whose files have all vanished says nothing about the others.
+        let may_track = outcome != Outcome::Untracked || !is_complete && method != Method::Whole;
+        state.child = may_track.then_some(child);
+        Ok(is_complete)
     }
 }
 
@@ -94,21 +102,18 @@ fn start(work: &WorkDir, update: &Update<'_>) -> io::Result<Child> {
     program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()
 }
 
-async fn ask(
-    mut child: Child,
-    method: Method,
-    list: &Path,
-    on_bytes: &(dyn Fn(u64) + Sync),
-) -> io::Result<(Child, Outcome)> {
+async fn ask(mut child: Child, method: Method, list: &Path, on_bytes: &(dyn Fn(u64) + Sync)) -> io::Result<Answer> {
     let pipes = child.stdin.as_mut().zip(child.stdout.as_mut());
     let (input, output) = pipes.ok_or_else(|| io::Error::other("the process has no pipes"))?;
     input.write_all(&[&[method as u8], list.as_os_str().as_bytes(), &[0]].concat()).await?;
     // The process writes nothing between an outcome and the next request.
     let mut lines = BufReader::new(output).lines();
+    let mut is_complete = true;
     while let Some(line) = timeout(files::WALK_LIMIT, lines.next_line()).await?? {
         if let Some(outcome) = Outcome::ALL.into_iter().find(|outcome| line.ends_with(outcome.word())) {
-            return Ok((child, outcome));
+            return Ok(Answer { child, outcome, is_complete });
         }
+        is_complete &= !line.ends_with(SKIPPED);
         if let Ok(bytes) = line.parse() {
             on_bytes(bytes);
         }
