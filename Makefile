@@ -206,7 +206,7 @@ bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, 
 	@tools/install network
 	tools/bench-network
 
-bench-volumes: install ## Benchmark volume moves and backups against rsync and restic by hand: 15 minutes; needs root
+bench-volumes: install ## Benchmark volume moves, backups and standbys against rsync and restic by hand: 30 minutes; needs root
 	@tools/bench-volumes $(ARGS)
 
 bench-replicated: ## Benchmark pgbench on a replicated volume against DRBD by hand, in two VMs; needs root; takes DEB=path

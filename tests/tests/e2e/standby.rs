@@ -281,6 +281,8 @@ fn switch_loses_nothing_and_an_idle_or_emptied_project_writes_nothing() {
     let copies = cluster.data_dir(node).join("pods/volumes/.standby");
     let _ = cluster.exec_on(node, &format!("rm -r {}", copies.display())).expect_success();
     wait_for("a new copy", WAIT_TIMEOUT, || ensure(copies_on(&cluster, node).contains("round.json"), String::new()));
+    // The primary reports the new copy to the store before its next round.
+    wait_for_round(&cluster);
 
     let sum = exec(&cluster, "web", "echo last >/files/order; busybox md5sum /files/*");
     let traffic = [primary, node].map(|host| received_bytes(&cluster, host));

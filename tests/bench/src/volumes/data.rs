@@ -92,10 +92,12 @@ pub(crate) struct Place {
     pub(crate) directory: PathBuf,
 }
 
-/// Finds the only volume of a namespace.
+/// Finds the volume of the claim `data` in a namespace, or else its first one.
 pub(crate) fn locate(cluster: &DevCluster, namespace: &str) -> Result<Place, BoxError> {
     let list = cluster.json(&format!("volume list -n {namespace}"))?;
-    let text = |field: &str| list["items"][0][field].as_str().ok_or_else(|| format!("no {field} in {list}"));
+    let named = list["items"].as_array().and_then(|items| items.iter().find(|item| item["claim"] == "data"));
+    let text =
+        |field: &str| named.unwrap_or(&list["items"][0])[field].as_str().ok_or_else(|| format!("no {field} in {list}"));
     let directory = cluster.data_dir(text("node")?).join("pods/volumes").join(text("volume")?);
     Ok(Place { node: text("node")?.to_owned(), directory })
 }

@@ -47,7 +47,7 @@ pub(crate) fn compare(cluster: &DevCluster, pairs: u32, report: &mut Report) -> 
         fs::remove_dir_all(&copy)?;
         let plain = copied.followed_by(saved);
         // rsync copies a changed file whole, so a pod would be stopped for that long.
-        frozen.push(frozen_seconds(cluster)?, copied.seconds);
+        frozen.push(frozen_seconds(cluster, NAMESPACE)?, copied.seconds);
         cpu.push(ours.cpu_seconds, plain.cpu_seconds);
         memory.push(ours.peak_mib, plain.peak_mib);
     }
@@ -71,8 +71,8 @@ fn fill(volume: &Path) -> io::Result<()> {
 }
 
 /// Returns how long the latest backup has frozen the pod.
-fn frozen_seconds(cluster: &DevCluster) -> Result<f64, BoxError> {
-    let operations = cluster.json(&format!("volume operations -n {NAMESPACE}"))?;
+pub(crate) fn frozen_seconds(cluster: &DevCluster, namespace: &str) -> Result<f64, BoxError> {
+    let operations = cluster.json(&format!("volume operations -n {namespace}"))?;
     let latest = operations.as_array().and_then(|all| all.last()).ok_or("no operation")?;
     let millis = latest["frozenMillis"].as_f64().ok_or_else(|| format!("the pod was not frozen: {latest}"))?;
     Ok(millis / 1000.0)

@@ -10,6 +10,7 @@ mod many_files;
 mod memory;
 mod moves;
 mod process_tree;
+mod standby;
 
 use std::process::ExitCode;
 
@@ -17,7 +18,7 @@ use quorate_bench::measure::{machine, parts::PartSelection, report::Report};
 use quorate_tests::{e2e::cluster::DevCluster, error::BoxError, launch, progress::print_progress};
 
 const USAGE: &str = "usage: bench-volumes [--only NAME,NAME...] [--pairs N]\n\
-    --only         Run only these parts: move, backup, memory, scaling, overhead, freeze\n\
+    --only         Run only these parts: move, backup, memory, scaling, overhead, freeze, standby\n\
     --pairs        Set the number of measurement pairs";
 
 struct Plan {
@@ -26,7 +27,7 @@ struct Plan {
 }
 
 fn parse_args(mut args: impl Iterator<Item = String>) -> Result<Plan, String> {
-    let parts = PartSelection::new(&["memory", "move", "backup", "scaling", "overhead", "freeze"]);
+    let parts = PartSelection::new(&["memory", "move", "backup", "scaling", "overhead", "freeze", "standby"]);
     let mut plan = Plan { parts, pairs: 3 };
     while let Some(word) = args.next() {
         let mut value = || args.next().ok_or(format!("{word} needs a value"));
@@ -56,7 +57,7 @@ fn main() -> ExitCode {
 
 fn run(plan: &Plan) -> Result<(), BoxError> {
     let cluster = DevCluster::on_docker();
-    let _ = cluster.run_ok("dev up --nodes 2");
+    data::run(cluster.command("dev up --nodes 2").env("QUORATE_LOG", standby::LOG_FILTER));
     cluster.load_images();
     print_progress(&format!("{}, load {:.2}", launch::version()?, machine::load()));
     let mut report = Report::against("by hand");
@@ -68,6 +69,7 @@ fn run(plan: &Plan) -> Result<(), BoxError> {
             "scaling" if rows.has_overhead => continue,
             "scaling" | "overhead" => many_files::compare(&cluster, rows, plan.pairs, &mut report)?,
             "freeze" => freeze::compare(&cluster, plan.pairs, &mut report)?,
+            "standby" => standby::compare(&cluster, plan.pairs, &mut report)?,
             "move" => moves::compare(&cluster, plan.pairs, &mut report)?,
             "backup" => backups::compare(&cluster, plan.pairs, &mut report)?,
             _ => memory::measure(&cluster, &mut report)?,
