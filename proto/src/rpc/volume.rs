@@ -392,6 +392,9 @@ pub struct VolumeSummary {
     pub requested_bytes: u64,
     /// The disk space that the data uses. `None` if its node did not answer.
     pub used_bytes: Option<u64>,
+    /// The disk space of its local copies from before releases, if it has any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_copy_bytes: Option<u64>,
     /// The number of current copies on existing nodes.
     pub copies: u32,
     /// Both copies of a replicated volume. It is empty for a local one.

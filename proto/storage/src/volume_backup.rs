@@ -13,7 +13,7 @@ mod schedule;
 pub mod selection;
 
 pub use self::{
-    annotation::{AnnotationError, check_standby},
+    annotation::{AnnotationError, LOCAL_COPIES, check_copies, parse_local_copies},
     history::{
         FAILURE, Failure, History, LAST_BACKUP, grace_seconds, last_backup, last_failure, record_failure,
         record_success, set_last_backup,

@@ -21,7 +21,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::volume::{OperationStatus, VolumeList, VolumeRequest, VolumeSummary},
 };
-
+use quorate_storage::volume_backup::{LOCAL_COPIES, restores::UNDO_DAYS};
 use serde_json::json;
 
 use super::{
@@ -61,7 +61,21 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
             row.push(summary.host_path.as_deref().unwrap_or(NONE).to_owned());
         }
     }
+    let with_most_copies = list.items.iter().filter(|it| it.local_copy_bytes.is_some()).max_by_key(|it| it.local_copy_bytes);
+    if with_most_copies.is_some() {
+        headings.push("RELEASE COPIES");
+        for (row, summary) in rows.iter_mut().zip(&list.items) {
+            row.push(summary.local_copy_bytes.map_or_else(|| NONE.to_owned(), format::size));
+        }
+    }
     print_table(session, &headings, rows, arguments.all_namespaces)?;
+    if let Some(VolumeSummary { claim, namespace, .. }) = with_most_copies {
+        writeln!(
+            session.console.err,
+            "note: release copies stay for {UNDO_DAYS} days; to free all but the newest and that of the last good \
+             release, run `quorate annotate pvc {claim} -n {namespace} {LOCAL_COPIES}=1`"
+        )?;
+    }
     for summary in &list.items {
         let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
         for copy in summary.replicas.iter().filter(|copy| copy.waiting.is_some()) {

@@ -68,6 +68,8 @@ struct Entry {
     failures: u32,
     /// Whether a second copy, which a restore needs, did not fit on its disk at the last measurement.
     lacks_room_for_copy: bool,
+    /// The bytes of its local copies from before releases, at the last measurement.
+    copy_bytes: u64,
     /// Whether a request waits for the next measurement.
     is_requested: bool,
     is_running: bool,
@@ -92,7 +94,7 @@ pub(crate) struct VolumeMeter {
 }
 
 impl VolumeMeter {
-    /// Returns the bytes that volumes use. It leaves out those that have no measurement yet.
+    /// Returns the bytes that volumes use, and under [`copies_key`] those of their local copies. It leaves out those that have no measurement yet.
     pub(crate) async fn request(&self, volumes: &[String], now: Instant) -> BTreeMap<String, u64> {
         self.entries.send_modify(|entries| {
             for volume in volumes {
@@ -108,7 +110,12 @@ impl VolumeMeter {
         if tokio::time::timeout(REQUEST_WAIT, measured).await.is_err() {
             tracing::debug!("volumes are still being measured; returning their previous usage");
         }
-        volumes.iter().filter_map(|volume| Some((volume.clone(), self.used_bytes(volume)?))).collect()
+        let (entries, mut usage) = (self.entries.borrow(), BTreeMap::new());
+        for (volume, entry) in volumes.iter().filter_map(|volume| entries.get_key_value(volume)) {
+            usage.extend(entry.used_bytes().map(|bytes| (volume.clone(), bytes)));
+            usage.extend((entry.copy_bytes > 0).then(|| (copies_key(volume), entry.copy_bytes)));
+        }
+        usage
     }
 
     /// Returns the last measurement of a volume.
@@ -202,16 +209,27 @@ impl VolumeMeter {
                 Err(error) => result = Err(error),
             }
         }
+        let mut copy_bytes = 0;
+        match Box::pin(layout.checkpoint_bytes(&volume)).await {
+            Ok(bytes) => copy_bytes = bytes,
+            Err(error) => result = Err(error),
+        }
         let ended = clock.now();
         self.entries.send_modify(|entries| {
             let entry = entries.entry(volume).or_default();
             entry.failures = if result.is_ok() { 0 } else { entry.failures.saturating_add(1) };
             entry.last = Some(Measurement { result, ended, took: ended.since(started) });
             entry.lacks_room_for_copy = lacks_room_for_copy;
+            entry.copy_bytes = copy_bytes;
             entry.is_requested = false;
             entry.is_running = false;
         });
     }
+}
+
+/// Returns the key of a volume's local copies in a report of usage. No volume has such a name.
+pub(crate) fn copies_key(volume: &str) -> String {
+    format!("{volume}/copies")
 }
 
 async fn directory_usage(layout: &Layout, volume: &str) -> Result<Option<u64>, VolumeError> {

@@ -29,7 +29,7 @@ use quorate_storage::{
     volume_space,
 };
 
-use crate::metrics::reports::NodeReports;
+use crate::metrics::{reports::NodeReports, volume_meter::copies_key};
 
 /// The deadline for the usage of all nodes, which are asked at once.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +51,10 @@ pub(crate) async fn list(reports: &NodeReports, snapshot: &Snapshot, namespace: 
     for item in &mut items {
         // Only the node that has a volume is believed.
         let usage = item.node.as_ref().and_then(|node| by_node.get(node));
-        item.used_bytes = usage.zip(item.volume.as_ref()).and_then(|(usage, volume)| usage.get(volume).copied());
+        if let Some((usage, volume)) = usage.zip(item.volume.as_ref()) {
+            item.used_bytes = usage.get(volume).copied();
+            item.local_copy_bytes = usage.get(&copies_key(volume)).copied();
+        }
     }
     let standbys = super::standbys::list(reports, snapshot, namespace).await;
     VolumeList { items, unprotected: Some(offload(|| coverage::unprotected(snapshot, namespace))), standbys }
@@ -120,6 +123,7 @@ fn summarize(snapshot: &Snapshot, claim: &Object, target: Option<&BackupTarget>)
         host_path: claim.annotation(HOST_PATH).map(str::to_owned),
         requested_bytes: volume_space::requested_bytes(claim),
         used_bytes: None,
+        local_copy_bytes: None,
         copies,
         replicas,
         last_backup: volume_backup::last_backup(claim),

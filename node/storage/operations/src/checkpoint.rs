@@ -1,12 +1,16 @@
-//! The steps in which a node writes a checkpoint of its volumes, and stages one for a restore.
+//! The steps in which a node writes a checkpoint of its volumes, stages one for a restore, and deletes surplus ones.
 
 use quorate_objects::{compose::release::KEPT_COPY, kinds::PERSISTENTVOLUMECLAIMS};
-use quorate_storage::{volume_backup::restores::UNDO_DAYS, volume_operation::StepResult};
+use quorate_storage::{
+    persistent_volume,
+    volume_backup::{LOCAL_COPIES, parse_local_copies, restores::UNDO_DAYS},
+    volume_operation::StepResult,
+};
 use quorate_volume::{capture::Original, space};
 
 use crate::{
     backup::download::DISK_MARGIN,
-    step::{Step, StepError, volume_name},
+    step::{Step, StepError, VolumeHost, volume_name},
 };
 
 /// Copies the volumes at one point in time, and keeps the copy.
@@ -33,6 +37,20 @@ fn kept_copies(step: &Step) -> Vec<String> {
         snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), name)?.object.annotation(KEPT_COPY)
     };
     step.claims().iter().filter_map(kept).map(str::to_owned).collect()
+}
+
+/// Deletes the checkpoints beyond the number that their claims ask for.
+pub(crate) async fn delete_surplus(host: &VolumeHost) -> Result<(), StepError> {
+    let snapshot = host.snapshot();
+    let Some(node) = snapshot.node_by_id(host.own) else { return Ok(()) };
+    for volume in Vec::from_iter(persistent_volume::on_node(&snapshot, &node.object)) {
+        let Some(claim) = persistent_volume::bound_claim(&snapshot, &volume.object) else { continue };
+        // The API server refuses an invalid number.
+        if let Some(Ok(limit)) = claim.object.annotation(LOCAL_COPIES).map(parse_local_copies) {
+            host.layout().limit_checkpoints(volume.object.name(), limit, claim.object.annotation(KEPT_COPY)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Stages the checkpoint of the operation `id`.

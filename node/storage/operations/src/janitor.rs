@@ -18,6 +18,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
     backup::{download::DISK_MARGIN, snapshots},
+    checkpoint,
     step::{StepError, VolumeHost},
 };
 
@@ -149,6 +150,7 @@ async fn run_job(host: VolumeHost, job: Job, hours: u64) -> Result<(), StepError
             Ok(layout.remove_workspace_if_empty().await?)
         }
         Job::Replaced(None) => {
+            Box::pin(checkpoint::delete_surplus(&host)).await?;
             Ok(host.layout().expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }, None).await?)
         }
         Job::Replaced(Some(root)) => {

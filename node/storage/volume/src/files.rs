@@ -57,21 +57,27 @@ pub(crate) async fn detach_mounts(path: &Path) -> Result<(), VolumeError> {
 /// # Errors
 /// Fails if the directory cannot be read.
 pub async fn usage(path: &Path) -> Result<u64, VolumeError> {
-    disk_usage(path, "--block-size=1").await
+    disk_usage(&[path], "--block-size=1").await
+}
+
+/// Like [`usage`], for directories that share files. Each file counts once.
+pub(crate) async fn combined_usage(paths: &[&Path]) -> Result<u64, VolumeError> {
+    disk_usage(paths, "--block-size=1").await
 }
 
 /// Returns the number of inodes that a directory uses.
 pub(crate) async fn count(path: &Path) -> Result<u64, VolumeError> {
-    disk_usage(path, "--inodes").await
+    disk_usage(&[path], "--inodes").await
 }
 
-async fn disk_usage(path: &Path, unit: &str) -> Result<u64, VolumeError> {
+async fn disk_usage(paths: &[&Path], unit: &str) -> Result<u64, VolumeError> {
+    let Some(path) = paths.first() else { return Ok(0) };
     let program =
-        Program::new("du").args(["--summarize", "--one-file-system", "--exclude", WORKSPACE, unit, "--"]).arg(path);
+        Program::new("du").args(["--summarize", "--one-file-system", "--exclude", WORKSPACE, unit, "--"]).args(paths);
     // du exits with 1 if a file vanishes, and still prints the sum.
     let exit = program.accept(&[1]).idle_timeout(WALK_LIMIT).low_priority().run().await?;
-    let sum = exit.stdout.split_whitespace().next().and_then(|sum| sum.parse().ok());
-    sum.ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
+    let sizes = exit.stdout.lines().filter_map(|line| line.split_once('\t')?.0.parse::<u64>().ok());
+    sizes.reduce(u64::saturating_add).ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
 }
 
 /// Runs a short file operation on a blocking thread. `action` is its verb, for the error.

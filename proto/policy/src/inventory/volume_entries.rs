@@ -73,6 +73,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The time for which a backup may freeze the pod.",
     },
     Entry {
+        key: "quorate.dev/local-copies",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The number of local copies from before releases that the claim keeps, besides that of the last good release.",
+    },
+    Entry {
         key: "quorate.dev/standby",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

@@ -4,7 +4,11 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use quorate_objects::meta::duration;
 
+use super::RELEASE_COPIES;
 use crate::standby::STANDBY;
+
+/// The annotation of a claim that lowers the number of its local copies from before releases.
+pub const LOCAL_COPIES: &str = "quorate.dev/local-copies";
 
 /// An annotation with an invalid value. It does not quote the value, which can hold a password.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,11 +26,24 @@ impl AnnotationError {
     }
 }
 
-/// Checks the value of [`STANDBY`].
+/// Checks the annotations about a claim's copies on nodes. `value` looks one up.
 #[must_use]
-pub fn check_standby(value: Option<&str>) -> Option<AnnotationError> {
-    let is_invalid = value.is_some_and(|value| value.parse::<bool>().is_err());
-    is_invalid.then(|| AnnotationError::new(STANDBY, "must be `true` or `false`"))
+pub fn check_copies<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Vec<AnnotationError> {
+    let mut errors = Vec::new();
+    if value(STANDBY).is_some_and(|text| text.parse::<bool>().is_err()) {
+        errors.push(AnnotationError::new(STANDBY, "must be `true` or `false`"));
+    }
+    errors.extend(value(LOCAL_COPIES).and_then(|text| parse_local_copies(text).err()));
+    errors
+}
+
+/// Parses the value of [`LOCAL_COPIES`].
+///
+/// # Errors
+/// Fails for 0, because the newest copy may be that of a release in progress.
+pub fn parse_local_copies(text: &str) -> Result<usize, AnnotationError> {
+    let count = text.trim().parse().ok().filter(|count| (1..=RELEASE_COPIES).contains(count));
+    count.ok_or_else(|| AnnotationError::new(LOCAL_COPIES, format!("must be a number from 1 to {RELEASE_COPIES}")))
 }
 
 /// Parses a duration whose seconds must be within `limits`.

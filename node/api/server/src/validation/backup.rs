@@ -6,10 +6,7 @@ use quorate_objects::{
     object::Object,
     pod::container_options::PodDefinition,
 };
-use quorate_storage::{
-    standby::STANDBY,
-    volume_backup::{self, AnnotationError, ScheduleSettings},
-};
+use quorate_storage::volume_backup::{self, AnnotationError, ScheduleSettings};
 use serde_json::Value;
 
 use crate::errors::FieldError;
@@ -58,12 +55,12 @@ pub(super) fn validate(object: &Object, errors: &mut Vec<FieldError>) {
         report("metadata", ScheduleSettings::read(object).errors, errors);
     }
     if object.kind() == PERSISTENTVOLUMECLAIMS.kind {
-        report("metadata", Vec::from_iter(volume_backup::check_standby(object.annotation(STANDBY))), errors);
+        report("metadata", volume_backup::check_copies(|key| object.annotation(key)), errors);
     }
     for ClaimTemplate { metadata_path, annotations, .. } in claim_templates(object) {
         let settings = ScheduleSettings::parse(|key| annotations[key].as_str());
         report(&metadata_path, settings.errors, errors);
-        report(&metadata_path, Vec::from_iter(volume_backup::check_standby(annotations[STANDBY].as_str())), errors);
+        report(&metadata_path, volume_backup::check_copies(|key| annotations[key].as_str()), errors);
     }
     if let Some(pod) = PodDefinition::find(object) {
         report(pod.metadata_path, volume_backup::check_pod(pod), errors);

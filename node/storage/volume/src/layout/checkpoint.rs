@@ -103,6 +103,40 @@ impl Layout {
         Ok(())
     }
 
+    /// Returns the disk space that the checkpoints of a volume use together.
+    ///
+    /// # Errors
+    /// Fails if they cannot be measured.
+    pub async fn checkpoint_bytes(&self, name: &str) -> Result<u64, VolumeError> {
+        let mut copies = Vec::new();
+        for id in self.checkpoints_of(name).await? {
+            copies.push(self.replaced(&id)?.join(name));
+        }
+        files::combined_usage(&Vec::from_iter(copies.iter().map(PathBuf::as_path))).await
+    }
+
+    /// Deletes the checkpoints that have a volume and are not among its newest `limit`, except for the one named `kept`.
+    ///
+    /// # Errors
+    /// Fails if one cannot be removed.
+    pub async fn limit_checkpoints(&self, name: &str, limit: usize, kept: Option<&str>) -> Result<(), VolumeError> {
+        for id in self.checkpoints_of(name).await?.iter().skip(limit).filter(|id| Some(id.as_str()) != kept) {
+            self.delete_replaced(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the IDs of the checkpoints that have a volume, newest first.
+    async fn checkpoints_of(&self, name: &str) -> Result<Vec<String>, VolumeError> {
+        let mut ids = Vec::new();
+        for Checkpoint { id, .. } in self.checkpoints().await? {
+            if exists(&self.replaced(&id)?.join(component(name)?)).await? {
+                ids.push(id);
+            }
+        }
+        Ok(ids)
+    }
+
     /// Stages a copy of a volume's checkpoint in `work`, which may be on another file system. Returns whether the
     /// checkpoint was still kept.
     ///
@@ -137,5 +171,31 @@ impl Layout {
         }
         checkpoints.sort_by_key(|checkpoint| Reverse(checkpoint.sequence));
         Ok(checkpoints)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn shared_files_count_once_and_a_limit_spares_the_kept_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout::new(directory.path());
+        let shared = directory.path().join("shared");
+        fs::write(&shared, vec![1; 4 << 20]).unwrap();
+        for (sequence, (id, volume)) in [("a", "db"), ("b", "db"), ("c", "db"), ("d", "other")].iter().enumerate() {
+            let copy = layout.replaced(id).unwrap().join(volume);
+            fs::create_dir_all(&copy).unwrap();
+            fs::write(copy.with_file_name(SEQUENCE), sequence.to_string()).unwrap();
+            fs::write(copy.join("changed"), vec![1; 1 << 20]).unwrap();
+            fs::hard_link(&shared, copy.join("unchanged")).unwrap();
+        }
+        assert_eq!(layout.checkpoint_bytes("db").await.unwrap() >> 20, 7);
+        assert_eq!(layout.checkpoint_bytes("absent").await.unwrap(), 0);
+
+        layout.limit_checkpoints("db", 1, Some("a")).await.unwrap();
+        assert_eq!(layout.checkpoints_of("db").await.unwrap(), ["c", "a"]);
+        assert_eq!(layout.checkpoints_of("other").await.unwrap(), ["d"]);
     }
 }
