@@ -13,7 +13,7 @@ pub use self::{
     loaded::{ANY_ARCHITECTURE, IMAGE_SOURCES, Variants, can_run, find_record, is_loaded, namespace_of, new_record},
     pin::{
         all_pinned, annotated_pin, holds_pins, inherit_pins, is_pin_annotation, is_pin_record, pin_annotation,
-        pin_record_key, pinned,
+        pin_record_key, pinned, pinned_ids_of_digest,
     },
     pod_images::{PodImage, pod_images, volume_images, volume_pin_name},
 };

@@ -8,7 +8,10 @@ use std::sync::{
 };
 
 use futures_util::future::BoxFuture;
-use quorate_objects::{image::Variants, snapshot::Snapshot};
+use quorate_objects::{
+    image::{Variants, pinned_ids_of_digest},
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
@@ -43,6 +46,8 @@ impl ImageManager {
             let loaded = if query.pull { None } else { Variants::find(&name, &query.namespace, snapshot) };
             let image = if query.pull {
                 Box::pin(self.pull_for_namespace(query, &name, snapshot, received)).await?
+            } else if let Some(image) = Box::pin(self.find_pinned(query, snapshot, received)).await {
+                image
             } else {
                 let found = Box::pin(self.find_present(&query.name, loaded.as_ref(), machine, received)).await;
                 found.map_err(|error| failure(format!("failed to find image {}", query.name), error))?
@@ -55,6 +60,18 @@ impl ImageManager {
                 config: *image.config,
             })
         })
+    }
+
+    /// Returns the image that the namespace has run under a name with a digest, from this node or another. Its registry may
+    /// have deleted that digest, and an image that has come from a peer is known here only by its ID.
+    async fn find_pinned(&self, query: &ImageQuery, snapshot: &Snapshot, received: &Arc<AtomicU64>) -> Option<Image> {
+        for id in pinned_ids_of_digest(&query.name, &query.namespace, snapshot) {
+            match self.fetch_from_peers(&id, received).await {
+                Ok((image, _peer)) => return Some(image),
+                Err(error) => tracing::debug!(%id, %error, "no node has provided a pinned image"),
+            }
+        }
+        None
     }
 
     /// Returns the loaded image of a name, or else the runtime's.

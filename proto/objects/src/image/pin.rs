@@ -8,6 +8,8 @@
 //! Invariant: only a member's status report sets a pin. The API server discards those of clients, and
 //! a controller copies one only where a digest rules out that the name means another image.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::{
     kv::key::Key,
     rpc::image::{ImageName, TemplateImage},
@@ -104,6 +106,14 @@ pub fn inherit_pins(set: &mut Object, earlier: &Object) {
     {
         set.set(&["metadata", "annotations", key], pin);
     }
+}
+
+/// Returns the IDs to which the ReplicaSets of a namespace have pinned a name with a digest, one for each architecture.
+#[must_use]
+pub fn pinned_ids_of_digest(name: &str, namespace: &str, snapshot: &Snapshot) -> BTreeSet<String> {
+    let sets = snapshot.list_in(&REPLICASETS, namespace).filter(|_| name.contains('@'));
+    let pins = sets.flat_map(|set| all_pinned(&set.object.unparsed(), snapshot));
+    pins.filter(|pin| pin.name == name).map(|pin| pin.id).collect()
 }
 
 pub(super) fn pin_record<'a>(template: &Object, snapshot: &'a Snapshot) -> Option<&'a Object> {

@@ -1,9 +1,9 @@
 //! Peer-to-peer image transfer and its authorization.
 //!
 //! Images are requested by ID. A node may fetch an image that a user loaded for the cluster, or one
-//! that is pinned by the template of a pod bound to that node. A member may also fetch a standby copy.
-//! An image pulled with a secret therefore reaches only nodes that run pods of the template that names
-//! the secret, and members that could. Names are never sent, so a peer cannot remap them.
+//! that is pinned by the template of a pod bound to that node, or by another revision of its Deployment. A member may also
+//! fetch a standby copy. An image pulled with a secret therefore reaches only nodes that run pods of the workload that
+//! names the secret, and members that could. Names are never sent, so a peer cannot remap them.
 //!
 //! Invariant: the sending node checks authorization and architecture against its own snapshot.
 
@@ -12,11 +12,11 @@ use std::{collections::BTreeSet, time::Duration};
 use quorate_agent::ImageOffer;
 use quorate_control::standby_images;
 use quorate_objects::{
-    image::{is_loaded, template_owner},
-    kinds::{NODES, PODS},
+    image::{all_pinned, is_loaded, template_owner},
+    kinds::{NODES, PODS, REPLICASETS},
     live_nodes::{live_hosts, live_members},
     node_role::{self, NodeRole},
-    snapshot::Snapshot,
+    snapshot::{Snapshot, Stored},
 };
 use quorate_offload::offload;
 use quorate_peer::{self as peer, ConnectionClass, LinkError, PeerTransport, StreamHeader};
@@ -98,12 +98,12 @@ pub(super) fn architecture<'a>(snapshot: &'a Snapshot, node: &str) -> &'a str {
 
 /// Returns whether `node` may fetch the image.
 pub(super) fn is_authorized(snapshot: &Snapshot, node: &str, id: &str) -> bool {
-    let bound = snapshot.pods_on_node(node);
+    let pins_it = |template: &Stored| all_pinned(&template.object, snapshot).iter().any(|image| image.id == id);
+    // A rollback fetches the image of an earlier revision before it stops the pod.
+    let has_revision = |template: &Stored| snapshot.siblings(&REPLICASETS, &template.object).into_iter().any(pins_it);
+    let mut templates = snapshot.pods_on_node(node).filter_map(|pod| template_owner(&pod.object, snapshot));
     is_loaded(id, snapshot)
-        || bound.filter_map(|pod| template_owner(&pod.object, snapshot)).any(|owner| {
-            let pinned = quorate_objects::image::all_pinned(&owner.object, snapshot);
-            pinned.iter().any(|image| image.id == id)
-        })
+        || templates.any(|template| pins_it(template) || has_revision(template))
         || is_standby(snapshot, node, id)
 }
 
@@ -163,6 +163,19 @@ mod tests {
         assert_eq!(may("n1"), [true, false, true, false]);
         assert_eq!(may("n2"), [false, true, true, false]);
         assert_eq!(may("n3"), [false, false, true, false]);
+    }
+
+    #[test]
+    fn authorizes_the_other_revisions_of_a_deployment_but_not_another_one() {
+        let revision = |name: &str, deployment: &str, id: &str| {
+            let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": deployment, "uid": deployment, "controller": true});
+            let mut set = set(name, id);
+            set["metadata"]["ownerReferences"] = json!([owner]);
+            set
+        };
+        let sets = [revision("a", "web", "sha256:1"), revision("b", "web", "sha256:2"), revision("c", "db", "sha256:3")];
+        let snapshot = snapshot(&[&sets[..], &[pod("a-1", "n1", "a")]].concat());
+        assert_eq!(["sha256:2", "sha256:3"].map(|id| is_authorized(&snapshot, "n1", id)), [true, false]);
     }
 
     #[test]
