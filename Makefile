@@ -13,7 +13,7 @@ PROFILE = unoptimized
 # Build scripts may watch a variable of this name, and would run again for the next target.
 unexport PROFILE
 
-demo: ## Run the shop on three hosts on this machine, then kill the leader's host; needs root; takes RUNTIME=native
+demo: ## Run the shop on three hosts on this machine, then cut the power of the one with its data; needs root; takes RUNTIME=native
 	@tools/install demo
 	QUORATE_PROFILE=$(PROFILE) tools/demo
 

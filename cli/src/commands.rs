@@ -11,5 +11,6 @@ pub(crate) mod recover;
 pub(crate) mod reset;
 pub(crate) mod restore_backup;
 pub(crate) mod run_source;
+pub(crate) mod serve_alone;
 pub(crate) mod site;
 pub(crate) mod up;

@@ -15,7 +15,7 @@ use quorate_remote::{block_on, commands::provision::steps};
 use crate::{
     commands::{
         autolock, confined, daemon, doctor, ingress_proxy, init, pull_image, recover, reset, restore_backup,
-        run_source, site, up,
+        run_source, serve_alone, site, up,
     },
     service::launch,
 };
@@ -68,6 +68,9 @@ async fn run_verb(global: &Global, verb: Verb, mut console: Console<'_>) -> Resu
         Verb::Doctor(arguments) => Box::pin(doctor::run(&arguments, &mut console)).await,
         Verb::Reset(arguments) => {
             Box::pin(reset::run(&contexts()?, &arguments, &mut io::stdin().lock(), &mut console)).await
+        }
+        Verb::ServeAlone(arguments) => {
+            Box::pin(serve_alone::run(&arguments, &mut io::stdin().lock(), &mut console)).await
         }
         Verb::Unlock(arguments) => autolock::unlock(global, &arguments, &mut console).await,
         Verb::Autolock(command) => Box::pin(autolock::run(command, &mut console)).await,

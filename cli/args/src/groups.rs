@@ -18,7 +18,7 @@ pub(crate) struct Group {
 pub(crate) const GROUPS: &[Group] = &[
     Group {
         heading: "Set up this machine",
-        commands: &["init", "join", "up", "daemon", "doctor", "unlock", "autolock", "reset"],
+        commands: &["init", "join", "up", "daemon", "doctor", "unlock", "autolock", "serve-alone", "reset"],
     },
     Group {
         heading: "Deploy applications",
@@ -35,7 +35,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { heading: "Debug containers", commands: &["logs", "exec", "attach", "cp", "port-forward"] },
     Group {
         heading: "Manage nodes",
-        commands: &["nodes", "node", "cordon", "uncordon", "drain", "taint", "rebalance", "leave"],
+        commands: &["nodes", "node", "address", "cordon", "uncordon", "drain", "taint", "rebalance", "leave"],
     },
     Group {
         heading: "Operate the cluster",

@@ -1,9 +1,19 @@
-//! The default address ranges, and the values of `--pod-network`.
+//! The default address ranges, the values of `--pod-network`, and the arguments of `quorate address`.
 
 use std::net::Ipv4Addr;
 
-use clap::ValueEnum;
+use clap::{Args, ValueEnum};
 use ipnet::Ipv4Net;
+
+#[derive(Debug, Args)]
+pub struct Address {
+    /// Give the cluster this unused address of the nodes' LAN, for domains, the API and the published ports of projects
+    /// with a standby; `none` removes it
+    pub address: Option<String>,
+    /// Give each LoadBalancer Service one of these addresses, such as 192.168.1.200-192.168.1.220; `none` removes them
+    #[arg(long, value_name = "RANGES")]
+    pub pool: Option<String>,
+}
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum PodNetwork {

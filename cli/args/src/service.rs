@@ -24,6 +24,9 @@ pub struct Init {
     pub no_token: bool,
     #[command(flatten)]
     pub flags: WithExplicit<Up>,
+    /// Give the cluster this floating address, as `quorate address` does
+    #[arg(long, value_name = "ADDRESS")]
+    pub cluster_address: Option<String>,
     /// Also set up the repositories, the backups and the alerts in this file, as `quorate site setup` does
     #[arg(long, value_name = "FILE")]
     pub site: Option<PathBuf>,
@@ -93,6 +96,16 @@ pub struct Reset {
     /// Remove the native runtime's sockets in this directory
     #[arg(long, value_name = "DIR", hide = true)]
     pub runtime_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct ServeAlone {
+    /// Do not ask whether the standby's machine is off
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Use the node in this directory [default: from the config file, or /var/lib/quorate]
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -19,6 +19,7 @@ use crate::{
     keys::{Autolock, Ca, Unlock},
     kv::Kv,
     login,
+    network::Address,
     node::{Join, NODE_TIP, NodeCommand, Up},
     notify::Notify,
     objects::{Apply, Check, Delete, Describe, Events, Get, Logs, Scale},
@@ -26,7 +27,7 @@ use crate::{
     output::{Output, StatusOutput},
     restore::RestoreCommand,
     rollout::Rollout,
-    service::{Daemon, IngressProxy, Init, Reset, SetupStep},
+    service::{Daemon, IngressProxy, Init, Reset, ServeAlone, SetupStep},
     site,
     streaming::{Attach, Copy, Exec, PortForward},
     top::Top,
@@ -105,6 +106,8 @@ pub enum Verb {
     Doctor(Daemon),
     /// Remove the node, its containers and its service from this machine
     Reset(Reset),
+    /// Let this machine's pods serve again although it reaches neither their standby nor a quorum
+    ServeAlone(ServeAlone),
     /// Unlock this machine's node with its autolock passphrase
     Unlock(Unlock),
     /// Seal or unseal the keys of this machine's stopped node, or change their passphrase
@@ -229,6 +232,8 @@ pub enum Verb {
     /// Set up a site from a file, or list its backups without a cluster
     #[command(subcommand, after_help = DATA_HELP)]
     Site(site::SiteCommand),
+    /// Show or set the floating addresses, at which clients reach the cluster whichever node fails
+    Address(Address),
     /// Send problems to webhooks, and heartbeats to an outside service
     #[command(subcommand)]
     Notify(Notify),

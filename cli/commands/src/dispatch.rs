@@ -9,6 +9,7 @@ use quorate_args::{
 use quorate_client::{error::CliError, session::Session, terminal::InputSource};
 
 use crate::{
+    address,
     apply::{self, WriteMode},
     attach, ca, copy, cordon, create, delete, describe, diff, drain, edit, events, exec, get, image, kv, label, leave,
     logs, node, patch, port_forward, problems, rollout, scale, set, status, taint, token, top, volume, wait,
@@ -60,6 +61,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         Verb::Leave(arguments) => Box::pin(leave::run(session, arguments)).await,
         Verb::Node(command) => node::run(session, command).await,
         Verb::Ca(command) => ca::run(session, command, None).await,
+        Verb::Address(arguments) => address::run(session, &arguments).await,
         Verb::Token(arguments) => token::run(session, arguments).await,
         Verb::Volume(command) => Box::pin(volume::run(session, command, stdin)).await,
         Verb::Backup(Backup::Setup(arguments)) => Box::pin(volume::setup::run(session, &arguments, stdin)).await,
@@ -88,6 +90,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         | Verb::Daemon(_)
         | Verb::Doctor(_)
         | Verb::Reset(_)
+        | Verb::ServeAlone(_)
         | Verb::Unlock(_)
         | Verb::Autolock(_)
         | Verb::Version { .. }

@@ -5,6 +5,7 @@
 //! Invariant: a command reaches the cluster only through its session, so that tests can substitute
 //! a mock transport.
 
+pub mod address;
 pub mod apply;
 mod attach;
 pub mod ca;

@@ -44,6 +44,8 @@ const MAX_PROBLEMS_SHOWN: usize = 5;
 /// off has only the summary.
 const DETAILS_DELAY: Duration = Duration::from_secs(1);
 
+const UNPREDICTED_LOSS: &str = "a service with data and without a standby is down until its node is back";
+
 /// The responses that make up the status.
 struct StatusParts {
     /// A [`ClusterHealth`].
@@ -129,7 +131,9 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
         session.print_simulated_note()?;
     }
     let out = &mut *session.console.out;
-    let loss = loss.as_ref().map(|loss| loss.message.clone());
+    // A tolerance alone would promise too much.
+    let unpredicted = overview.tolerates.filter(|spare| *spare > 0).map(|_| UNPREDICTED_LOSS.to_owned());
+    let loss = loss.as_ref().map(|loss| loss.message.clone()).or(unpredicted);
     if let Some(summary) = summary {
         let mut applications = summary.applications.clone();
         if overview.leader.is_none() && !applications.is_empty() {
@@ -138,6 +142,7 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
         print_lines("Apps:", &applications, out)?;
         print_lines("Health:", listed.as_ref().ok().map(describe_health).as_slice(), out)?;
         print_problems(listed, &overview, out)?;
+        print_lines("Address:", &summary.addresses, out)?;
         print_lines("Backups:", &summary.backups, out)?;
         print_lines("Standby:", &summary.standbys, out)?;
         print_lines("Free space:", &summary.free_space, out)?;

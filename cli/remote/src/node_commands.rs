@@ -28,6 +28,7 @@ pub(crate) fn refuse(verb: &Verb) -> Result<(), CliError> {
         Verb::Daemon(_) => ("daemon", NODE),
         Verb::Doctor(_) => ("doctor", NODE),
         Verb::Reset(_) => ("reset", NODE),
+        Verb::ServeAlone(_) => ("serve-alone", NODE),
         Verb::Unlock(_) => ("unlock", NODE),
         Verb::Autolock(_) => ("autolock", NODE),
         Verb::Cluster(Cluster::Recover(_)) => ("cluster recover", "a surviving member"),

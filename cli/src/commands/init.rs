@@ -22,6 +22,7 @@ use quorate_client::{
     session::Session,
     transport,
 };
+use quorate_commands::address::AddressChange;
 use quorate_fs::if_exists;
 use quorate_host::clock::SystemClock;
 use quorate_node::daemon::{
@@ -81,6 +82,7 @@ pub(crate) async fn init(
     console: &mut Console<'_>,
 ) -> Result<(), CliError> {
     let site = arguments.site.as_deref().map(SiteFile::read).transpose()?;
+    let address = AddressChange::new(arguments.cluster_address.as_deref(), None)?;
     let plan = Plan::new(INIT_FAILED, arguments.flags.explicit, false).await?;
     if let Some(StoredNode { name, cluster, left: true, .. }) = &plan.existing {
         let error = ApiError::new(Reason::Conflict, INIT_FAILED, format!("node {name} has left cluster {cluster}"));
@@ -106,8 +108,7 @@ pub(crate) async fn init(
     if let Some(key) = release_key.filter(|_| node.role == NodeRole::Member) {
         adopt_keys(&plan.client(global)?, &key, console).await?;
     }
-    if let Some(site) = site {
-        // Nobody reads the output of a first boot but its log, where a join token does not belong.
+    if site.is_some() || arguments.cluster_address.is_some() {
         let mut session = Session {
             client: plan.client(global)?,
             named_namespace: None,
@@ -115,8 +116,13 @@ pub(crate) async fn init(
             clock: Arc::new(SystemClock::start()),
             console: Console { out: console.out, err: console.err },
         };
-        Box::pin(site.apply(&mut session)).await?;
-    } else if created && !arguments.no_token {
+        Box::pin(address.apply(&mut session)).await?;
+        if let Some(site) = site {
+            Box::pin(site.apply(&mut session)).await?;
+        }
+    }
+    // With a site file, nobody reads the output of a first boot but its log, where a join token does not belong.
+    if created && !arguments.no_token && arguments.site.is_none() {
         print_join_command(&plan.client(global)?, console).await?;
     }
     if node.role == NodeRole::Member {

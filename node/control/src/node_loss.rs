@@ -198,6 +198,13 @@ impl Outage<'_> {
 
     /// `after` is the cluster without the node. Data that stays behind explains more than any other setback.
     fn record_setback(&mut self, workload: Subject, pod: &Object, setback: Setback, after: &Snapshot) {
+        let armed = setback::armed_standby(self.before, pod, self.lost);
+        if let Some(standby) = armed.filter(|_| setback.outcome != PodOutcome::NoQuorum) {
+            let seconds = standby.failover_seconds.unwrap_or_default();
+            let cause = format!("its standby takes over after {seconds} s, without the last seconds of writes");
+            let entry = self.entry(workload, PodOutcome::Moves, Some(cause), None);
+            return entry.destinations.extend(standby.node.map(|node| node.name));
+        }
         let Setback { outcome, cause, hint } =
             setback::of_data(self.before, pod, self.stranded, self.lost).unwrap_or(setback);
         let stops = !runs_elsewhere(after, pod, self.lost);

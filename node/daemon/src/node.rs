@@ -12,6 +12,7 @@ use quorate_objects::pod::sysctl::SysctlPattern;
 use quorate_operations::{
     calls::{VolumeCalls, service::CallService},
     replicated::{Machine, MachineShutdown},
+    standby::Leases,
 };
 use quorate_peer::{PeerTransport, Upstream};
 use quorate_proto::{clock::Clock, ids::NodeId, random::Random, rpc::cluster_status::MemberState};
@@ -106,6 +107,8 @@ pub struct NodeDeps {
     pub operation_host: Arc<dyn OperationHost>,
     /// Has the replicated volumes released when the machine shuts down.
     pub machine_shutdown: MachineShutdown,
+    /// Gets the node's part in automatic failovers once the agent has started, unless the node is simulated.
+    pub leases: Arc<OnceCell<Leases>>,
     /// Whether to check every incremental pass against a full one, and panic on a difference. Only
     /// the simulator can afford this.
     pub verify_incremental: bool,
@@ -195,7 +198,13 @@ impl Node {
         let (agent, images) = (Arc::clone(&host.agent), host.images.clone());
         let reports =
             NodeReports::new(host.metrics.clone(), Some(store.clone()), runner.registry.clone(), Arc::clone(clock));
-        let volume_host = Arc::clone(&host.volume_host);
+        let (volume_host, leases) = (Arc::clone(&host.volume_host), Arc::clone(&deps.leases));
+        let (own, standbys) = (local.node, host.metrics.standbys.clone());
+        runner.spawn_on_change("sole_voter", store.status(), move |status| {
+            let status = status.borrow_and_update();
+            let mut voters = status.members.iter().filter(|member| member.voter);
+            standbys.set_needed_for_quorum(voters.clone().count() < 3 && voters.any(|voter| voter.id == own));
+        });
         let volume_calls = CallService::new(Arc::new(objects.clone()), Arc::clone(clock), Arc::clone(random));
         let reasons = Arc::new(PendingReasons::default());
         let upgrades = UpgradeService::new(
@@ -369,6 +378,7 @@ impl Node {
             tokens,
             volume_calls: (!is_witness).then_some(volume_calls),
             volume_host,
+            leases,
             self_test,
             faults,
             tunnels: Arc::default(),

@@ -35,7 +35,7 @@ use quorate_agent::TokenSource;
 use quorate_apiserver::{Api, Caller, Credential, Tenant};
 use quorate_mesh::Subject;
 use quorate_network::proxy::Proxy;
-use quorate_operations::{VolumeHost, calls::service::CallService, transfer};
+use quorate_operations::{VolumeHost, calls::service::CallService, standby::Leases, transfer};
 use quorate_peer::{self as peer, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer};
 use quorate_proto::{
     clock::{Clock, ClockReading},
@@ -118,6 +118,8 @@ pub struct Services {
     pub(crate) volume_calls: Option<CallService>,
     /// Serves the volumes that move away from this node, once its agent has started.
     pub(crate) volume_host: Arc<OnceCell<VolumeHost>>,
+    /// Grants the leases for the standby copies on this node, once its agent has started.
+    pub(crate) leases: Arc<OnceCell<Leases>>,
     /// Serves the clients that other nodes pass through, once the daemon has set it.
     pub(crate) tunnels: Arc<SetOnce<TunnelServer>>,
     /// Time source for heartbeats.
@@ -200,6 +202,10 @@ impl Services {
             (ConnectionClass::Data, StreamHeader::VolumeTransfer | StreamHeader::Standby) => {
                 serve_transfer(&self.volume_host, header, from, writer, reader).await
             }
+            (ConnectionClass::Peer, StreamHeader::Lease) => match self.leases.get() {
+                Some(leases) => leases.serve(from, writer, reader).await,
+                None => Ok(()),
+            },
             (ConnectionClass::Peer, StreamHeader::WorkerHeartbeats) => {
                 self.record_worker_heartbeats(&peer::receive::<Vec<NodeId>>(&mut reader, cap::API).await?);
                 respond(writer, &()).await

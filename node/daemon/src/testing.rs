@@ -110,6 +110,7 @@ impl SingleNode {
             replica_machine: None,
             #[cfg(feature = "simulation")]
             volume_model: None,
+            leases: Arc::default(),
             machine_shutdown: quorate_operations::replicated::MachineShutdown::default(),
             kubelet_port: tokio::sync::watch::Sender::new(None),
             task_registry: task_registry.clone(),

@@ -111,7 +111,7 @@ impl Worker {
         }
         let network = deps.pod_network.as_ref();
         FreshnessCheck::spawn(StateSource::Subscription, upstream.clone(), network, deps.faults.clone(), runner);
-        let volume_host = Arc::clone(&host.volume_host);
+        let (volume_host, leases) = (Arc::clone(&host.volume_host), Arc::clone(&deps.leases));
         let calls = VolumeCalls::for_worker(Arc::clone(&links), upstream.clone());
         let (overlay, routes) =
             host.start(deps, member_state.clone(), (Arc::clone(&client) as _, client), calls, None)?;
@@ -147,6 +147,7 @@ impl Worker {
             metrics,
             reports,
             volume_host,
+            leases,
             proxy: routes.proxy,
         };
         Ok(Self { services, snapshots, overlay, upstream, member_state, rejected, agent })

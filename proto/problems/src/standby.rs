@@ -14,33 +14,51 @@ use quorate_storage::{
     in_place::InPlace,
     persistent_volume,
     replicated_volume::Slot,
-    standby::{self, LEFT_DATA, LeftData, MAX_LAG, Standby},
+    standby::{self, LEFT_DATA, LeftData, MAX_LAG, Standby, Takeover, lease::COLD_START_DELAY},
     volume_operation::create::{self, CreateError},
 };
 
-use crate::report::{Report, START_GRACE};
+use crate::report::{Report, START_GRACE, changed};
+
+/// More would not fit into a hint. The next ones follow once these are settled.
+const CLAIMS_PER_HINT: usize = 2;
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     let snapshot = inspector.snapshot;
+    // One takeover is one problem, and so one notification, however many claims it has moved.
+    let mut taken_over = BTreeSet::new();
     for (_, standby) in Standby::readable(snapshot) {
-        if let Some(claim) = standby.claims(snapshot).first() {
-            report.add(&claim.object, check(snapshot, &standby, &claim.object));
+        let find = |name: &String| snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(&standby.namespace), name);
+        let stored: Vec<_> = standby.all_claim_names().iter().filter_map(find).collect();
+        let claims: Vec<&Object> = stored.iter().map(|claim| &claim.object).collect();
+        let Some(first) = claims.first() else { continue };
+        report.add(first, check(snapshot, &standby, first));
+        if let Some(takeover) = &standby.takeover {
+            report.add(first, check_left_data(snapshot, &claims, Some((&standby, takeover))));
+            taken_over.extend(stored.iter().map(|claim| claim.key.clone()));
         }
     }
     for stored in snapshot.list(&PERSISTENTVOLUMECLAIMS) {
         let claim = stored.object.unparsed();
         report.add(&claim, check_class(snapshot, &claim));
-        report.add(&claim, check_left_data(snapshot, &claim));
+        if !taken_over.contains(&stored.key) {
+            report.add(&claim, check_left_data(snapshot, &[&claim], None));
+        }
     }
 }
 
 fn check(snapshot: &Snapshot, standby: &Standby, claim: &Object) -> Vec<Finding> {
     let Standby { primary, report, .. } = standby;
     let node = standby.node.as_ref().map_or("", |node| &node.name);
-    if !create::live_node(snapshot, primary).is_some_and(|node| node.object.as_node().is_ready()) {
+    if !standby.is_primary_ready(snapshot) {
         let cause = format!("node {}, which has its data, is not Ready, and node {node} has a standby", primary.name);
         let hint = format!("unless the machine is about to return, run `{}`", standby.failover_command());
-        let finding = Finding::error("FailoverAvailable", cause).hint(hint);
+        let ready = primary.find(snapshot).and_then(|node| node.object.as_node().status().condition("Ready"));
+        let lost_at = ready.and_then(changed).filter(|_| standby.is_armed());
+        // A person is needed only if the takeover is overdue.
+        let delay = standby.failover_delay().unwrap_or_default() + COLD_START_DELAY;
+        let finding =
+            Finding::error("FailoverAvailable", cause).hint(hint).tolerated(lost_at, delay.as_secs().cast_signed());
         return Vec::from_iter(report.has_copy.then_some(finding));
     }
     if let Some(damage) = report.damage().filter(|_| report.has_copy) {
@@ -85,10 +103,40 @@ fn check_class(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
     is_ignored.then(|| finding.hint("remove the annotation `quorate.dev/standby`"))
 }
 
-fn check_left_data(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
-    claim.annotation(LEFT_DATA)?;
-    let nodes: BTreeSet<&str> = LeftData::of(claim).map(|left| left.node).collect();
-    let nodes = Vec::from_iter(nodes).join(", and node ");
+/// Reports the data that some claims of one namespace have left behind. `takeover` has done that, if it is given.
+fn check_left_data(
+    snapshot: &Snapshot,
+    claims: &[&Object],
+    takeover: Option<(&Standby, &Takeover)>,
+) -> Option<Finding> {
+    let with_left_data = claims.iter().copied().filter(|claim| claim.annotation(LEFT_DATA).is_some());
+    let claims: Vec<&Object> = with_left_data.take(CLAIMS_PER_HINT).collect();
+    let namespace = claims.first()?.namespace()?;
+    let names = Vec::from_iter(claims.iter().map(|claim| claim.name())).join(" ");
+    let places: Vec<String> = claims.iter().flat_map(|claim| left_places(snapshot, claim)).flatten().collect();
+    let command = format!("quorate annotate pvc {names} -n {namespace} {LEFT_DATA}-");
+    let hint =
+        format!("copy what you need from {}, and delete it there; then run `{command}`", places.join(" and from "));
+    let Some((standby, Takeover { from, to, copied_until, served_until })) = takeover else {
+        let nodes: BTreeSet<&str> = claims.iter().flat_map(|claim| LeftData::of(claim)).map(|left| left.node).collect();
+        let nodes = Vec::from_iter(nodes).join(", and node ");
+        let cause = format!(
+            "node {nodes} still has its data from before a failover or a restore, with the writes that those lacked"
+        );
+        return Some(Finding::warning("DataLeftBehind", cause).hint(hint));
+    };
+    let [start, end] = [copied_until, served_until].map(|time| Timestamp::from_second(*time).unwrap_or_default());
+    let cause = format!(
+        "node {from} was lost, so {} has started on its standby on node {to}; its writes from {start} to {} are set \
+         aside on node {from}",
+        standby.subject(),
+        end.max(start)
+    );
+    Some(Finding::warning("FailedOver", cause).hint(hint))
+}
+
+/// Returns where the data is that a claim has left behind.
+fn left_places(snapshot: &Snapshot, claim: &Object) -> Option<Vec<String>> {
     let volume = snapshot.named_volume(claim)?;
     let own_path = match InPlace::of(claim) {
         Ok(Some(place)) => place.paths().iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", "),
@@ -104,11 +152,5 @@ fn check_left_data(snapshot: &Snapshot, claim: &Object) -> Option<Finding> {
         ),
         false => format!("{own_path} on node {}", left.node),
     };
-    let places = LeftData::of(claim).map(place).collect::<Vec<_>>().join(" and from ");
-    let cause = format!(
-        "node {nodes} still has its data from before a failover or a restore, with the writes that those lacked"
-    );
-    let command = format!("quorate annotate pvc {} -n {} {LEFT_DATA}-", claim.name(), claim.namespace()?);
-    let hint = format!("copy what you need from {places}, and delete it there; then run `{command}`");
-    Some(Finding::warning("DataLeftBehind", cause).hint(hint))
+    Some(LeftData::of(claim).map(place).collect())
 }

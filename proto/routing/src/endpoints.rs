@@ -40,8 +40,8 @@ pub use self::{
     external_ips::{ExternalPort, MAX_EXTERNAL_IPS, MAX_EXTERNAL_PORTS, external_ports, has_builtin_ingress},
     floating_addresses::{FloatingAddressError, SharingError, floating_addresses},
     load_balancer::{
-        LoadBalancer, is_builtin_load_balancer, is_excluded_from_load_balancers, keeps_client_address,
-        load_balancer_ports, pending_on_metallb,
+        LoadBalancer, ON_CLUSTER_ADDRESS, is_builtin_load_balancer, is_excluded_from_load_balancers,
+        keeps_client_address, load_balancer_ports, pending_on_metallb, shared_cluster_address,
     },
     port_holder::{
         PortConflict, PortHolder, ingress_port_conflict, node_port_record, requested_api_port, service_port_conflict,
@@ -371,7 +371,6 @@ fn derive_service(stored: &Stored, snapshot: &Snapshot) -> Option<ServiceEndpoin
     found.refused_external_ports = external_ports(&stored.object);
     found.refused_external_ports.retain(|port| check_external_port(&stored.object, *port, snapshot).is_err());
     found.load_balancer = LoadBalancer::of(stored, snapshot);
-    found.load_balancer.foreign_addresses.retain(|address| check_foreign_address(*address, snapshot).is_ok());
     if !load_balancer_ports(&stored.object).is_empty() {
         for port in &mut found.ports {
             let holder = PortHolder::of(snapshot, port.protocol, port.port);

@@ -266,6 +266,8 @@ pub enum Intent {
         /// Whether pods without a controller may be deleted.
         force: bool,
     },
+    /// Like [`Self::Failover`] with a loss, but it fails unless the standby has taken over by itself.
+    Takeover,
 }
 
 /// The phase of an operation. Each kind of operation passes through some of them, in this order.

@@ -6,17 +6,21 @@
 //! Invariant: the term grows whenever an operation has replaced or moved the data, and no copy is overwritten from a lower
 //! term. The record outlasts a restore of the store, so that the nodes find their terms again.
 
+pub mod lease;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_objects::{
-    kinds::{Kind, PERSISTENTVOLUMECLAIMS, STANDBYS},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES, STANDBYS},
+    meta::duration,
     object::Object,
     record::{Record, RecordError, RecordType},
     snapshot::{Snapshot, Stored},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{in_place::InPlace, node_ref::NodeRef};
+use self::lease::{Arming, ArmingState, FAILOVER_DELAY};
+use crate::{in_place::InPlace, node_ref::NodeRef, persistent_volume};
 
 /// The annotation whose value `true` gives a claim a standby, together with the claims that its backup includes. The
 /// value `false` leaves a claim out.
@@ -24,6 +28,14 @@ pub const STANDBY: &str = "quorate.dev/standby";
 
 /// The annotation of a claim with the name of the node that is to keep its standby.
 pub const STANDBY_NODE: &str = "quorate.dev/standby-node";
+
+/// The annotation of a claim that says when its standby takes over: `automatic`, `manual` or after a duration.
+pub const STANDBY_FAILOVER: &str = "quorate.dev/standby-failover";
+
+/// The values that [`STANDBY_FAILOVER`] can have, for error messages.
+pub const FAILOVER_CHOICES: &str = "`automatic`, `manual` or a duration from `30s` to `24h`";
+
+const MAX_FAILOVER_DELAY: Duration = Duration::from_hours(24);
 
 /// The annotation whose value `false` keeps a node from tracing the writes to its disks.
 pub const TRACK_WRITES: &str = "quorate.dev/track-writes";
@@ -63,6 +75,32 @@ pub struct Standby {
     pub obstacle: Option<String>,
     /// What the primary has found.
     pub report: Report,
+    /// The seconds without the primary after which the standby takes over. `None` if the owner wants to decide that.
+    #[serde(default)]
+    pub failover_seconds: Option<u64>,
+    /// The reason why no lease could keep the primary from serving, or why a takeover would have no quorum.
+    #[serde(default)]
+    pub manual_because: Option<String>,
+    /// Whether the standby may take over now.
+    #[serde(default)]
+    pub arming: Arming,
+    /// The last takeover that has begun.
+    #[serde(default)]
+    pub takeover: Option<Takeover>,
+}
+
+/// An automatic failover. Its times are Unix timestamps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Takeover {
+    /// The name of the node that was lost.
+    pub from: String,
+    /// The name of the standby node.
+    pub to: String,
+    /// The time up to which the copy had every write.
+    pub copied_until: i64,
+    /// The end of the last lease, after which the lost node has acknowledged no write.
+    pub served_until: i64,
 }
 
 /// A volume that is copied.
@@ -177,6 +215,50 @@ impl Standby {
             .filter(|_| self.report.has_copy && self.report.delay.is_none() && self.report.damage().is_none())
     }
 
+    /// Returns the names of the claims that fail over, whether they are copied or not.
+    #[must_use]
+    pub fn all_claim_names(&self) -> Vec<String> {
+        [self.claim_names(), self.left_out.clone()].concat()
+    }
+
+    /// Returns the time after which the standby takes over, or `None` if only a person may start this copy.
+    #[must_use]
+    pub fn failover_delay(&self) -> Option<Duration> {
+        let Report { has_copy, difference, .. } = self.report;
+        let is_sound = has_copy && difference.is_none() && self.report.damage().is_none();
+        let is_possible = self.node.is_some() && self.obstacle.is_none() && self.manual_because.is_none();
+        self.failover_seconds.filter(|_| is_sound && is_possible).map(Duration::from_secs)
+    }
+
+    /// Returns whether the loss of the primary needs no person.
+    #[must_use]
+    pub fn is_armed(&self) -> bool {
+        self.arming.state != ArmingState::Disarmed && self.failover_delay().is_some()
+    }
+
+    /// Returns whether the primary is in the cluster and Ready.
+    #[must_use]
+    pub fn is_primary_ready(&self, snapshot: &Snapshot) -> bool {
+        self.primary.find(snapshot).is_some_and(|node| node.object.as_node().is_ready())
+    }
+
+    /// Returns whether all volumes still belong to the primary. The record follows a move or a failover only after its end.
+    #[must_use]
+    pub fn has_data_on_primary(&self, snapshot: &Snapshot) -> bool {
+        let Some(primary) = self.primary.find(snapshot) else { return false };
+        let mut volumes = self.volumes.iter().map(|volume| snapshot.find(&PERSISTENTVOLUMES, None, &volume.volume));
+        volumes.all(|volume| volume.is_some_and(|volume| persistent_volume::is_on(&volume.object, &primary.object)))
+    }
+
+    /// Names the project, or else the first claim.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        match &self.project {
+            Some(project) => format!("project {project}"),
+            None => format!("claim {}/{}", self.namespace, self.volumes.first().map_or("", |volume| &volume.claim)),
+        }
+    }
+
     /// Returns whether a claim's data may be given up on a node that is Ready, to start from the copy on `target`.
     #[must_use]
     pub fn replaces_damaged(&self, claim: &Object, target: &NodeRef) -> bool {
@@ -221,6 +303,29 @@ impl<'a> LeftData<'a> {
         let entries: BTreeSet<String> = earlier.chain(lost.map(str::to_owned)).collect();
         if !entries.is_empty() {
             claim.set(&["metadata", "annotations", LEFT_DATA], Vec::from_iter(entries).join(","));
+        }
+    }
+}
+
+/// When a standby takes over. The most cautious choice is the greatest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FailoverChoice {
+    /// By itself, after this time without the primary.
+    After(Duration),
+    /// On request.
+    Manual,
+}
+
+impl FailoverChoice {
+    /// Parses one of [`FAILOVER_CHOICES`].
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.trim() {
+            "automatic" => Some(Self::After(FAILOVER_DELAY)),
+            "manual" => Some(Self::Manual),
+            text => {
+                duration::parse(text).filter(|it| (FAILOVER_DELAY..=MAX_FAILOVER_DELAY).contains(it)).map(Self::After)
+            }
         }
     }
 }

@@ -133,6 +133,8 @@ pub enum Origin {
     Evacuation,
     /// The restore of a site. It gives way to data that a machine still has.
     SiteRestore,
+    /// The cluster itself: a standby that takes over, or a machine that hands its data over before it shuts down.
+    Standby,
     /// A Compose release. It has chosen the claims, and its backup is no substitute for a scheduled one. The restore of
     /// its copy spares the project's files that no container writes to.
     Release,

@@ -160,6 +160,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "proto/storage",
             "node/agent",
             "node/net/peer",
+            "node/net/network",
             "node/api/server",
             "node/sys/fs",
             "node/sys/offload",

@@ -286,6 +286,7 @@ impl Host {
             replica_machine: replication.as_ref().and_then(|replication| replication.machine(&self.name)),
             volume_model: volumes.as_ref().map(|volumes| volumes.model(&self.name)),
             operation_host: Arc::clone(operations) as _,
+            leases: Arc::default(),
             machine_shutdown: MachineShutdown::default(),
             verify_incremental: true,
             allowed_unsafe_sysctls: Vec::new(),

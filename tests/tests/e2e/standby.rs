@@ -1,5 +1,7 @@
 //! Standbys on three hosts: three databases through power cuts and failovers, a switch, and the faults that a copy must survive.
 
+mod takeover;
+
 use std::env;
 
 use quorate_proto::clock::Timestamp;
@@ -15,7 +17,7 @@ use crate::{compose_recovery::mount_own_srv, csi::api::Api};
 
 /// For each order, the writer uploads a file, and then commits a row to SQLite, MariaDB and PostgreSQL in that order.
 const PROJECT: &str = r#"
-x-quorate: {standby: {exclude: [cache, ./tmp]}}
+volumes: {uploads: , maria: , sqlite: , cache: }
 services:
   db:
     image: guestbook/postgres:1
@@ -53,7 +55,6 @@ services:
           psql -qc "insert into orders values ($$id)"; sleep 0.2; done
     volumes: ["uploads:/uploads", "sqlite:/sqlite", "cache:/tmp"]
     depends_on: {db: {condition: service_healthy}, maria: {condition: service_healthy}}
-volumes: {uploads: , maria: , sqlite: , cache: }
 "#;
 
 const IDLE_PROJECT: &str = "
@@ -127,20 +128,31 @@ fn boot(cluster: &DevCluster, host: &str) {
     let _ = cluster.run_ok(&format!("dev start {host}"));
 }
 
-/// Cuts the power of the primary and of the standby node in turn. `CUTS` in the environment overrides their number.
-fn cut_power(default_cuts: u32) {
-    let cluster = DevCluster::up();
+/// `CUTS` in the environment overrides the number of a test's faults.
+fn cuts(default: u32) -> u32 {
+    env::var("CUTS").map_or(default, |cuts| cuts.parse().unwrap())
+}
+
+/// Deploys [`PROJECT`] on n2, with more lines at its end. Returns the output.
+fn deploy_databases(cluster: &DevCluster, more: &str) -> String {
     let archive = images::guestbook_with(cluster.directory(), &["mariadbd", "mariadb", "sqlite3"]);
     let _ = cluster.run_ok(&format!("dev load {}", archive.display()));
     for host in HOSTS {
-        mount_own_srv(&cluster, host);
+        mount_own_srv(cluster, host);
     }
-    let shop = ProjectDirectory::create(&cluster, "n2", "/srv/shop");
-    shop.write("compose.yaml", PROJECT);
+    let shop = ProjectDirectory::create(cluster, "n2", "/srv/shop");
+    shop.write("compose.yaml", &format!("{PROJECT}{more}"));
     let _ = shop.shell("install -d -o 999 -g 999 -m 700 data tmp");
     let _ = shop.shell(r#"python3 -c 'import os; os.setxattr("data", "user.note", b"kept")'"#);
-    assert!(shop.compose_ok("up").contains("has a standby"));
-    for cut in 0..env::var("CUTS").map_or(default_cuts, |cuts| cuts.parse().unwrap()) {
+    shop.compose_ok("up")
+}
+
+/// Cuts the power of the primary and of the standby node in turn.
+fn cut_power(default_cuts: u32) {
+    let cluster = DevCluster::up();
+    let summary = deploy_databases(&cluster, "x-quorate: {standby: {failover: manual, exclude: [cache, ./tmp]}}");
+    assert!(summary.contains("has a standby"));
+    for cut in 0..cuts(default_cuts) {
         let known = last_order(&cluster);
         let standby = wait_for_round(&cluster);
         let [primary, node] = ["primary", "node"].map(|field| standby[field].as_str().unwrap());
@@ -218,7 +230,7 @@ fn failover_ends_a_switch_whose_source_is_lost_and_starts_nothing_after_down() {
     cluster.load_guestbook_images();
     // The pod ignores its stop signal, which keeps the switch in one phase.
     let project = IDLE_PROJECT.replace("stop_grace_period: 1s", "stop_grace_period: 20s");
-    let file = format!("name: shop{project}x-quorate: {{standby: true}}");
+    let file = format!("name: shop{project}x-quorate: {{standby: {{failover: manual}}}}");
     std::fs::write(cluster.directory().join("compose.yaml"), file).unwrap();
     let _ = cluster.run_ok("compose up");
     exec(&cluster, "web", "echo order >/files/order");

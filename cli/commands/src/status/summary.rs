@@ -1,11 +1,14 @@
-//! The summary of `quorate status`: applications, backups, standbys and free space.
+//! The summary of `quorate status`: applications, their addresses, backups, standbys and free space.
 //!
 //! A part that the user may not read is left out. One that fails or is late says so, and delays no other.
 
 use std::time::Duration;
 
 use quorate_client::session::{Filter, Session};
-use quorate_objects::{kinds::NODES, object::Object};
+use quorate_objects::{
+    kinds::{INGRESSES, NODES},
+    object::Object,
+};
 use quorate_proto::{
     clock::Timestamp,
     error::{ApiError, Reason},
@@ -14,7 +17,10 @@ use quorate_proto::{
 use quorate_storage::volume_space;
 use tokio::time::timeout;
 
-use crate::volume::{format, standby, target};
+use crate::{
+    address,
+    volume::{format, standby, target},
+};
 
 /// Longest wait for a part. Without a quorum, some never arrive.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,6 +31,7 @@ const MAX_NODES: usize = 5;
 /// The lines of each part.
 pub(super) struct Summary {
     pub(super) applications: Vec<String>,
+    pub(super) addresses: Vec<String>,
     pub(super) backups: Vec<String>,
     pub(super) standbys: Vec<String>,
     pub(super) free_space: Vec<String>,
@@ -45,9 +52,18 @@ impl Summary {
             let listed = standby::list_if_known(&session.client, None).await?;
             Ok(listed.iter().map(|it| format!("{}: {it}", standby::subject(it))).collect())
         };
-        let (applications, backups, standbys, free_space) =
-            tokio::join!(lines(applications(session)), lines(backups), lines(standbys), lines(free_space));
-        Self { applications, backups, standbys, free_space }
+        let addresses = async {
+            let ingresses = session.list(&INGRESSES, &Filter { stale: true, ..Filter::everywhere() }).await?;
+            address::advise_on_domains(session, &ingresses).await
+        };
+        let (applications, addresses, backups, standbys, free_space) = tokio::join!(
+            lines(applications(session)),
+            lines(addresses),
+            lines(backups),
+            lines(standbys),
+            lines(free_space)
+        );
+        Self { applications, addresses, backups, standbys, free_space }
     }
 }
 

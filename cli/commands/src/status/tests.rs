@@ -258,7 +258,8 @@ async fn status_shows_the_prediction_only_to_those_who_may_read_it() {
     assert!(status("quorate status -o json", prediction()).await.contains("nodeLoss"));
 
     let forbidden = Response::Error(ApiError::new(Reason::Forbidden, "failed to list pods", "no role allows it"));
-    assert_eq!(status("quorate status", forbidden).await, shown.replace(line, ""));
+    let general = "Node loss:  a service with data and without a standby is down until its node is back\n";
+    assert_eq!(status("quorate status", forbidden).await, shown.replace(line, general));
 }
 
 #[tokio::test(start_paused = true)]

@@ -61,7 +61,8 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
             row.push(summary.host_path.as_deref().unwrap_or(NONE).to_owned());
         }
     }
-    let with_most_copies = list.items.iter().filter(|it| it.local_copy_bytes.is_some()).max_by_key(|it| it.local_copy_bytes);
+    let with_most_copies =
+        list.items.iter().filter(|it| it.local_copy_bytes.is_some()).max_by_key(|it| it.local_copy_bytes);
     if with_most_copies.is_some() {
         headings.push("RELEASE COPIES");
         for (row, summary) in rows.iter_mut().zip(&list.items) {

@@ -150,7 +150,7 @@ pub(super) async fn start_once(
 ) -> Result<OperationStatus, ApiError> {
     let verb = match intent {
         Intent::Move { .. } => "move",
-        Intent::Failover { .. } => "fail over",
+        Intent::Failover { .. } | Intent::Takeover => "fail over",
         Intent::Backup => "back up",
         Intent::Checkpoint { .. } => "copy",
         Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::RestoreCheckpoint { .. } => "restore",

@@ -115,7 +115,7 @@ fn convert_loaded(context: Context<'_>, engine_name: String, options: &Options) 
     let (mut volumes, mut storage) = storage.finish();
     let uncopied = context.root.at(&["x-quorate", "no-data-copy"]);
     storage.uncopied = update::named_claims(&mut context, uncopied, &services, &volumes)?;
-    storage.has_standby = standby::apply(&mut context, &groups, &services, &mut volumes)?;
+    storage.has_standby = standby::apply(&mut context, &groups, &mut services, &mut volumes)?;
     storage.returns_on_failure = update::returns_data_on_failure(context.root)?;
     let Context { id, root, warnings, manifest_warnings, host_gateway, recorder, .. } = context;
     // A service of a disabled profile may still use the recorded node.

@@ -18,7 +18,10 @@ use quorate_commands::{
 };
 use quorate_compose::{Location, PROJECT_CLAIM, ProjectId};
 use quorate_objects::{
-    compose::release::{self, DataCopy, Outcome, Release, Source},
+    compose::{
+        project::TakeoverOrder,
+        release::{self, DataCopy, Outcome, Release, Source},
+    },
     kinds::PERSISTENTVOLUMECLAIMS,
 };
 use quorate_proto::{
@@ -213,6 +216,24 @@ async fn show_release(
 
 fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
     ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
+}
+
+/// Takes the steps of a failover for which nobody has asked.
+pub(crate) async fn perform_takeover(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    project: &str,
+    TakeoverOrder { claims, release }: TakeoverOrder,
+) -> Result<(), CliError> {
+    let is_deployed = has_services(session, project).await?;
+    // The operation has an administrator's rights, so it deploys nothing that an editor may have changed.
+    let release = release.filter(|id| is_deployed && journal.facts.borrow().verified_releases.contains(id));
+    let order = RestoreOrder {
+        restoration: Restoration::from_takeover(project, claims, release),
+        matches_history: is_deployed,
+        no_wait: false,
+    };
+    perform_restore(session, journal, project, order).await
 }
 
 /// Takes the steps of a restore.

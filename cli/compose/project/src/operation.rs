@@ -128,6 +128,7 @@ async fn take_steps(session: &mut Session<'_>, journal: &Journal, project: &str,
         OrderType::Rollback => Box::pin(rollback::perform(session, journal, project, decode(order)?)).await,
         OrderType::ImageUpdate => Box::pin(image_update::perform(session, journal, project, decode(order)?)).await,
         OrderType::Restore => Box::pin(data::perform_restore(session, journal, project, decode(order)?)).await,
+        OrderType::Takeover => Box::pin(data::perform_takeover(session, journal, project, decode(order)?)).await,
         OrderType::Move => Box::pin(move_project(session, project, &decode(order)?)).await,
     }
 }

@@ -44,6 +44,7 @@ pub(crate) enum OrderType {
     ImageUpdate,
     Restore,
     Move,
+    Takeover,
 }
 
 /// A command that needs an operation on a project of the session's namespace.

@@ -7,17 +7,27 @@ use std::{
     path::Path,
 };
 
-use quorate_client::{error::CliError, follower::Pace, session::Session};
-use quorate_commands::compose_state::{
-    inventory,
-    observed_storage::{self, MOUNTS_KEY},
-    record,
+use quorate_client::{
+    error::CliError,
+    follower::Pace,
+    session::{Filter, Session},
+};
+use quorate_commands::{
+    compose_state::{
+        inventory,
+        observed_storage::{self, MOUNTS_KEY},
+        record,
+    },
+    volume::standby,
 };
 use quorate_compose::{
     ClaimOrigin, ClaimRole, Cluster, PIN_CLAIM, PROJECT_CLAIM, Project, ROLE_ANNOTATION, ResolvedImage, Service,
     dns_label, first_version,
 };
-use quorate_objects::kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS};
+use quorate_objects::{
+    kinds::{DAEMONSETS, NODES, PERSISTENTVOLUMECLAIMS},
+    node_role,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -25,12 +35,15 @@ use quorate_proto::{
 };
 use quorate_storage::{
     persistent_volume::SELECTED_NODE,
-    standby::{STANDBY, STANDBY_NODE},
+    standby::{FailoverChoice, STANDBY, STANDBY_FAILOVER, STANDBY_NODE, lease::FAILOVER_DELAY},
 };
 use serde_json::json;
 use tokio::time::Instant;
 
 const CANNOT_FAIL_OVER: &str = "cannot fail over";
+
+const STANDBY_ADVICE: &str =
+    "none; with `x-quorate: {standby: true}`, a second node keeps a copy of the data, and takes over by itself";
 
 /// Checks that the node of each selected service exists, so that `up` does not wait for it in vain.
 pub(crate) async fn check(session: &Session<'_>, project: &Project) -> Result<(), CliError> {
@@ -145,7 +158,7 @@ pub(crate) async fn commit(
     }
     // A claim that the file no longer mounts would keep the standby alive.
     if !project.storage.has_standby {
-        let patch = json!({"metadata": {"annotations": {STANDBY: null, STANDBY_NODE: null}}});
+        let patch = json!({"metadata": {"annotations": {STANDBY: null, STANDBY_NODE: null, STANDBY_FAILOVER: null}}});
         for name in cluster.claims.iter().filter(|(_, claim)| claim.is_own && claim.has_standby).map(|(name, _)| name) {
             session.patch(&PERSISTENTVOLUMECLAIMS, name, &patch, false).await?;
         }
@@ -175,20 +188,24 @@ pub(crate) async fn print_summary(
     images: &BTreeMap<String, ResolvedImage>,
 ) -> Result<(), CliError> {
     let cluster = observed_storage::storage(session, &project.id.name).await?;
+    let mut has_unprotected_data = false;
     for service in services {
         let knows_images = service.images.iter().all(|image| images.contains_key(image));
         let mut line = summary(service, &cluster, knows_images);
-        if let Some(place) =
-            line.strip_suffix(CANNOT_FAIL_OVER).filter(|_| project.storage.has_standby && has_data(service))
-        {
-            line = format!("{place}has a standby");
+        match line.strip_suffix(CANNOT_FAIL_OVER).filter(|_| has_data(service)) {
+            Some(place) if project.storage.has_standby => line = format!("{place}has a standby"),
+            Some(_) => has_unprotected_data = true,
+            None => {}
         }
         writeln!(session.console.out, "{}: {line}", service.name)?;
     }
     if project.storage.has_standby {
-        let guarantee = "a second node keeps a copy of the data; after the loss of its node, `quorate compose failover` \
-            starts the project there, without the writes of about the last 10 s";
-        writeln!(session.console.out, "standby: {guarantee}")?;
+        let standbys = standby::list_if_known(&session.client, Some(session.namespace())).await?;
+        let own = standbys.iter().filter(|standby| standby.project.as_ref() == Some(&project.id.name));
+        let manual_because = own.filter_map(|standby| standby.manual_because.as_deref()).next();
+        writeln!(session.console.out, "standby: {}", guarantee(failover_choice(project), manual_because))?;
+    } else if has_unprotected_data && has_second_node(session).await {
+        writeln!(session.console.out, "standby: {STANDBY_ADVICE}")?;
     }
     let unmounted = unmounted_claims(project, &cluster);
     if !unmounted.is_empty() {
@@ -196,6 +213,34 @@ pub(crate) async fn print_summary(
         writeln!(session.console.err, "note: no service mounts these volumes, which keep their data: {names}")?;
     }
     Ok(())
+}
+
+fn failover_choice(project: &Project) -> FailoverChoice {
+    let mut annotations = project.volumes.iter().map(|volume| &volume.object["metadata"]["annotations"]);
+    let named = annotations.find_map(|annotations| FailoverChoice::parse(annotations[STANDBY_FAILOVER].as_str()?));
+    named.unwrap_or(FailoverChoice::After(FAILOVER_DELAY))
+}
+
+/// Says what the loss of the project's node would do.
+fn guarantee(choice: FailoverChoice, manual_because: Option<&str>) -> String {
+    let on_request = "after the loss of its node, `quorate compose failover` starts the project there, without the writes \
+        of about the last 10 s";
+    let failover = match (choice, manual_because) {
+        (FailoverChoice::Manual, _) => on_request.to_owned(),
+        (_, Some(because)) => format!("{on_request}; it cannot do so by itself, because {because}"),
+        (FailoverChoice::After(delay), None) => format!(
+            "after {} s without its node, the project starts there by itself, and gives up the writes of about the last \
+             10 s, and of 20 s more if the node is only cut off; a copy that is 5 min behind does not take over",
+            delay.as_secs()
+        ),
+    };
+    format!("a second node keeps a copy of the data; {failover}")
+}
+
+/// Returns false if that is not known, as for a user who may not list the nodes.
+async fn has_second_node(session: &Session<'_>) -> bool {
+    let nodes = session.list(&NODES, &Filter { stale: true, ..Filter::default() }).await;
+    nodes.is_ok_and(|nodes| nodes.iter().filter(|node| !node_role::is_witness(node)).count() > 1)
 }
 
 fn has_data(service: &Service) -> bool {

@@ -29,6 +29,7 @@ use quorate_client::{
     output::{self, Console, progress::Progress},
     session::Session,
 };
+use quorate_commands::address::AddressChange;
 use quorate_host::clock::SystemClock;
 use quorate_proto::error::{ApiError, Reason};
 
@@ -49,6 +50,9 @@ const ONE_MACHINE: &str =
 const TWO_MACHINES: &str = "Two machines tolerate no loss, because neither can tell a dead partner from a broken link. \
     A third vote decides that. Repeat this command with a third machine, or with `--witness HOST`: a witness runs no \
     containers and reads no secrets, so any small machine will do.";
+
+const EFFECT_ON_APPLICATIONS: &str = "Services without data then start on another machine. Those with data are down \
+    until theirs is back, unless their Compose file has `x-quorate: {standby: true}`.";
 
 const NEXT_STEPS: &str = "
 Next steps:
@@ -74,6 +78,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let flags = Flags::new(&arguments)?;
     let site = arguments.site.as_deref().map(SiteFile::read).transpose()?;
+    let address = AddressChange::new(arguments.cluster_address.as_deref(), None)?;
     Config::read(contexts).map_err(|error| error.to_api_error(FAILED))?;
     let release = Release::locate(arguments.from.as_deref(), contexts)?;
     let _note = InterruptNote::set("run the same command again to continue".to_owned());
@@ -113,6 +118,7 @@ pub(crate) async fn run(
     if let Some(key) = &release.trusted_key {
         adopt_keys(&session.client, key, &mut session.console).await?;
     }
+    Box::pin(address.apply(&mut session)).await?;
     if let Some(site) = site {
         Box::pin(site.apply(&mut session)).await?;
     }
@@ -280,7 +286,7 @@ async fn wait_for_tolerance(session: &Session<'_>, is_expected: bool, limit: Dur
             (None | Some(0), _) if is_expected => Step::Pending(health.next.unwrap_or(tolerance)),
             (_, 1) => Step::Done(ONE_MACHINE.to_owned()),
             (_, 2) => Step::Done(TWO_MACHINES.to_owned()),
-            _ => Step::Done(format!("It tolerates {tolerance}.")),
+            _ => Step::Done(format!("It tolerates {tolerance}. {EFFECT_ON_APPLICATIONS}")),
         })
     };
     let follower = Follower { progress: Some(&progress), ..Follower::until(follower::deadline(limit)) };

@@ -19,7 +19,7 @@ fn daemon_flags(words: &[&str]) -> quorate_args::WithExplicit<Up> {
 #[test]
 fn every_daemon_flag_has_a_key() {
     // These select the file or control one command, and do not configure the daemon.
-    let one_time = ["config", "fresh", "witness", "service", "timeout", "from", "site"];
+    let one_time = ["config", "fresh", "witness", "service", "timeout", "from", "site", "cluster-address"];
     let (root, template) = (Arguments::command(), template());
     let mut checked = 0;
     for name in ["up", "join", "init", "daemon"] {

@@ -26,6 +26,7 @@ use quorate_routing::{
     endpoints::{
         PortHolder, floating_addresses, is_builtin_load_balancer, is_excluded_from_load_balancers,
         keeps_client_address, load_balancer_ports, pending_on_metallb, requested_api_port, service_port_conflict,
+        shared_cluster_address,
     },
 };
 use serde_json::{Value, json};
@@ -113,8 +114,9 @@ fn exposure(objects: &Snapshot, service: &Stored) -> Exposure {
         let has_pod = pods.iter().any(|(_, pod)| pod.as_pod().node_name() == Some(node.name()));
         !has_pod && requested_api_port(node, &requested).is_none()
     };
+    let floating = shared_cluster_address(&service.object, objects).map(|address| json!({"ip": address}));
     Exposure {
-        addresses: addresses(objects, &service.object, is_free),
+        addresses: floating.into_iter().chain(addresses(objects, &service.object, is_free)).collect(),
         conflict: api_conflict.or(pod_conflict).map(Conflict::port),
     }
 }

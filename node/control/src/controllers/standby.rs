@@ -3,6 +3,7 @@
 //! Invariant: a record stays as it is while its data is lost or is being replaced, because a failover or the last round of
 //! a move depends on it.
 
+mod arming;
 mod group;
 mod placement;
 
@@ -18,7 +19,7 @@ use quorate_objects::{
 };
 use quorate_proto::kv::txn::Txn;
 use quorate_storage::{
-    standby::{self, Report, Standby, StandbyVolume},
+    standby::{self, Report, Standby, StandbyVolume, lease::ArmingState},
     volume_operation::{
         HOLD, NodeRef,
         create::{self, ClaimData},
@@ -44,6 +45,9 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         return decision;
     }
 
+    for (stored, record) in &records {
+        arming::end_failed_takeover(objects, stored, record, &mut decision);
+    }
     let (paused, mut active): (Vec<_>, Vec<_>) =
         records.into_iter().partition(|(_, record)| is_paused(objects, record));
     let mut covered: BTreeSet<String> = BTreeSet::new();
@@ -63,6 +67,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         let mut next = follow(earlier.as_ref().map(|(_, record)| record), &group, claim);
         let before = earlier.as_ref().map(|(_, record)| record);
         placement::Placer { state, context, fit_nodes, group: &group }.place(&mut next, before, &mut decision);
+        arming::update(objects, &mut next, before, &group);
         if before != Some(&next)
             && let Ok(txn) = Record::write(&next, objects, Txn::new())
         {
@@ -103,6 +108,13 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
     }
     // With the revision, a standby that is turned on again does not meet the terms of its predecessor.
     let new_name = || format!("{:.8}-{}", asking.object.uid(), asking.modified.0);
+    // A takeover is reported for as long as its writes are set aside.
+    let has_left_data = group.claims.iter().any(|claim| claim.annotation(standby::LEFT_DATA).is_some());
+    let is_remembered = |earlier: &&Standby| {
+        let is_latest = earlier.takeover.as_ref().is_some_and(|takeover| takeover.to == group.primary.name());
+        let is_under_way = earlier.arming.state == ArmingState::TakenOver && !is_latest;
+        is_under_way || (is_latest && has_left_data)
+    };
     Standby {
         name: earlier.map_or_else(new_name, |earlier| earlier.name.clone()),
         namespace: asking.object.namespace().unwrap_or_default().to_owned(),
@@ -115,5 +127,9 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
         left_out: group.left_out.clone(),
         obstacle: None,
         report,
+        failover_seconds: None,
+        manual_because: None,
+        arming: earlier.map(|earlier| earlier.arming).unwrap_or_default(),
+        takeover: earlier.filter(is_remembered).and_then(|earlier| earlier.takeover.clone()),
     }
 }

@@ -86,6 +86,12 @@ fn lists_image(node: &Object, id: &str) -> bool {
     node.as_node().status().images().any(|image| image.names().iter().any(|name| name.as_str() == Some(id)))
 }
 
+/// Returns the standby on the `lost` node's data that would start a pod elsewhere by itself.
+pub(super) fn armed_standby(objects: &Snapshot, pod: &Object, lost: &str) -> Option<Standby> {
+    let mut standbys = used_volumes(objects, pod).filter_map(|used| Standby::of_claim(objects, used.claim));
+    standbys.find(|standby| standby.is_armed() && standby.primary.name == lost)
+}
+
 /// Explains a pod that needs one of the `stranded` claims.
 pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss], lost: &str) -> Option<Setback> {
     let is_stranded = |UsedVolume { claim, volume }: &UsedVolume<'_>| {
@@ -104,7 +110,7 @@ pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss],
         return Some(Setback::new(PodOutcome::DataOnNode, cause, "be ready to run `quorate compose failover`"));
     }
     let cause = format!("the data of its claim {} is only on {lost}", used.claim.name());
-    let hint = "use a claim of the class `replicated`, or be ready to run `quorate restore` from a backup";
+    let hint = "give it a standby, as with `x-quorate: {standby: true}`, or be ready to run `quorate restore`";
     Some(Setback::new(PodOutcome::DataOnNode, cause, hint))
 }
 

@@ -92,7 +92,7 @@ fn describe(objects: &Snapshot, volume: &Object, claim: &Object, now: Timestamp)
     let (mut cause, mut hint) = match &age {
         Ok(seconds) => {
             let cause = format!("its last backup is {} old", human_duration(*seconds));
-            (cause, "later writes would be lost: back it up more often, or use the class `replicated`".to_owned())
+            (cause, "later writes would be lost: back it up more often, or give it a standby".to_owned())
         }
         Err(missing) => (missing.cause.to_owned(), missing.hint.to_owned()),
     };
@@ -100,7 +100,10 @@ fn describe(objects: &Snapshot, volume: &Object, claim: &Object, now: Timestamp)
         && let Some(node) = standby.node.as_ref().filter(|_| standby.report.has_copy)
     {
         cause = format!("it has a standby on node {}, and {cause}", node.name);
-        hint = format!("after the loss, run `{}`", standby.failover_command());
+        hint = match standby.is_armed() {
+            true => "with a quorum, the standby takes over by itself".to_owned(),
+            false => format!("after the loss, run `{}`", standby.failover_command()),
+        };
     }
     if Slot::of(volume).is_some() {
         cause = format!("no ready node has a current copy of it, and {cause}");

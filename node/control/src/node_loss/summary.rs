@@ -44,7 +44,14 @@ pub fn summarize(
     }
     // Of equal nodes, the last is the maximum, so this selects the first by name.
     let Some((name, cost)) = costly.iter().rev().max_by_key(|(_, cost)| cost) else {
-        let message = "every workload would keep running without any one node".to_owned();
+        let armed = Standby::readable(objects).filter(|(_, standby)| standby.is_armed());
+        let message = match armed.filter_map(|(_, standby)| standby.failover_seconds).max() {
+            Some(seconds) => format!(
+                "every workload would run without any one node; one with a standby would be back after {seconds} s and its \
+                 own start, without its last seconds of writes"
+            ),
+            None => "every workload would keep running without any one node".to_owned(),
+        };
         return LossSummary { survives: Some(true), message };
     };
     let others = match costly.len() - 1 {

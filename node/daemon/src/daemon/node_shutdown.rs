@@ -1,4 +1,4 @@
-//! Graceful node shutdown on `SIGUSR1`: the daemon stops the node's pods and then exits.
+//! Graceful node shutdown on `SIGUSR1`: the daemon hands its standbys over, stops the node's pods and exits.
 //!
 //! `cli/packaging/quorate-shutdown.service` sends the signal when the machine shuts down. `SIGTERM`
 //! stops only the daemon, so that a restart or an upgrade restarts no container.
@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use quorate_agent::Agent;
 use quorate_objects::{kinds::NODES, snapshot::Snapshot};
-use quorate_operations::replicated::MachineShutdown;
+use quorate_operations::{replicated::MachineShutdown, standby::Leases};
 use tokio::{
     signal::unix::Signal,
     sync::{OnceCell, watch},
@@ -31,6 +31,7 @@ pub(super) struct ShutdownTarget {
     pub(super) agent: Arc<OnceCell<Agent>>,
     pub(super) snapshots: Snapshots,
     pub(super) volumes: MachineShutdown,
+    pub(super) leases: Arc<OnceCell<Leases>>,
 }
 
 /// Waits for the signal, cancels `signalled`, stops the pods of the node in `target` and cancels
@@ -57,6 +58,9 @@ pub(super) async fn on_signal(
 impl ShutdownTarget {
     async fn stop_pods(mut self) {
         let Some(agent) = self.agent.get() else { return };
+        if let Some(leases) = self.leases.get() {
+            leases.hand_over().await;
+        }
         tracing::info!("the machine is shutting down; stopping all pods");
         agent.stop_pods().await;
         if timeout(RELEASE_TIMEOUT, self.volumes.release_volumes()).await.is_err() {

@@ -20,6 +20,7 @@ use quorate_mesh::{
     join::{self, JoinGrant},
 };
 use quorate_objects::node_role::{NodeRole, PROMOTION, PROMOTION_REQUESTED};
+use quorate_operations::standby::Leases;
 use quorate_peer::Upstream;
 use quorate_proto::{
     clock::Timestamp,
@@ -276,6 +277,8 @@ async fn run_once(
             tracing::info!(node = record.name, cluster = %record.cluster.cluster_id, "the node is up");
             let ended =
                 Box::pin(wait_for_exit(daemon, record, &identity, started, &handles.runner.shutdown, shutdown)).await;
+            let leases = daemon.shutdown_target.borrow().as_ref().and_then(|target| target.leases.get().cloned());
+            OptionFuture::from(leases.as_ref().map(Leases::disarm)).await;
             tracing::info!("stopping the node; running containers are left untouched");
             OptionFuture::from(handles.store.get().map(Store::shutdown)).await;
             ended

@@ -200,7 +200,7 @@ pub(super) async fn start(
     let Launch { mesh, deferred, listeners, deps } = Box::pin(prepare(daemon, record, identity, handles)).await?;
     let (links, runs_pods) = (Arc::clone(&deps.links), deps.pod_network.is_some());
     let faults = deps.faults.clone();
-    let machine_shutdown = deps.machine_shutdown.clone();
+    let (machine_shutdown, leases) = (deps.machine_shutdown.clone(), Arc::clone(&deps.leases));
     let kubelet_port = deps.kubelet_port.clone();
     let blocked_ports = deps.pod_network.as_ref().map(|setup| setup.blocked_ingress_ports.clone()).unwrap_or_default();
     let running = match role {
@@ -236,6 +236,7 @@ pub(super) async fn start(
             agent,
             snapshots: snapshots.clone(),
             volumes: machine_shutdown,
+            leases,
         }));
     }
     runner.spawn("set_aside_stores", SetAsideStores { data_dir: Arc::clone(&daemon.data_dir), faults: faults.clone() });
@@ -376,6 +377,7 @@ async fn prepare(
         volume_model: None,
         operation_host: Arc::new(ChildProcess),
         machine_shutdown: MachineShutdown::default(),
+        leases: Arc::default(),
         data_dir: (!simulated).then_some(data_dir),
         verify_incremental: false,
         allowed_unsafe_sysctls: daemon.settings.allowed_unsafe_sysctls.clone(),

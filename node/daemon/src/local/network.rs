@@ -22,7 +22,7 @@ use quorate_objects::{
     node_role::{self, NodeRole},
     object::Object,
 };
-use quorate_operations::replicated::ReplicationNetwork;
+use quorate_operations::{replicated::ReplicationNetwork, standby::Fences};
 use quorate_proto::{error::chain, kv::txn::Revision, random::Random};
 use quorate_routing::{
     address_conflict::AddressUses,
@@ -229,9 +229,18 @@ pub(crate) struct PolicyGate {
     pub(crate) docker_writers: Option<DockerWriters>,
     /// `None` for simulated pods.
     pub(crate) volumes: Option<Layout>,
+    /// `None` for simulated pods.
+    pub(crate) fences: Option<Fences>,
 }
 
 impl PolicyGate {
+    /// Puts a pod behind the fence of its standby's lease, if it has one.
+    async fn fence(&self, pod: &Object, address: Option<Ipv4Addr>) -> Result<(), RuntimeError> {
+        let Some(fences) = &self.fences else { return Ok(()) };
+        let admitted = Box::pin(fences.admit(&pod.unparsed(), address)).await;
+        admitted.map_err(|error| RuntimeError::host("this node cannot enforce the lease of a standby", error))
+    }
+
     /// Waits until cluster DNS recognises a pod that has its own DNS settings. A server that resolved its
     /// name earlier would try to bind to the cluster IP.
     async fn wait_for_dns(&self, pod: &Object, address: Ipv4Addr) -> Result<(), RuntimeError> {
@@ -262,6 +271,9 @@ impl NetworkGate for PolicyGate {
                 checked.map_err(|error| RuntimeError::host(format!("claim {name} is on hold"), error))?;
             }
         }
+        if stored.object.unparsed().as_pod().spec().host_network() {
+            self.fence(&stored.object, None).await?;
+        }
         match &self.docker_writers {
             Some(writers) => writers.check_start(&stored.object).await,
             None => Ok(()),
@@ -271,6 +283,7 @@ impl NetworkGate for PolicyGate {
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };
+        self.fence(&stored.object, Some(address)).await?;
         self.wait_for_dns(&stored.object, address).await?;
         let Some(policy) = selecting_policies(&snapshot, &stored.object).next() else { return Ok(()) };
         let what = format!("this node cannot enforce the network policy {}", policy.name());
@@ -315,8 +328,9 @@ mod tests {
             address_uses: watch::channel(AddressUses::new()).1,
         };
         let snapshots = watch::channel(Arc::new(snapshot)).1;
+        let enforced_rx = enforced.subscribe();
         let gate =
-            PolicyGate { snapshots, enforced: enforced.subscribe(), status, docker_writers: None, volumes: None };
+            PolicyGate { snapshots, enforced: enforced_rx, status, docker_writers: None, volumes: None, fences: None };
         let pod = |name: &str| PodRef { namespace: "shop".to_owned(), name: name.to_owned(), uid: name.to_owned() };
         let address = Ipv4Addr::new(10, 214, 1, 5);
 

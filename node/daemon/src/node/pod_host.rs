@@ -18,7 +18,7 @@ use quorate_operations::{
     calls::{VolumeCalls, simulated},
     replicated::{HostMachine, Replicator},
     runner as steps,
-    standby::{self, Standbys},
+    standby::{self, Fences, Leases, Standbys},
 };
 use quorate_peer::Upstream;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState};
@@ -125,6 +125,8 @@ impl<'a> PodHost<'a> {
         };
         let (enforced, enforced_rx) = watch::channel(Default::default());
         let firewall = network.is_some().then(|| enforced_rx.clone());
+        let fences = deps.data_dir.as_deref().zip(deps.pod_network.as_ref());
+        let fences = fences.map(|(data_dir, setup)| Fences::new(data_dir, setup.network.dual_stack));
         let gate = |status| {
             let docker_writers = deps.docker_writers.clone();
             let volumes = deps.data_dir.as_deref().map(quorate_volume::layout::Layout::new);
@@ -134,6 +136,7 @@ impl<'a> PodHost<'a> {
                 status,
                 docker_writers,
                 volumes,
+                fences: fences.clone(),
             }) as _
         };
         let network_gate = network.clone().map(gate);
@@ -216,6 +219,7 @@ impl<'a> PodHost<'a> {
             presence,
             network,
             network_gate,
+            fences,
             firewall,
             volume_calls,
             volume_host,
@@ -288,6 +292,7 @@ struct AgentLaunch {
     presence: watch::Sender<Vec<LocalEndpoint>>,
     network: Option<NetworkStatus>,
     network_gate: Option<Arc<dyn NetworkGate>>,
+    fences: Option<Fences>,
     firewall: Option<watch::Receiver<Enforced>>,
     volume_calls: VolumeCalls,
     volume_host: Arc<OnceCell<VolumeHost>>,
@@ -328,6 +333,7 @@ impl AgentLaunch {
             };
             replicator.spawn(runner);
         }
+        let local_pods = self.presence.subscribe();
         let for_agent = quorate_agent::AgentDependencies {
             replicated_mounts: replicated_mounts.clone(),
             config: deps.agent_config(),
@@ -356,7 +362,7 @@ impl AgentLaunch {
                 zone: deps.settings.zone.clone(),
                 snapshots: snapshots.clone(),
                 enforced,
-                upstream: self.upstream,
+                upstream: self.upstream.clone(),
                 links: Arc::clone(&deps.links),
                 faults: deps.faults.clone(),
             };
@@ -379,6 +385,10 @@ impl AgentLaunch {
             let host = self.volume_host.get_or_init(|| std::future::ready(host)).await;
             steps::spawn(host.clone(), runner);
             standby::spawn(host.clone(), runner);
+            if let Some(fences) = self.fences {
+                let leases = Leases::spawn(host.clone(), fences, self.upstream, local_pods, runner);
+                deps.leases.get_or_init(|| std::future::ready(leases)).await;
+            }
         } else {
             spawn_simulated_steps(&deps, self.volume_calls, self.agent_snapshots, runner);
         }

@@ -1,4 +1,4 @@
-//! The records of replicated volumes after a restore of the store, or a recovery that may have lost commits.
+//! The records of replicated volumes and of standbys after a restore of the store, or a recovery that may have lost commits.
 //!
 //! Invariant: no record lets a node serve or delete a copy on the strength of what the store knew before.
 
@@ -12,7 +12,10 @@ use quorate_proto::{
     random::Random,
 };
 use quorate_raft::Store;
-use quorate_storage::replicated_volume::{ReplicatedVolume, Slot, record::Phase};
+use quorate_storage::{
+    replicated_volume::{ReplicatedVolume, Slot, record::Phase},
+    standby::Standby,
+};
 
 use crate::cache;
 
@@ -45,6 +48,12 @@ fn transactions(snapshot: &Snapshot) -> Result<Vec<Txn>, RecordError> {
         replicated.record.mark_restored();
         replicated.reports.clear();
         txns.push(replicated.update(stored));
+    }
+    // The primary may have dropped its guard in a commit that is lost.
+    for record in Record::<Standby>::list(snapshot) {
+        let (stored, standby) = record?;
+        let disarmed = Standby { arming: standby.arming.reset(), ..standby };
+        txns.push(Txn::new().update(stored.key.clone(), stored.modified, Record::document(&disarmed)));
     }
     Ok(txns)
 }

@@ -24,6 +24,7 @@ pub(super) fn may_open(role: NodeRole, header: StreamHeader) -> bool {
         | StreamHeader::Image
         | StreamHeader::VolumeTransfer
         | StreamHeader::Standby
+        | StreamHeader::Lease
         | StreamHeader::SelfTest => role != NodeRole::Witness,
         StreamHeader::WorkerSync | StreamHeader::PodToken | StreamHeader::VolumeCall => role == NodeRole::Worker,
         StreamHeader::KubeletClient => role != NodeRole::Member,

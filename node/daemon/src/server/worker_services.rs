@@ -12,7 +12,7 @@ use futures_util::{
 use quorate_agent::Agent;
 use quorate_network::proxy::Proxy;
 use quorate_objects::node_role::{self, NodeRole};
-use quorate_operations::VolumeHost;
+use quorate_operations::{VolumeHost, standby::Leases};
 use quorate_peer::{self as peer, LinkError, Reader, StreamHeader, Writer};
 use quorate_proto::{
     clock::Timestamp,
@@ -46,6 +46,7 @@ pub struct WorkerServices {
     pub(crate) metrics: MetricsReader,
     pub(crate) reports: NodeReports,
     pub(crate) volume_host: Arc<OnceCell<VolumeHost>>,
+    pub(crate) leases: Arc<OnceCell<Leases>>,
     pub(crate) proxy: Option<Proxy>,
 }
 
@@ -85,6 +86,10 @@ impl WorkerServices {
             (StreamHeader::VolumeTransfer | StreamHeader::Standby, _) => {
                 serve_transfer(&self.volume_host, header, from, writer, reader).await
             }
+            (StreamHeader::Lease, _) => match self.leases.get() {
+                Some(leases) => leases.serve(from, writer, reader).await,
+                None => Ok(()),
+            },
             (StreamHeader::Report, _) if is_member => Box::pin(self.reports.serve_peer(writer, reader)).await,
             (StreamHeader::Upgrade, _) if is_member => self.upgrades.serve_peer(from, true, writer, reader).await,
             (StreamHeader::ApiRequest, _) if is_member => {

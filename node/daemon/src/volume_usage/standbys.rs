@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use quorate_apiserver::NodeReport;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::rpc::volume::{StandbyCopy, StandbyStatus};
-use quorate_storage::{standby::Standby, volume_operation::create};
+use quorate_storage::standby::Standby;
 
 use crate::metrics::reports::NodeReports;
 
@@ -29,12 +29,14 @@ async fn describe(reports: &NodeReports, snapshot: &Snapshot, standby: Standby) 
         Some(node) => fetch(reports, node).await.map(|mut copies| copies.remove(&standby.name)),
         None => Ok(None),
     };
-    let primary = create::live_node(snapshot, &standby.primary);
     let first_copy = matches!(copy, Ok(None)).then(|| "the first copy is under way".to_owned());
     let damage = standby.report.damage();
     StandbyStatus {
         claims: standby.claim_names(),
-        is_primary_ready: damage.is_none() && primary.is_some_and(|primary| primary.object.as_node().is_ready()),
+        is_primary_ready: damage.is_none() && standby.is_primary_ready(snapshot),
+        is_armed: standby.is_armed(),
+        failover_seconds: standby.failover_seconds,
+        manual_because: standby.manual_because,
         fault: damage.or(standby.obstacle).or(copy.clone().err()).or(standby.report.delay).or(first_copy),
         copy: copy.unwrap_or_default(),
         left_out: standby.left_out,

@@ -10,6 +10,7 @@
 
 mod data_plane;
 mod error;
+pub mod fence;
 mod floating;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;

@@ -86,6 +86,8 @@ pub enum StreamHeader {
     SelfTest,
     /// A request of a primary to the node that keeps its standby copy.
     Standby,
+    /// A primary's request for the lease under which its pods serve.
+    Lease,
 }
 
 /// The node that this one follows: the leader for a replica, and its member for a worker. `None`

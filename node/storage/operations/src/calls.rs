@@ -6,6 +6,7 @@
 //! Invariant: every answer comes from a linearizable read, so it holds for a node whose own snapshot is
 //! stale.
 
+mod failover;
 pub(crate) mod replica;
 pub mod service;
 pub mod simulated;

@@ -5,11 +5,15 @@
 //! | `pods/volumes/.standby/NAME` | The copy. It is on the disk of the volumes, so that a failover can link its files. |
 //! | `pods/standby/NAME` | The primary's notes |
 //! | `pods/standby/NAME.term` | The highest term in which this node has been the primary |
+//! | `pods/standby/NAME.guard` | The primary's promise that its pods send only under a lease |
+//! | `pods/standby/NAME.lease` | The leases that the standby node has revoked |
 //!
 //! Invariant: a round writes nowhere else. A copy is deleted only after a linearizable read has shown that it is not needed.
 
 mod copier;
+mod fences;
 mod keeper;
+mod leases;
 mod link;
 mod primary;
 pub(crate) mod steps;
@@ -20,7 +24,12 @@ use std::{fs, io, path::PathBuf};
 use quorate_fs::{atomic_file, if_exists};
 use quorate_volume::{error::VolumeError, files};
 
-pub use self::{keeper::serve, supervisor::spawn};
+pub use self::{
+    fences::{FenceError, Fences, Guard},
+    keeper::serve,
+    leases::Leases,
+    supervisor::spawn,
+};
 pub use crate::standby_state::Standbys;
 use crate::{VolumeHost, standby_state::SessionError};
 
@@ -29,11 +38,15 @@ fn copies_directory(host: &VolumeHost) -> PathBuf {
 }
 
 fn notes_directory(host: &VolumeHost) -> PathBuf {
-    host.data_dir.join("pods/standby")
+    host.data_dir.join(fences::NOTES)
 }
 
 fn term_file(host: &VolumeHost, name: &str) -> PathBuf {
     notes_directory(host).join(name).with_extension("term")
+}
+
+fn memory_file(host: &VolumeHost, name: &str) -> PathBuf {
+    notes_directory(host).join(name).with_extension("lease")
 }
 
 /// Returns the highest term in which this node has been the primary, or 0.

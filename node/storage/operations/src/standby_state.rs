@@ -6,8 +6,12 @@ pub(crate) mod process;
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use quorate_proto::{clock::Timestamp, rpc::volume::StandbyCopy};
+use quorate_proto::{
+    clock::{Instant, Timestamp},
+    rpc::volume::StandbyCopy,
+};
 use quorate_standby::protocol::Round;
+use quorate_storage::standby::Report;
 use quorate_volume::error::VolumeError;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
@@ -26,9 +30,20 @@ pub(crate) struct Registry {
     pub rounds: BTreeMap<String, Round>,
     /// The way to each primary's task.
     pub primaries: BTreeMap<String, mpsc::Sender<LastRound>>,
+    /// What each primary's task has found, whether or not the record has it yet.
+    pub reports: BTreeMap<String, Report>,
+    /// The time of the last lease that this node may have granted for each of its copies.
+    pub grants: BTreeMap<String, Instant>,
+    /// Whether the cluster would lose its quorum with this node.
+    pub is_needed_for_quorum: bool,
 }
 
 impl Standbys {
+    /// Records whether the cluster would lose its quorum with this node, whose copies then never take over by themselves.
+    pub fn set_needed_for_quorum(&self, is_needed: bool) {
+        self.0.lock().is_needed_for_quorum = is_needed;
+    }
+
     /// Returns the whole copies that this node keeps, by the name of their record.
     #[must_use]
     pub fn copies(&self, now: Timestamp) -> BTreeMap<String, StandbyCopy> {

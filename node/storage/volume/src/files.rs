@@ -77,7 +77,9 @@ async fn disk_usage(paths: &[&Path], unit: &str) -> Result<u64, VolumeError> {
     // du exits with 1 if a file vanishes, and still prints the sum.
     let exit = program.accept(&[1]).idle_timeout(WALK_LIMIT).low_priority().run().await?;
     let sizes = exit.stdout.lines().filter_map(|line| line.split_once('\t')?.0.parse::<u64>().ok());
-    sizes.reduce(u64::saturating_add).ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
+    sizes
+        .reduce(u64::saturating_add)
+        .ok_or_else(|| VolumeError::io("measure", path)(io::Error::other(exit.stderr.trim().to_owned())))
 }
 
 /// Runs a short file operation on a blocking thread. `action` is its verb, for the error.

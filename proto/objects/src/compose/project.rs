@@ -13,6 +13,7 @@ use quorate_proto::{
     rpc::project::{ProjectOperation, ProjectStatus},
 };
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::{
     kinds::{COMPOSEORDERS, COMPOSEPROJECTS, Kind, NAMESPACES},
@@ -24,6 +25,12 @@ use crate::{
 /// The ways forward for a user while the cluster does not own its projects.
 pub const BEFORE_FINALIZATION: &str =
     "run `quorate upgrade finalize` once all nodes are upgraded; until then, use the command of release 0.5";
+
+/// The number of operations in a record. The client of an earlier one may not have read its result yet.
+const KEPT_OPERATIONS: usize = 4;
+
+/// The seconds after the start of a later operation for which an earlier one is kept.
+const RESULT_LIFETIME: i64 = 60;
 
 /// The record of a project. It is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +82,23 @@ pub struct OrderRecord {
     pub name: String,
     /// The order, as JSON.
     pub text: String,
+}
+
+/// The order that the cluster gives itself when a project's standby takes over.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakeoverOrder {
+    /// The claims that the standby has copied.
+    pub claims: Vec<String>,
+    /// The ID of the release that has written the copy.
+    pub release: Option<String>,
+}
+
+impl TakeoverOrder {
+    /// Returns the text of the order, in the form in which a client packs a small one.
+    #[must_use]
+    pub fn pack(&self) -> String {
+        json!([{"text": json!(["takeover", self]).to_string()}]).to_string()
+    }
 }
 
 /// One start of an operation by a leader.
@@ -165,6 +189,32 @@ impl ProjectRecord {
     #[must_use]
     pub fn operation(&self) -> Option<&ProjectOperation> {
         self.status.operations.last()
+    }
+
+    /// Returns the transaction that appends an operation with its order. It ends the last one, and takes over its notes.
+    ///
+    /// # Errors
+    /// Fails if the project's name cannot be part of a key.
+    pub fn begin(
+        mut self,
+        mut operation: ProjectOperation,
+        order: String,
+        snapshot: &Snapshot,
+    ) -> Result<Txn, ApiError> {
+        let operations = &mut self.status.operations;
+        if let Some(last) = operations.last_mut() {
+            let because = format!("{} has replaced it with a {}", operation.requester, operation.kind.name());
+            let cause = ApiError::new(Reason::Conflict, format!("the {} has ended early", last.kind.name()), because);
+            operation.progress.notes.clone_from(&last.progress.notes);
+            last.end(cause.hint("`quorate compose history` shows what is deployed"));
+        }
+        let is_outdated = |successor: &&ProjectOperation| successor.requested + RESULT_LIFETIME < operation.requested;
+        let outdated = operations.iter().skip(1).take_while(is_outdated).count();
+        operations.drain(..outdated.max(operations.len().saturating_sub(KEPT_OPERATIONS - 1)));
+        operations.push(operation);
+        self.namespace_uid = snapshot.find(&NAMESPACES, None, &self.namespace).map(|it| it.object.uid().to_owned());
+        Record::write(&OrderRecord { name: self.name(), text: order }, snapshot, self.write(snapshot)?)
+            .map_err(|error| ApiError::new(Reason::Invalid, "failed to store the project", error.to_string()))
     }
 
     /// Returns the transaction that stores the record, and removes an order that is no longer needed.

@@ -347,6 +347,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "With `true`, the cluster IP also forwards the ports and protocols that the Service does not list.",
     },
     Entry {
+        key: "quorate.dev/cluster-address",
+        kinds: &[&SERVICES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "With `true`, the ports that a `LoadBalancer` Service has on all nodes are on the `cluster-address` too.",
+    },
+    Entry {
         key: "quorate.dev/host-port-rule",
         kinds: &[&NETWORKPOLICIES],
         location: Location::Annotation,

@@ -87,6 +87,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "`true` keeps a standby copy of the claim, and of those that its backup includes. `false` leaves the claim out.",
     },
     Entry {
+        key: "quorate.dev/standby-failover",
+        kinds: &[&PERSISTENTVOLUMECLAIMS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "`manual`, or the time without the claim's node after which its standby takes over. The default is `30s`.",
+    },
+    Entry {
         key: "quorate.dev/standby-node",
         kinds: &[&PERSISTENTVOLUMECLAIMS],
         location: Location::Annotation,

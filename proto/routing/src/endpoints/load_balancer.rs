@@ -13,8 +13,8 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 
-use super::{floating_addresses, number};
-use crate::claims::metallb_record;
+use super::{PortHolder, external_ips::check_foreign_address, floating_addresses, has_builtin_ingress, number};
+use crate::{address_conflict::cluster_address, claims::metallb_record, network_settings::NetworkSettings};
 
 /// Label that excludes a node from load balancers, regardless of its value.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -22,12 +22,16 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// The annotation that preceded `loadBalancerSourceRanges`.
 pub(crate) const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
+/// The annotation whose value `true` also opens a Service's ports on the `cluster-address`.
+pub const ON_CLUSTER_ADDRESS: &str = "quorate.dev/cluster-address";
+
 /// The settings of a `LoadBalancer` Service. They are empty for other types.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LoadBalancer {
     /// The Service's addresses from the pool, each of which one node announces.
     pub floating_addresses: Vec<IpAddr>,
-    /// The addresses that MetalLB or the controller of another `loadBalancerClass` has assigned.
+    /// The addresses that are not its own: the `cluster-address`, or those that MetalLB or the controller of another
+    /// `loadBalancerClass` has assigned.
     pub foreign_addresses: Vec<IpAddr>,
     /// The clients that may connect (`loadBalancerSourceRanges`). `None` allows all.
     pub source_ranges: Option<Vec<IpNet>>,
@@ -44,16 +48,33 @@ impl LoadBalancer {
         let ranges = source_ranges(service);
         let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
         let is_foreign = !is_builtin_load_balancer(service, snapshot);
+        let is_usable = |address: &IpAddr| is_foreign && check_foreign_address(*address, snapshot).is_ok();
+        let assigned = published_addresses(service).filter(is_usable);
         Self {
             floating_addresses: floating_addresses(snapshot)
                 .remove(&stored.key)
                 .and_then(Result::ok)
                 .unwrap_or_default(),
-            foreign_addresses: published_addresses(service).filter(|_| is_foreign).collect(),
+            foreign_addresses: assigned.chain(shared_cluster_address(service, snapshot)).collect(),
             source_ranges: (!ranges.is_empty()).then(|| parsed.collect()),
             health_check_port: number(service.as_service().health_check_node_port()),
         }
     }
+}
+
+/// Returns the `cluster-address` if a Service asks for it, and has all its ports on the nodes. It so takes no port that
+/// another Service has.
+#[must_use]
+pub fn shared_cluster_address(service: &Object, snapshot: &Snapshot) -> Option<IpAddr> {
+    service.annotation(ON_CLUSTER_ADDRESS).filter(|value| *value == "true")?;
+    let address = cluster_address(snapshot)?.ok()?;
+    let is_own = |(protocol, port): &(Protocol, u16)| {
+        let is_ingress_port =
+            NetworkSettings::read(snapshot).ingress_ports().contains(port) && has_builtin_ingress(snapshot);
+        !is_ingress_port && PortHolder::of(snapshot, *protocol, *port).is_some_and(|holder| holder.is(service))
+    };
+    let ports = load_balancer_ports(service);
+    (!ports.is_empty() && ports.iter().all(is_own)).then_some(address)
 }
 
 /// Returns `loadBalancerSourceRanges`, or else the annotation that preceded it, as Kubernetes does.

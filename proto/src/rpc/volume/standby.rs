@@ -26,6 +26,12 @@ pub struct StandbyStatus {
     pub copy: Option<StandbyCopy>,
     /// The reason why there is no copy, or why it is behind.
     pub fault: Option<String>,
+    /// The seconds without the primary after which the standby takes over. `None` if the owner wants to decide that.
+    pub failover_seconds: Option<u64>,
+    /// The lasting reason why it cannot take over by itself.
+    pub manual_because: Option<String>,
+    /// Whether it would take over by itself at present.
+    pub is_armed: bool,
 }
 
 /// A whole copy, as its node reports it.
@@ -48,6 +54,12 @@ impl fmt::Display for StandbyStatus {
             (Some(node), None) => write!(formatter, "standby on {node}, without a usable copy")?,
             (None, _) => write!(formatter, "no standby node")?,
         }
-        self.fault.iter().try_for_each(|fault| write!(formatter, " ({fault})"))
+        self.fault.iter().try_for_each(|fault| write!(formatter, " ({fault})"))?;
+        match (self.failover_seconds, &self.manual_because) {
+            (None, _) => write!(formatter, "; takes over on request"),
+            (_, Some(because)) => write!(formatter, "; takes over only on request, because {because}"),
+            (Some(seconds), None) if self.is_armed => write!(formatter, "; takes over after {seconds} s"),
+            (Some(_), None) => write!(formatter, "; would not take over by itself at present"),
+        }
     }
 }

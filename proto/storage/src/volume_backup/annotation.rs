@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use quorate_objects::meta::duration;
 
 use super::RELEASE_COPIES;
-use crate::standby::STANDBY;
+use crate::standby::{FAILOVER_CHOICES, FailoverChoice, STANDBY, STANDBY_FAILOVER};
 
 /// The annotation of a claim that lowers the number of its local copies from before releases.
 pub const LOCAL_COPIES: &str = "quorate.dev/local-copies";
@@ -32,6 +32,9 @@ pub fn check_copies<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Vec<Annotati
     let mut errors = Vec::new();
     if value(STANDBY).is_some_and(|text| text.parse::<bool>().is_err()) {
         errors.push(AnnotationError::new(STANDBY, "must be `true` or `false`"));
+    }
+    if value(STANDBY_FAILOVER).is_some_and(|text| FailoverChoice::parse(text).is_none()) {
+        errors.push(AnnotationError::new(STANDBY_FAILOVER, format!("must be {FAILOVER_CHOICES}")));
     }
     errors.extend(value(LOCAL_COPIES).and_then(|text| parse_local_copies(text).err()));
     errors

@@ -250,9 +250,12 @@ impl NewOperation {
         let missing = || CreateError::NoStandby { claim: first.name().to_owned() };
         let standby = Standby::of_claim(snapshot, first).ok_or_else(missing)?;
         let target = &standby.node.as_ref().and_then(|node| live_node(snapshot, node)).ok_or_else(missing)?.object;
-        let names = [standby.claim_names(), standby.left_out.clone()].concat();
-        let is_ready = live_node(snapshot, &standby.primary).is_some_and(|primary| primary.object.as_node().is_ready());
-        if is_ready && standby.report.damage().is_none() {
+        let names = standby.all_claim_names();
+        if standby.is_primary_ready(snapshot) && standby.report.damage().is_none() {
+            // The caller is about to start the release that belongs to the older copy.
+            if accepts_loss {
+                return Err(CreateError::PrimaryReturned { node: standby.primary.name });
+            }
             standby.current_node().ok_or_else(|| CreateError::StandbyBehind { claim: first.name().to_owned() })?;
             return self.move_volumes(snapshot, namespace, &names, Some(target.name()), force);
         }
@@ -270,6 +273,14 @@ impl NewOperation {
         let operation = Operation { standby: Some(standby.name), restore_node: Some(restore_node), ..operation };
         check_queue(snapshot, &operation)?;
         Ok(operation)
+    }
+
+    /// Constructs the failover of a standby that has taken over. Pods without a controller are lost with their node.
+    ///
+    /// # Errors
+    /// Fails like [`Self::failover`].
+    pub fn takeover(self, snapshot: &Snapshot, namespace: &str, claims: &[String]) -> Result<Operation, CreateError> {
+        Ok(Operation { origin: Origin::Standby, ..self.failover(snapshot, namespace, claims, true, true)? })
     }
 
     /// Constructs the restore that brings back the data which the restore `undone` has replaced.

@@ -73,6 +73,7 @@ fn volume_request_encoding_is_stable() {
             ("checkpoint", Intent::Checkpoint { is_local: true }),
             ("restore-checkpoint", Intent::RestoreCheckpoint { operation: text("a1"), force: true }),
             ("failover", Intent::Failover { accepts_loss: true, force: true }),
+            ("takeover", Intent::Takeover),
         ],
     );
     golden.close();

@@ -64,6 +64,9 @@ pub struct Restoration {
     /// The claims of each standby that takes over, instead of a backup.
     #[serde(default)]
     standbys: Vec<Vec<String>>,
+    /// Whether the standby has taken over by itself.
+    #[serde(default)]
+    is_takeover: bool,
 }
 
 fn failed(name: &str) -> String {
@@ -123,6 +126,7 @@ impl Restoration {
             has_other_files: plan.has_other_files(&sources.volumes),
             plan,
             standbys: Vec::new(),
+            is_takeover: false,
         })
     }
 
@@ -140,7 +144,14 @@ impl Restoration {
             release: newest.and_then(|copy| copy.release.clone()),
             has_other_files: false,
             standbys: standbys.iter().map(|standby| standby.claims.clone()).collect(),
+            is_takeover: false,
         }
+    }
+
+    /// Describes the start of a project on a standby that has taken over. `release` has written its copy.
+    #[must_use]
+    pub fn from_takeover(name: &str, claims: Vec<String>, release: Option<String>) -> Self {
+        Self { release, standbys: vec![claims], is_takeover: true, ..Self::from_standbys(name, &[], true) }
     }
 
     /// Returns whether the data on a node that is not Ready is given up.
@@ -204,8 +215,9 @@ impl Restoration {
         key: RequestId,
     ) -> Result<Vec<CopyPart>, CliError> {
         let Self { name, plan, node, force, standbys, .. } = self.clone();
+        let failover = if self.is_takeover { Intent::Takeover } else { Intent::Failover { accepts_loss: true, force } };
         for claims in &standbys {
-            Box::pin(replace_once(session, claims, &Intent::Failover { accepts_loss: true, force }, wait, key)).await?;
+            Box::pin(replace_once(session, claims, &failover, wait, key)).await?;
         }
         let mut replaced = Vec::new();
         // The separate volumes come first. A service that starts without one may write to it, and those files would stay.

@@ -5,9 +5,10 @@ use quorate_objects::{
     kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
 };
 use quorate_proto::rpc::volume::MAX_VOLUMES;
+use quorate_routing::endpoints::ON_CLUSTER_ADDRESS;
 use quorate_storage::{
     in_place::{HOST_PATH, SEPARATE},
-    standby::{STANDBY, STANDBY_NODE},
+    standby::{FAILOVER_CHOICES, FailoverChoice, STANDBY, STANDBY_FAILOVER, STANDBY_NODE},
 };
 use serde_json::json;
 
@@ -23,17 +24,20 @@ use crate::{
 pub(super) fn apply(
     context: &mut Context<'_>,
     groups: &[Group<'_>],
-    services: &[Service],
+    services: &mut [Service],
     volumes: &mut [Resource],
 ) -> Result<bool> {
     let root = context.root;
     let Some(setting) = root.at(&["x-quorate", "standby"]) else { return Ok(false) };
     if setting.is_map() {
-        known_keys::check_map(setting, "node exclude")?;
+        known_keys::check_map(setting, "node exclude failover")?;
     } else if !setting.boolean().map_err(|error| error.hint("to name its node, write `standby: {node: NAME}`"))? {
         return Ok(false);
     }
-    let node = setting.text_of("node")?;
+    let (node, failover) = (setting.text_of("node")?, setting.text_of("failover")?);
+    if let Some(text) = failover.filter(|text| FailoverChoice::parse(text).is_none()) {
+        return Err(setting.report(format!("`failover` must be {FAILOVER_CHOICES}, and is `{text}`")));
+    }
     for service in services.iter().filter(|service| service.workload.object["kind"] != *DAEMONSETS.kind) {
         let devices = root.at(&["services", &service.name]).map(|node| node.items_of("devices")).transpose()?;
         let has_devices = devices.is_some_and(|devices| !devices.is_empty());
@@ -65,6 +69,14 @@ pub(super) fn apply(
         if let Some(node) = node {
             metadata["annotations"][STANDBY_NODE] = json!(node);
         }
+        if let Some(failover) = failover {
+            metadata["annotations"][STANDBY_FAILOVER] = json!(failover);
+        }
+    }
+    // The clients of a published port need an address that outlasts the primary.
+    let resources = services.iter_mut().flat_map(|service| &mut service.resources);
+    for published in resources.filter(|resource| resource.object["spec"]["type"] == "LoadBalancer") {
+        published.object["metadata"]["annotations"][ON_CLUSTER_ADDRESS] = json!("true");
     }
     Ok(true)
 }

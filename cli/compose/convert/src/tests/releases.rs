@@ -82,9 +82,17 @@ fn standby_annotates_the_claims_and_refuses_what_could_not_take_over() {
     assert_eq!(annotations("false", "db"), ["-", "-"]);
     assert_eq!(annotations("{node: n2, exclude: [cache]}", "db"), ["true", "n2"]);
     assert_eq!(annotations("{exclude: [cache]}", "cache"), ["false", "-"]);
+    for standby in ["{failover: 5m}", "false"] {
+        let project = project(&file("ports: ['8080:80']", standby));
+        let objects: String = project.resources().map(|resource| resource.object.to_string()).collect();
+        for annotation in [r#""quorate.dev/standby-failover":"5m""#, r#""quorate.dev/cluster-address":"true""#] {
+            assert_eq!(objects.contains(annotation), standby != "false", "{objects}");
+        }
+    }
     for (keys, standby, expected) in [
         ("", "{exclude: [cahce]}", "`cahce` is not defined"),
         ("", "{nodes: n2}", "nodes"),
+        ("", "{failover: 10s}", "from `30s` to `24h`"),
         ("", "yes please", "true"),
         ("devices: [/dev/ttyUSB0]", "true", "could never take over"),
         ("deploy: {placement: {constraints: [node.hostname==n1]}}", "true", "stays on its node for its constraints"),

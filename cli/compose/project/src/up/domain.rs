@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_client::{error::CliError, output::progress::Progress, session::Session};
-use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
+use quorate_commands::{
+    address,
+    compose_state::inventory::{self, POLL_INTERVAL, service_of},
+};
 use quorate_compose::Service;
 use quorate_mesh::connect_outbound;
 use quorate_objects::{
@@ -52,6 +55,12 @@ pub(super) async fn check_all(session: &mut Session<'_>, project: &str, services
                     session.warn(&[format!("{domain} does not reach service {} yet: {cause}", service.name)])?;
                 }
             }
+        }
+    }
+    if services.iter().any(|service| !service.domains.is_empty()) {
+        let ingresses = inventory::list(session, project, &[&INGRESSES]).await?;
+        for advice in Box::pin(address::advise_on_domains(session, &ingresses)).await? {
+            writeln!(session.console.err, "note: {advice}")?;
         }
     }
     Ok(())

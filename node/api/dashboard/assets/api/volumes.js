@@ -33,6 +33,9 @@ import { command, json } from "./client.js";
  * @property {string | null} node
  * @property {{time: number, lagSeconds: number} | null} copy
  * @property {string | null} fault
+ * @property {number | null} failoverSeconds
+ * @property {string | null} manualBecause
+ * @property {boolean} isArmed
  */
 
 /** @typedef {{namespace: string | null, object: string, reason: string}} UnprotectedData `object` is `KIND/NAME`. */

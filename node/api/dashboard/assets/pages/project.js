@@ -127,7 +127,7 @@ export function projectPage(route) {
       servicesCard(project, workloads, pods, mayReadLogs),
       name && sourceWarningsCard(project),
       dataCard(project, claims),
-      standbyCard(project),
+      standbyCard(project, volumes),
       releasesCard(project, releases),
       operationsCard(volumes),
       unprotectedCard(namespace, ({ object }) => !foreign.has(object.split("/")[1])),

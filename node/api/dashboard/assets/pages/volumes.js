@@ -5,10 +5,13 @@ import { useOperations, useStandbys, useUnprotected, useVolumes } from "../api/v
 import { bytes } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
-import { ago, badge, card, failure, meter, objectLink, usageMeter } from "../ui/widgets.js";
+import { ago, badge, card, empty, failure, meter, objectLink, usageMeter } from "../ui/widgets.js";
 
-/** @import { Operation, UnprotectedData, Volume } from "../api/volumes.js" */
+/** @import { Operation, Standby, UnprotectedData, Volume } from "../api/volumes.js" */
 /** @import { Child } from "../ui/dom.js" */
+
+const STANDBY_ADVICE =
+  "The project is down whenever the node with its data is. With x-quorate: {standby: true} in its file, a second node keeps a copy and takes over.";
 
 /** @type {[string, number][]} */
 const UNITS = [["d", 86_400], ["h", 3600], ["m", 60]];
@@ -120,14 +123,25 @@ export function unprotectedCard(namespace, isShown = () => true) {
   return rows.length > 0 && card("Not protected by backups", table("unprotected", columns, rows));
 }
 
-/** @param {{namespace: string, name: string}} project */
-export function standbyCard(project) {
+/** @param {Standby} standby */
+function describeFailover({ failoverSeconds, manualBecause, isArmed }) {
+  if (failoverSeconds == null) return "On request";
+  if (manualBecause) return `Only on request, because ${manualBecause}`;
+  return isArmed ? `By itself after ${failoverSeconds} s` : "Not by itself at present";
+}
+
+/** @param {{namespace: string, name: string}} project @param {Volume[]} volumes Its volumes. */
+export function standbyCard(project, volumes) {
   const rows = useStandbys(project);
+  if (rows.length === 0 && project.name && volumes.some(({ node, replicas }) => node && !replicas?.length)) {
+    return card("Standby", empty("None", STANDBY_ADVICE));
+  }
   /** @type {import("../ui/table.js").Column[]} */
   const columns = [
     { title: "Data on", value: (standby) => standby.primary },
     { title: "Copy on", value: (standby) => standby.node ?? "none" },
     { title: "Behind", value: (standby) => (standby.copy ? `${standby.copy.lagSeconds} s` : "no copy") },
+    { title: "Takes over", style: "wrap", value: describeFailover },
     { title: "Volumes", style: "wrap", value: (standby) => standby.claims.join(", ") },
     { title: "Fault", style: "wrap", value: (standby) => standby.fault ?? "" },
   ];

@@ -100,7 +100,7 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         VolumeRequest::Start { claims, intent, .. } => {
             let action = match intent {
                 Intent::Move { .. } => "move",
-                Intent::Failover { .. } => "failover",
+                Intent::Failover { .. } | Intent::Takeover => "failover",
                 Intent::Backup => "backup",
                 Intent::Checkpoint { .. } => "checkpoint",
                 Intent::Restore { .. } | Intent::RestoreOn { .. } | Intent::RestoreCheckpoint { .. } => "restore",

@@ -10,13 +10,12 @@ use quorate_objects::{
     capability::Capability,
     compose::{
         dns_label,
-        project::{BEFORE_FINALIZATION, Identity, OrderRecord, ProjectRecord, Requester},
+        project::{BEFORE_FINALIZATION, Identity, ProjectRecord, Requester},
         release::RELEASE,
     },
     feature_gate,
-    kinds::{COMPOSEPROJECTS, CONFIGMAPS, NAMESPACES, PODS, SECRETS},
+    kinds::{COMPOSEPROJECTS, CONFIGMAPS, PODS, SECRETS},
     object::Object,
-    record::{Record, RecordType as _},
     snapshot::Snapshot,
     source::Grant,
 };
@@ -50,12 +49,6 @@ const MAX_WAIT: Duration = Duration::from_millis(900);
 
 /// Maximum number of projects with a record in one namespace.
 const MAX_PER_NAMESPACE: usize = 256;
-
-/// The number of operations in a record. The client of an earlier one may not have read its result yet.
-const KEPT_OPERATIONS: usize = 4;
-
-/// The seconds after the start of a later operation for which an earlier one is kept.
-const RESULT_LIFETIME: i64 = 60;
 
 impl Shared {
     /// Handles an authorized request.
@@ -148,49 +141,38 @@ fn plan_start(
     if existing.is_none() {
         check_room(namespace, snapshot)?;
     }
-    let mut status = existing.map(|record| record.status).unwrap_or_default();
+    let status = existing.map(|record| record.status).unwrap_or_default();
     let id = format!("{:016x}", start.request.0 >> 64);
     if status.operations.iter().any(|operation| operation.id == id) {
         return Ok(Txn::new());
     }
 
-    let user = caller.user();
-    let mut progress = OperationProgress::default();
-    if let Some(last) = status.operations.last_mut() {
-        if start.after.as_ref() != Some(&last.id) || !start.kind.may_follow(last.progress.stage) {
-            let because = format!("{} has begun a {} meanwhile", last.requester, last.kind.name());
-            return Err(ApiError::new(Reason::Conflict, FAILED, because).hint("repeat the command"));
-        }
-        let because = format!("{} has replaced it with a {}", user.username, start.kind.name());
-        let replacement = ApiError::new(Reason::Conflict, format!("the {} has ended early", last.kind.name()), because);
-        progress.notes.clone_from(&last.progress.notes);
-        last.end(replacement.hint("`quorate compose history` shows what is deployed"));
+    if let Some(last) = status.operations.last()
+        && (start.after.as_ref() != Some(&last.id) || !start.kind.may_follow(last.progress.stage))
+    {
+        let because = format!("{} has begun a {} meanwhile", last.requester, last.kind.name());
+        return Err(ApiError::new(Reason::Conflict, FAILED, because).hint("repeat the command"));
     }
-    let is_outdated = |successor: &&ProjectOperation| successor.requested + RESULT_LIFETIME < now;
-    let outdated = status.operations.iter().skip(1).take_while(is_outdated).count();
-    status.operations.drain(..outdated.max(status.operations.len().saturating_sub(KEPT_OPERATIONS - 1)));
-    status.operations.push(ProjectOperation {
+    let operation = ProjectOperation {
         id,
         tag: start.tag.clone(),
         kind: start.kind,
-        requester: user.username.clone(),
+        requester: caller.user().username.clone(),
         requested: now,
         starts: 0,
         is_automatic: caller.operation().is_some(),
-        progress,
-    });
+        progress: OperationProgress::default(),
+    };
     let record = ProjectRecord {
         namespace: namespace.clone(),
         project: project.clone(),
-        namespace_uid: snapshot.find(&NAMESPACES, None, namespace).map(|stored| stored.object.uid().to_owned()),
+        namespace_uid: None,
         cluster,
         requester: requester(caller),
         command: start.command.clone(),
         status,
     };
-    let order = OrderRecord { name: record.name(), text };
-    Record::write(&order, snapshot, record.write(snapshot)?)
-        .map_err(|error| ApiError::new(Reason::Invalid, FAILED, error.to_string()))
+    record.begin(operation, text, snapshot)
 }
 
 /// Checks the names and the sizes in a request, and returns the text of its order.

@@ -213,6 +213,10 @@ impl Shared {
                 };
                 self.create_operation("failed to start the failover", request, Some(namespace), construct).await
             }
+            Intent::Takeover => {
+                let construct = |new: NewOperation, snapshot: &Snapshot| new.takeover(snapshot, namespace, claims);
+                self.create_operation("failed to start the failover", request, Some(namespace), construct).await
+            }
             Intent::Backup => {
                 let construct = |new: NewOperation, snapshot: &Snapshot| new.backup(snapshot, namespace, claims, false);
                 self.create_operation(NOT_BACKED_UP, request, Some(namespace), construct).await

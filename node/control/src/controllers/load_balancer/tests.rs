@@ -141,6 +141,24 @@ fn floating_addresses_are_unique_and_stable() {
 }
 
 #[test]
+fn only_the_holder_of_a_port_has_it_on_the_cluster_address() {
+    let mut cluster = nodes(1);
+    let metadata = json!({"namespace": "kube-system", "name": "quorate-network"});
+    let data = json!({"cluster-address": "10.99.0.101"});
+    cluster.apply(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}));
+    let keys = [("a", 5432, "true"), ("b", 5432, "true"), ("c", 6379, "false")].map(|(name, port, is_shared)| {
+        let mut manifest = service(name, "LoadBalancer");
+        manifest["spec"]["ports"][0]["port"] = port.into();
+        manifest["metadata"]["annotations"] = json!({"quorate.dev/cluster-address": is_shared});
+        cluster.apply(manifest)
+    });
+    cluster.run();
+    assert_eq!(keys.map(|key| ingress_ips(&cluster, &key).join(" ")), ["10.99.0.101 10.99.0.1", "", "10.99.0.1"]);
+    let routed = derive(&cluster.objects).into_iter().map(|service| service.load_balancer.foreign_addresses.len());
+    assert_eq!(routed.collect::<Vec<_>>(), [1, 0, 0]);
+}
+
+#[test]
 fn service_of_another_class_keeps_its_status() {
     let mut cluster = nodes(1);
     let mut manifest = service("web", "LoadBalancer");

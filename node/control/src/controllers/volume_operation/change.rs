@@ -21,7 +21,7 @@ use quorate_storage::{
     disk_rollback,
     replicated_volume::{ReplicatedVolume, Slot},
     volume_operation::{
-        Action, NodeRef, Operation, OperationVolume,
+        Action, NodeRef, Operation, OperationVolume, Origin,
         create::{self, ClaimData, CreateError},
     },
 };
@@ -278,6 +278,10 @@ impl<'a> Change<'a> {
     /// Waits while it is not, and fails once that has lasted for `limit` in this phase.
     pub(super) fn require_ready(&mut self, node: &Object, limit: Option<Duration>) -> Result<(), Obstacle> {
         let name = node.name();
+        // A machine that shuts down does not wait for its handover to resume.
+        let is_handover = self.operation.origin == Origin::Standby && self.operation.target().is_some();
+        let can_abort = matches!(self.operation.phase, Phase::Pending | Phase::Copying | Phase::Stopping);
+        let limit = if is_handover && can_abort { Some(Duration::ZERO) } else { limit };
         // A backup would present the old data as the latest, and a move would outdate the newer copy.
         let on_hold = format!("the volumes of node {name} are on hold, because they may be outdated");
         if disk_rollback::is_held(node) {

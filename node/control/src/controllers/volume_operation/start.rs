@@ -24,6 +24,7 @@ use super::{
     commit, ending, limits, paths, placement,
     replicas::{self, Replication},
     running::{NODE_TIMEOUT, refuse_adopted_data},
+    stopping,
 };
 use crate::{controllers::persistent_volume::ReplicaPlacer, object::taint};
 
@@ -186,6 +187,7 @@ fn start_restore(
     };
     take_turn(change, node, None, all)?;
     if change.operation.is_failover() {
+        stopping::check_takeover(change)?;
         placement::check_fit(change, &node.object, all)?;
     }
     let phase = if change.operation.uses_repository() { Phase::Opening } else { Phase::Copying };

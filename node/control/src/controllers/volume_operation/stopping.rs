@@ -11,9 +11,9 @@ use quorate_proto::{kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
     persistent_volume,
     replicated_volume::Slot,
-    standby::LeftData,
+    standby::{LeftData, Standby, lease::ArmingState},
     volume_operation::{
-        Action, Operation,
+        Action, Operation, Origin,
         create::{self, ClaimData, Hold},
         markers,
     },
@@ -46,7 +46,9 @@ pub(super) fn begin(change: &mut Change<'_>, all: &[Operation]) -> Result<(), Ob
             // Pods may have been created or changed during the copy.
             create::check_movable_pods(change.objects, &claims, Some(&target.object))?;
             replicas::wait_for_sync(change, &target.object)?;
-            let charges = charge_budgets(change, &pods)?;
+            // A shutdown stops the pods whatever their budgets say.
+            let is_shutdown = change.operation.origin == Origin::Standby;
+            let charges = if is_shutdown { Txn::new() } else { charge_budgets(change, &pods)? };
             placement::check_fit(change, &target.object, all)?;
             (Hold::Moving, charges)
         }
@@ -113,6 +115,7 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
     paths::check_all_writers(change)?;
     if matches!(change.operation.action, Action::Restore { .. }) {
         let node = change.node(change.operation.node.as_ref())?;
+        check_takeover(change)?;
         for claim in change.claims() {
             match change.claim_data(&claim.object)? {
                 ClaimData::Lost(volume) | ClaimData::Unfilled(volume) => {
@@ -143,6 +146,25 @@ pub(super) fn end(change: &mut Change<'_>) -> Result<(), Obstacle> {
     }
     change.enter(Phase::Finishing);
     Ok(())
+}
+
+/// Ties an automatic failover to the record that fences the old primary, so that the two cannot both serve.
+///
+/// # Errors
+/// Fails if the record has let the primary serve again, or if the data has reached another node in a move.
+pub(super) fn check_takeover(change: &mut Change<'_>) -> Result<(), Obstacle> {
+    let Some(name) = change.operation.standby.as_ref().filter(|_| change.operation.origin == Origin::Standby) else {
+        return Ok(());
+    };
+    match Standby::find(change.objects, name)? {
+        Some((stored, standby))
+            if standby.arming.state == ArmingState::TakenOver && change.claims_with_data().is_empty() =>
+        {
+            change.expect(stored);
+            Ok(())
+        }
+        _ => Err(Obstacle::Fail("the standby has not taken over, or is no longer needed for that".to_owned())),
+    }
 }
 
 /// Removes the claims' pods from the nodes whose copies are given up. One that is not Ready cannot confirm that the pods

@@ -173,7 +173,8 @@ mod tests {
             set["metadata"]["ownerReferences"] = json!([owner]);
             set
         };
-        let sets = [revision("a", "web", "sha256:1"), revision("b", "web", "sha256:2"), revision("c", "db", "sha256:3")];
+        let sets =
+            [revision("a", "web", "sha256:1"), revision("b", "web", "sha256:2"), revision("c", "db", "sha256:3")];
         let snapshot = snapshot(&[&sets[..], &[pod("a-1", "n1", "a")]].concat());
         assert_eq!(["sha256:2", "sha256:3"].map(|id| is_authorized(&snapshot, "n1", id)), [true, false]);
     }

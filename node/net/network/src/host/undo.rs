@@ -1,12 +1,13 @@
 //! Removes what a node has added to its machine, requirement by requirement.
 
-use std::path::Path;
+use std::{collections::BTreeSet, path::Path};
 
 use futures_util::future::BoxFuture;
 
 use super::{check::IPV4_FORWARDING, originals, requirement::Requirement};
 use crate::{
     error::NetworkError,
+    fence,
     kernel::{firewalld, iptables, local_route, netlink::Netlink, nft},
     pod_network::PodNetwork,
     ruleset::FORWARDING_TABLE,
@@ -82,7 +83,8 @@ async fn undo(
         }
         // These have the same protocol number as the other routes to pods.
         Requirement::DirectRoutes => Ok(()),
-        Requirement::Ruleset => nft::remove_tables().await,
+        Requirement::Ruleset if extent < Extent::Node => nft::remove_tables().await,
+        Requirement::Ruleset => nft::remove_tables().await.and(fence::remove_except(&BTreeSet::new()).await),
         Requirement::Firewall if extent < Extent::Node => Ok(()),
         Requirement::Firewall => {
             let distrusted = firewalld::distrust(network.pod_ranges()).await;

@@ -57,10 +57,7 @@ pub(crate) async fn remove_inet_table(table: &str) -> Result<(), CommandError> {
 
 /// Removes the tables of the kernel data plane. Idempotent.
 pub(crate) async fn remove_tables() -> Result<(), NetworkError> {
-    let tables = match run(&["list", "tables"], "").await {
-        Err(NetworkError::NftMissing) => return Ok(()),
-        listed => listed?,
-    };
+    let tables = list_tables().await?;
     let names = |family| [TABLE, HANDOVER_TABLE].map(|name| format!("table {} {name}", keyword(family)));
     for table in Family::ALL.into_iter().flat_map(names) {
         if tables.lines().any(|line| line == table) {
@@ -68,6 +65,14 @@ pub(crate) async fn remove_tables() -> Result<(), NetworkError> {
         }
     }
     Ok(())
+}
+
+/// Returns a line such as `table ip quorate` for each table. A machine without `nft` has none of ours.
+pub(crate) async fn list_tables() -> Result<String, NetworkError> {
+    match run(&["list", "tables"], "").await {
+        Err(NetworkError::NftMissing) => Ok(String::new()),
+        listed => listed,
+    }
 }
 
 async fn run(arguments: &[&str], input: &str) -> Result<String, NetworkError> {

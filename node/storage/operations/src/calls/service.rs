@@ -24,13 +24,17 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{self, BackupTarget, repository::BackupRepository},
-    volume_operation::{Action, Actor, Operation, StepOutcome},
+    standby::Standby,
+    volume_operation::{
+        Action, Actor, Operation, StepOutcome,
+        create::{self, NewOperation},
+    },
 };
 use quorate_volume::repository::own_password;
 use tokio::io::AsyncWriteExt as _;
 
 use super::{
-    Answer, Assignment, Call, CallError, Reply, Report, RepositoryAccess,
+    Answer, Assignment, Call, CallError, Reply, Report, RepositoryAccess, failover,
     replica::{self, ReplicaCall},
     standby::{self, StandbyCall},
     unavailable,
@@ -112,6 +116,7 @@ impl CallService {
         let Tenant::Node(node) = tenant else { return Err(CallError::Refused("only a node has copies".to_owned())) };
         let snapshot = self.read().await?;
         let uid = node_uid(&snapshot, node)?;
+        let new = || NewOperation::new(&*self.random, self.clock.wall().as_second());
         match call {
             StandbyCall::Role { name } => Ok(standby::role(&snapshot, uid, name)?.map_or(Reply::Empty, Reply::Standby)),
             StandbyCall::Report(report) => {
@@ -119,6 +124,21 @@ impl CallService {
                 let txn = standby::plan_report(&snapshot, uid, report)?;
                 self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
                 Ok(Reply::Empty)
+            }
+            StandbyCall::Arming { name, transition, facts } => {
+                let (_, record) = Standby::find(&snapshot, name)?.ok_or(CallError::Superseded)?;
+                let txn = failover::plan_transition(&snapshot, uid, record, *transition, facts.as_ref(), new())?;
+                if !txn.writes.is_empty() {
+                    self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
+                }
+                Ok(Reply::Empty)
+            }
+            StandbyCall::HandOver { name } => {
+                let (_, record) = Standby::find(&snapshot, name)?.ok_or(CallError::Superseded)?;
+                let operation = failover::plan_handover(&snapshot, uid, &record, new())?;
+                let txn = create::transaction(&operation).map_err(|error| unavailable(&error))?;
+                self.objects.propose(self.random.request_id(), txn).await.map_err(store_error)?;
+                Ok(Reply::from_step(Some(Assignment { operation, repository: None })))
             }
         }
     }

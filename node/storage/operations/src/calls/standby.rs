@@ -3,12 +3,11 @@
 //! Invariant: a copy takes rounds only from the node that has all its volumes, and none while an operation puts it in
 //! place. Its files are then the volumes' own.
 
-use quorate_objects::{kinds::PERSISTENTVOLUMES, record::Record, snapshot::Snapshot};
+use quorate_objects::{record::Record, snapshot::Snapshot};
 use quorate_proto::{ids::NodeId, kv::txn::Txn, rpc::volume::Phase};
 use quorate_storage::{
-    persistent_volume,
-    standby::{Report, Standby},
-    volume_operation::{NodeRef, Operation, create},
+    standby::{Report, Standby, lease::Transition},
+    volume_operation::{NodeRef, Operation},
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +17,17 @@ use super::{Call, CallError, Reply, VolumeCalls, service::one_line, unavailable}
 pub(super) enum StandbyCall {
     Role { name: String },
     Report(PrimaryReport),
+    Arming { name: String, transition: Transition, facts: Option<TakeoverFacts> },
+    HandOver { name: String },
+}
+
+/// What only the standby node knows about its takeover. The times are those of [`quorate_storage::standby::Takeover`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TakeoverFacts {
+    /// The ID of the Compose release that has written the copy.
+    pub release: Option<String>,
+    pub copied_until: i64,
+    pub served_until: i64,
 }
 
 /// What a primary has found.
@@ -65,6 +75,28 @@ impl VolumeCalls {
     pub(crate) async fn report_standby(&self, report: PrimaryReport) -> Result<(), CallError> {
         self.call(Call::Standby(StandbyCall::Report(report))).await.map(drop)
     }
+
+    /// Proposes a change of a standby's arming. One that is outdated is no error, so the caller must watch the record.
+    ///
+    /// # Errors
+    /// Fails if no member with a quorum has answered, or if the takeover is impossible.
+    pub(crate) async fn change_arming(
+        &self,
+        name: &str,
+        transition: Transition,
+        facts: Option<TakeoverFacts>,
+    ) -> Result<(), CallError> {
+        self.call(Call::Standby(StandbyCall::Arming { name: name.to_owned(), transition, facts })).await.map(drop)
+    }
+
+    /// Starts the move of this node's claims to their standby, and returns its ID.
+    ///
+    /// # Errors
+    /// Fails if no member with a quorum has answered, or if the claims cannot move.
+    pub(crate) async fn hand_over(&self, name: &str) -> Result<String, CallError> {
+        let reply = self.call(Call::Standby(StandbyCall::HandOver { name: name.to_owned() })).await?;
+        reply.into_step().map(|step| step.operation.id).ok_or(CallError::Superseded)
+    }
 }
 
 pub(super) fn role(snapshot: &Snapshot, node_uid: &str, name: &str) -> Result<Option<Role>, CallError> {
@@ -75,16 +107,12 @@ pub(super) fn role(snapshot: &Snapshot, node_uid: &str, name: &str) -> Result<Op
         uses_copy(&operation) && !needs_rounds
     });
     let is_standby = standby.node.as_ref().is_some_and(|node| node.uid == node_uid);
-    let primary = create::live_node(snapshot, &standby.primary).map(|node| &node.object);
-    let source = primary.filter(|primary| {
-        let mut volumes = standby.volumes.iter().map(|volume| snapshot.find(&PERSISTENTVOLUMES, None, &volume.volume));
-        volumes.all(|volume| volume.is_some_and(|volume| persistent_volume::is_on(&volume.object, primary)))
-    });
+    let source = standby.primary.find(snapshot).filter(|_| standby.has_data_on_primary(snapshot));
     Ok(Some(Role {
         term: standby.term,
         is_primary: standby.primary.uid == node_uid,
         is_standby,
-        source: source.filter(|_| is_standby && !is_taken).and_then(|primary| primary.as_node().id()),
+        source: source.filter(|_| is_standby && !is_taken).and_then(|primary| primary.object.as_node().id()),
         has_copy: standby.report.has_copy,
         is_in_use: Record::any_may_match(snapshot, |operation: Operation| uses_copy(&operation)),
     }))

@@ -252,6 +252,7 @@ impl Primary {
                     ..progress.report.clone()
                 }
             };
+            host.standbys.0.lock().reports.insert(standby.name.clone(), report.clone());
             if report.delay.is_some() && stored.report.delay.is_some() && now.since(written_at) < MAX_LAG {
                 report.delay.clone_from(&stored.report.delay);
             }

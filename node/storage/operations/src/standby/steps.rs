@@ -6,7 +6,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use quorate_standby::protocol::{PoolRequest, Round, Scope};
-use quorate_storage::standby::{MAX_LAG, Standby};
+use quorate_storage::standby::{
+    MAX_LAG, Standby,
+    lease::{ArmingState, FAILOVER_DELAY},
+};
 use quorate_volume::files;
 use tokio::{
     sync::oneshot,
@@ -77,6 +80,9 @@ pub(crate) async fn send_last_round(step: &Step) -> Result<(), StepError> {
 pub(crate) async fn stage(step: &Step, begun: &BTreeSet<String>) -> Result<BTreeSet<String>, StepError> {
     let (operation, host) = (&step.operation, &step.host);
     let Some(name) = &operation.standby else { return Ok(BTreeSet::new()) };
+    if operation.is_failover() {
+        Box::pin(await_lease_end(step, name)).await?;
+    }
     let keeper = host.standbys.keeper(name);
     let mut keeper = keeper.lock().await;
     keeper.end_session();
@@ -99,6 +105,20 @@ pub(crate) async fn stage(step: &Step, begun: &BTreeSet<String>) -> Result<BTree
     }
     files::sync(step.work.path()).await?;
     Ok(round.volumes)
+}
+
+/// Waits until a primary that is only cut off has stopped serving. An automatic failover has waited for that already.
+async fn await_lease_end(step: &Step, name: &str) -> Result<(), StepError> {
+    let (host, snapshot) = (&step.host, step.host.snapshot());
+    let is_leased =
+        |standby: &Standby| standby.arming.state == ArmingState::Armed && !standby.is_primary_ready(&snapshot);
+    let granted_at = host.standbys.0.lock().grants.get(name).copied();
+    if Standby::find(&snapshot, name)?.is_some_and(|(_, standby)| is_leased(&standby)) {
+        step.waiting("waiting for the lease of the lost node to end".to_owned());
+        sleep(granted_at.map_or(FAILOVER_DELAY, |time| (time + FAILOVER_DELAY).since(host.clock.now()))).await;
+        step.resume();
+    }
+    Ok(())
 }
 
 /// Deletes the copy that a failover has staged, before pods write to its files.

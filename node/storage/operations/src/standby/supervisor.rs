@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use tracing::Instrument as _;
 
-use super::{copies_directory, keeper, notes_directory, primary, term_file};
+use super::{copies_directory, keeper, memory_file, notes_directory, primary, term_file};
 use crate::{VolumeHost, calls::standby::Role, step::StepError};
 
 /// The pause between passes while a directory is left that may have to be deleted.
@@ -68,6 +68,7 @@ pub fn spawn(host: VolumeHost, runner: &Runner) {
             next.insert(name, task);
         }
         host.standbys.0.lock().primaries.retain(|name, _| next.contains_key(name));
+        host.standbys.0.lock().reports.retain(|name, _| next.contains_key(name));
         (running, seen) = (next, present);
     });
 }
@@ -149,6 +150,7 @@ async fn tidy(host: &VolumeHost, name: &str) -> Result<bool, StepError> {
     }
     if role.is_none() && !is_needed {
         files::blocking("remove", &term_file(host, name), atomic_file::remove_durable).await?;
+        files::blocking("remove", &memory_file(host, name), atomic_file::remove_durable).await?;
     }
     Ok(role.is_none() || !(has_copy && is_needed))
 }

@@ -54,8 +54,7 @@ impl<'a> ClaimData<'a> {
 /// Returns the Node that a reference names, unless it has been deleted. A leaving node still counts.
 #[must_use]
 pub fn live_node<'a>(snapshot: &'a Snapshot, reference: &NodeRef) -> Option<&'a Stored> {
-    let node: &Stored = snapshot.find(&NODES, None, &reference.name)?;
-    (node.object.uid() == reference.uid && !node.object.as_node().is_retired()).then_some(node)
+    reference.find(snapshot)
 }
 
 /// Locates the data of a claim.

@@ -293,6 +293,12 @@ pub enum CreateError {
         /// Its ID.
         id: String,
     },
+    /// A failover would give up the writes of a node that serves them.
+    #[error("node {node} is Ready again and has the data, so no write has to be given up")]
+    PrimaryReturned {
+        /// The node that has the data.
+        node: String,
+    },
     /// A failover names a claim that no other node has a copy of.
     #[error("claim {claim} has no standby node: see `quorate problems`, or restore it from a backup")]
     NoStandby {

@@ -1,6 +1,8 @@
 //! Tests of the requests about a project's operations.
 
-use quorate_objects::{compose::project::OperationRun, feature_gate::ClusterRelease, kinds::COMPOSEORDERS};
+use quorate_objects::{
+    compose::project::OperationRun, feature_gate::ClusterRelease, kinds::COMPOSEORDERS, record::Record,
+};
 use quorate_proto::{
     ids::RequestId,
     rpc::project::{OperationKind, OutputLine, Stage},

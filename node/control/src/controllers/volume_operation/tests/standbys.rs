@@ -1,7 +1,10 @@
 //! Standbys: their records, their nodes, and the operations that use their copies.
 
 use quorate_objects::{feature_gate::ClusterRelease, record::Record};
-use quorate_storage::standby::{LEFT_DATA, LeftData, Report, STANDBY, STANDBY_NODE, Standby};
+use quorate_storage::standby::{
+    LEFT_DATA, LeftData, Report, STANDBY, STANDBY_FAILOVER, STANDBY_NODE, Standby, Takeover,
+    lease::{ArmingState, Transition},
+};
 
 use super::*;
 
@@ -44,6 +47,28 @@ impl Cluster {
 
     fn plan_failover(&self, accepts_loss: bool) -> Result<Operation, CreateError> {
         self.new_operation().failover(&self.objects, "default", &[DATA.to_owned()], accepts_loss, false)
+    }
+
+    fn arm(&mut self) {
+        let mut standby = self.standby();
+        standby.arming = standby.arming.after(Transition::Arm(standby.arming.serial + 1)).unwrap();
+        self.commit(&Record::write(&standby, &self.objects, Txn::new()).unwrap()).unwrap();
+        self.run();
+    }
+
+    /// Stores a takeover together with its operation, as a member does for the standby node.
+    fn take_over(&mut self) -> String {
+        let (operation, mut standby) = (self.plan_takeover().unwrap(), self.standby());
+        standby.arming = standby.arming.after(Transition::TakeOver(standby.arming.serial)).unwrap();
+        standby.takeover = Some(Takeover { from: "n1".into(), to: "n2".into(), copied_until: 1, served_until: 2 });
+        let txn = Record::write(&standby, &self.objects, create::transaction(&operation).unwrap());
+        self.commit(&txn.unwrap()).unwrap();
+        self.run();
+        operation.id
+    }
+
+    fn plan_takeover(&self) -> Result<Operation, CreateError> {
+        self.new_operation().takeover(&self.objects, "default", &[DATA.to_owned()])
     }
 
     fn lose(&mut self, node: &str) {
@@ -122,7 +147,8 @@ fn no_move_ends_the_protection_of_the_only_copy() {
     }
 
     cluster.edit_report(|report| (report.emptied, report.delay) = (None, Some("slow".to_owned())));
-    assert!(matches!(cluster.plan_failover(true), Err(CreateError::StandbyBehind { .. })));
+    assert!(matches!(cluster.plan_failover(false), Err(CreateError::StandbyBehind { .. })));
+    assert!(matches!(cluster.plan_failover(true), Err(CreateError::PrimaryReturned { .. })));
     cluster.edit_report(|report| report.is_outdated = true);
     assert!(cluster.plan_failover(true).unwrap().is_failover());
 }
@@ -191,4 +217,65 @@ fn restore_starts_a_term_and_the_annotation_ends_the_standby() {
     cluster.patch(&claim_key(DATA), &annotation(STANDBY, "false"));
     cluster.run();
     assert_eq!(Standby::readable(&cluster.objects).count(), 0);
+}
+
+#[test]
+fn takeover_moves_the_data_and_is_remembered_while_its_writes_are_set_aside() {
+    let mut cluster = with_standby();
+    cluster.arm();
+    assert!(matches!(cluster.plan_takeover(), Err(CreateError::PrimaryReturned { .. })));
+    cluster.lose("n1");
+    let id = cluster.take_over();
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().arming.state), ("n2 n3 2", ArmingState::Disarmed));
+    assert!(cluster.standby().takeover.is_some());
+    cluster.patch(&claim_key(DATA), &json!({"metadata": {"annotations": {LEFT_DATA: null}}}));
+    cluster.run();
+    assert_eq!(cluster.standby().takeover, None);
+}
+
+#[test]
+fn takeover_that_the_record_lacks_moves_nothing() {
+    let mut cluster = with_standby();
+    cluster.arm();
+    cluster.lose("n1");
+    let id = cluster.start_operation(cluster.plan_takeover());
+    assert!(cluster.operation_error(&id).contains("has not taken over"));
+    assert_eq!(cluster.volume_node(DATA), "n1");
+}
+
+#[test]
+fn primary_may_serve_again_once_a_takeover_has_failed() {
+    let mut cluster = with_standby();
+    cluster.arm();
+    cluster.lose("n1");
+    let id = cluster.take_over();
+    assert_eq!(cluster.standby().arming.state, ArmingState::TakenOver);
+    cluster.partitioned.clear();
+    cluster.advance(10);
+    cluster.complete_steps_until(&id, Phase::Failed);
+    assert_eq!((cluster.volume_node(DATA), cluster.standby().arming.state), ("n1", ArmingState::Disarmed));
+    assert_eq!(cluster.show(), ["db n1 Ready"]);
+}
+
+#[test]
+fn whatever_rules_a_takeover_out_disarms() {
+    let changes: [fn(&mut Cluster); 5] = [
+        |cluster| cluster.patch(&claim_key(DATA), &annotation(STANDBY_FAILOVER, "manual")),
+        |cluster| cluster.patch(&claim_key(DATA), &annotation(STANDBY_NODE, "n3")),
+        |cluster| cluster.edit_report(|report| report.difference = Some(1)),
+        |cluster| cluster.set_node_condition("n1", "PodNetworkRelayed", "True"),
+        |cluster| cluster.remove(&node_key("n3")),
+    ];
+    for (index, change) in changes.into_iter().enumerate() {
+        let mut cluster = with_standby();
+        cluster.arm();
+        cluster.patch(&claim_key(DATA), &annotation(STANDBY_FAILOVER, "5m"));
+        cluster.run();
+        assert_eq!((cluster.standby().is_armed(), cluster.standby().failover_seconds), (true, Some(300)));
+        change(&mut cluster);
+        cluster.run();
+        assert_eq!(cluster.standby().arming.state, ArmingState::Disarmed, "{index}");
+        assert_eq!(cluster.standby().manual_because.is_some(), index >= 3, "{index}");
+    }
 }
