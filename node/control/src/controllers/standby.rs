@@ -109,11 +109,10 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
     // With the revision, a standby that is turned on again does not meet the terms of its predecessor.
     let new_name = || format!("{:.8}-{}", asking.object.uid(), asking.modified.0);
     // A takeover is reported for as long as its writes are set aside.
-    let has_left_data = group.claims.iter().any(|claim| claim.annotation(standby::LEFT_DATA).is_some());
     let is_remembered = |earlier: &&Standby| {
-        let is_latest = earlier.takeover.as_ref().is_some_and(|takeover| takeover.to == group.primary.name());
-        let is_under_way = earlier.arming.state == ArmingState::TakenOver && !is_latest;
-        is_under_way || (is_latest && has_left_data)
+        let mut left = group.claims.iter().flat_map(|claim| standby::LeftData::of(claim));
+        let is_set_aside = earlier.takeover.as_ref().is_some_and(|takeover| left.any(|it| it.node == takeover.from));
+        is_set_aside || earlier.arming.state == ArmingState::TakenOver
     };
     Standby {
         name: earlier.map_or_else(new_name, |earlier| earlier.name.clone()),

@@ -88,7 +88,6 @@ struct Clients {
 }
 
 impl Clients {
-    #[expect(clippy::disallowed_methods, reason = "a test controls its own threads")]
     fn start(addresses: impl IntoIterator<Item = String>) -> Arc<Self> {
         let clients = Arc::new(Self::default());
         for address in addresses {

@@ -2,6 +2,8 @@
 //!
 //! Invariant: one transaction records a takeover and creates the operation that performs it, so neither is lost.
 
+use std::fmt::Display;
+
 use quorate_objects::{
     compose::project::{Identity, ProjectRecord, Requester, TakeoverOrder},
     identity::{AUTHENTICATED, MASTERS},
@@ -25,7 +27,7 @@ use super::{CallError, standby::TakeoverFacts, unavailable};
 /// The name under which the cluster fails a project over.
 const USER: &str = "system:standby";
 
-fn refused(because: impl ToString) -> CallError {
+fn refused(because: impl Display) -> CallError {
     CallError::Refused(because.to_string())
 }
 

@@ -334,7 +334,7 @@ impl World {
                 self.fence = self.fence.max(self.guard.and_then(|serial| self.holder.lease_end(serial)));
             }
             Message::Proposal(transition) => {
-                self.store.arming = self.store.arming.after(transition).unwrap_or(self.store.arming)
+                self.store.arming = self.store.arming.after(transition).unwrap_or(self.store.arming);
             }
             Message::ToPrimary(snapshot) if is_newer(snapshot, &self.primary) => self.primary.snapshot = snapshot,
             Message::ToStandby(snapshot) if is_newer(snapshot, &self.standby) => self.standby.snapshot = snapshot,
@@ -373,7 +373,7 @@ fn only_a_lost_primary_causes_a_takeover() {
     let outcome = |disturb: fn(&mut World)| {
         World::new(1, None).run(|world| {
             if world.second >= 300 {
-                disturb(world)
+                disturb(world);
             }
         })
     };
