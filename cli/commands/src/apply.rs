@@ -3,7 +3,10 @@
 //! All manifests are read and validated before the first is sent. If one is rejected, the rest are
 //! still sent, and the exit code reports the failure.
 
-use std::io::{self, Read};
+use std::{
+    collections::BTreeSet,
+    io::{self, Read},
+};
 
 use futures_util::future::LocalBoxFuture;
 use quorate_args::Apply;
@@ -13,14 +16,18 @@ use quorate_client::{
     session::{Session, WriteResult},
 };
 use quorate_manifest::manifest::{MAX_BYTES, ManifestObject};
-use quorate_objects::{kinds::Registry, object::Object};
+use quorate_objects::{
+    compose::SERVICE_LABEL,
+    kinds::{Registry, SECRETS},
+    object::Object,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, write::WriteOperation},
 };
 
 use crate::{
-    compose_state::{applied_secrets, apply_guard},
+    compose_state::{applied_secrets, apply_guard, inventory::WORKLOAD_KINDS},
     resource::{custom_kinds, manifests},
 };
 
@@ -70,6 +77,7 @@ pub async fn write_all(
     dry_run: bool,
 ) -> Result<Vec<Object>, CliError> {
     let (mut written, mut errors, mut kinds) = (Vec::new(), Vec::new(), Registry::builtin());
+    let mut lacking_secrets = BTreeSet::new();
     // Custom resources come last, after the definitions of their kinds.
     let first_custom = manifests.iter().position(|manifest| manifest.object.is_custom());
     for (index, manifest) in manifests.into_iter().enumerate() {
@@ -83,6 +91,14 @@ pub async fn write_all(
             let location = manifest.locate(&warning.path);
             writeln!(session.console.err, "warning: {location}: {}", warning.message)?;
         }
+        // The old pod of a Compose service would stop for one that cannot start.
+        let service = manifest.object.label(SERVICE_LABEL).map(str::to_owned);
+        let is_workload = WORKLOAD_KINDS.iter().any(|kind| kind.kind == manifest.object.kind());
+        if is_workload && service.as_ref().is_some_and(|service| lacking_secrets.contains(service)) {
+            let what = format!("failed to {} {}", mode.verb(), object_name(&manifest.object));
+            errors.push(ApiError::new(Reason::Conflict, what, "one of its Secrets was refused, so it stays as it is"));
+            continue;
+        }
         match write(session, kinds, mode, &manifest, dry_run).await {
             Ok(WriteResult { change, object, warnings }) => {
                 print_server_warnings(session, &manifest, &warnings)?;
@@ -94,7 +110,11 @@ pub async fn write_all(
                 writeln!(session.console.out, "{} {done}{note}", object_name(&object))?;
                 written.push(object);
             }
-            Err(error) => errors.push(error),
+            Err(error) => {
+                let is_missing = manifest.object.kind() == SECRETS.kind && error.reason != Reason::AlreadyExists;
+                lacking_secrets.extend(service.filter(|_| is_missing));
+                errors.push(error);
+            }
         }
     }
     CliError::if_any(errors).map(|()| written)

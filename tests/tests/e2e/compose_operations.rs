@@ -83,6 +83,9 @@ fn directory_follows_its_source_until_a_container_writes_to_it() {
     assert_eq!(cluster.run_ok("compose exec -T web cat /site/page /site/upload"), "secondsecond");
     let _ = up("fifth", "--replace-directory site").expect_success();
     assert_eq!(cluster.run_ok("compose exec -T web ls /site") + &page(), "page\nfifth");
+    let _ = cluster.run_ok("compose rollback");
+    let _ = up("sixth", "").expect_success();
+    assert_eq!(page(), "sixth");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use quorate_tests::e2e::{
     wait::{ensure, wait_for},
 };
 
-use crate::compose_recovery::mount_own_srv;
+use crate::compose_recovery::{mount_own_srv, set_backup_target};
 
 pub(crate) const SERVER: &str = "image: guestbook/nginx:1, restart: always, stop_grace_period: 1s";
 
@@ -225,4 +225,74 @@ fn rollback_with_data_keeps_the_compose_files_of_a_mounted_project_directory() {
     shop.write("later", "text");
     let _ = shop.compose_ok("rollback --data --yes");
     assert_eq!(shop.shell("ls; cat table; grep -c corrected compose.yaml"), "compose.yaml\ntable\norders\n1\n");
+}
+
+#[test]
+fn nothing_of_a_bad_release_runs_after_its_rollback_and_no_quota_blocks_that() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let _ = cluster.run_ok("create namespace shop");
+    let quota = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: team}, spec: {hard: {configmaps: '4'}}}";
+    let _ = cluster.run_with_stdin("apply -n shop -f -", quota).expect_success();
+    let write = |script: &str| {
+        let web =
+            format!("{SERVER}, user: root, volumes: ['data:/data', 'unused:/unused'], command: [sh, -c, '{script}']");
+        let tool = format!("{SERVER}, command: sleep 3600, profiles: [tools], depends_on: [web]");
+        let services = format!("services: {{web: {{{web}}}, tool: {{{tool}}}}}");
+        shop.write("compose.yaml", &format!("{services}\nvolumes: {{data: , unused: }}"));
+    };
+    write("exec sleep 3600");
+    let _ = shop.compose_ok("up");
+    let _ = shop.exec_ok("web", "echo orders >/data/table");
+    write("echo dropped >/data/table; exit 3");
+    assert_eq!(shop.compose("up").code, Some(1));
+    for arguments in ["run -d --no-deps tool", "run -d --no-deps web sleep 3600", "rollback --data --yes"] {
+        let _ = shop.compose_ok(arguments);
+    }
+    assert!(!cluster.run_ok("get pods -n shop -o name").contains("-run-"));
+
+    shop.compose("scale web=2").assert_error(1, &["has returned to release 1", "quorate scale"]);
+    let _ = shop.compose_ok("stop");
+    shop.compose("run -T --rm tool true").assert_error(1, &["has returned to release 1", "--no-deps"]);
+    let _ = shop.compose_ok("start");
+    assert_eq!(shop.exec_ok("web", "cat /data/table"), "orders\n");
+
+    // The undo needs the volume that was empty too. Its release crashes again.
+    let undone = shop.compose("rollback 2 --data --yes");
+    assert!(undone.stderr.contains("rollback 3 --data` undoes this"), "{undone}");
+}
+
+#[test]
+fn restore_brings_back_a_deleted_claim_that_its_release_mounts() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    set_backup_target(&cluster);
+    let deploy = |mounts: &str| {
+        let web = format!("{SERVER}, user: root, command: sleep 3600, volumes: [{mounts}]");
+        shop.write("compose.yaml", &format!("services: {{web: {{{web}}}}}\nvolumes: {{data: , extra: }}"));
+        let _ = shop.compose_ok("up");
+    };
+    deploy("'data:/data', 'extra:/extra'");
+    let _ = shop.exec_ok("web", "echo photo >/extra/photo");
+    let _ = shop.compose_ok("backup");
+    deploy("'data:/data'");
+    let _ = cluster.run_ok("delete pvc extra -n shop");
+    let _ = shop.compose_ok("restore --yes");
+    assert_eq!(shop.exec_ok("web", "cat /extra/photo"), "photo\n");
+}
+
+#[test]
+fn applied_service_keeps_running_if_a_quota_refuses_its_secret() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let apply = format!("{} apply -f compose.yaml", cluster.command("").get_program().display());
+    write_settings(&shop, "1");
+    let _ = shop.shell(&apply);
+    wait_for_settings(&shop, "1");
+    let quota = "{apiVersion: v1, kind: ResourceQuota, metadata: {name: team}, spec: {hard: {secrets: '1'}}}";
+    let _ = cluster.run_with_stdin("apply -n shop -f -", quota).expect_success();
+    write_settings(&shop, "2");
+    let output = shop.shell(&format!("! {apply} 2>&1"));
+    assert!(output.contains("so it stays as it is") && !output.contains("deployment.apps/web configured"), "{output}");
+    wait_for_settings(&shop, "1");
 }

@@ -36,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::{
+    images,
     journal::Journal,
     lifecycle,
     release::History,
@@ -202,10 +203,15 @@ async fn show_release(
     status: &ProjectStatus,
 ) -> Result<bool, CliError> {
     let (history, has_services) = (History::read(session, project).await?, has_services(session, project).await?);
-    if let Some(number) = restoration.release.as_deref().and_then(release::number_of) {
-        writeln!(session.console.out, "Release {number} has written this data, and runs on it again")?;
-    }
     let wanted = history.releases.iter().find(|release| restoration.release.as_ref() == Some(&release.id));
+    if let Some(number) = restoration.release.as_deref().and_then(release::number_of) {
+        // Without services, the site backup may bring the release back.
+        let sequel = match wanted.is_none() && has_services {
+            true => "but this cluster lacks it, so the services stay stopped until you deploy them",
+            false => "and runs on it again",
+        };
+        writeln!(session.console.out, "Release {number} has written this data, {sequel}")?;
+    }
     if let Some(release) = wanted.filter(|release| !status.facts.verified_releases.contains(&release.id))
         && let Err(error) = Box::pin(way_back::show_difference(session, &history, release)).await
     {
@@ -267,8 +273,16 @@ pub(crate) async fn perform_restore(
             Err(error) if error.is_interruption() => return Err(error),
             // The data is worth restoring all the same.
             Err(error) => {
-                session.warn(&[format!("release {} cannot be deployed: {}", release.number, error.cause())])?;
+                let (cause, hint) = (error.cause(), error.into_errors().into_iter().find_map(|error| error.hint));
+                let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
+                session.warn(&[format!("release {} cannot be deployed: {cause}{hint}", release.number)])?;
             }
+        }
+    }
+    // The lost node may have had the only copy of an image.
+    if restoration.needs_images() {
+        for image in found.iter().flat_map(|release| release.images.values()) {
+            Box::pin(images::warn_if_gone(session, image)).await?;
         }
     }
 

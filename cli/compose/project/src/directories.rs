@@ -228,6 +228,10 @@ pub(crate) async fn decide(
         return Ok(None);
     }
     if winner == Some(Winner::Source) {
+        if answer.is_none() {
+            let effect = format!("whatever containers have written to volume {name} is no longer mounted");
+            session.warn(&[format!("{path} is shipped as `--replace-directory` has asked earlier, so {effect}")])?;
+        }
         return Ok(decision(true, shipment));
     }
 
@@ -255,6 +259,18 @@ pub(crate) async fn decide(
          files without what containers have written; either choice is remembered"
     );
     Err(ApiError::new(Reason::Conflict, format!("failed to ship {path}"), because).hint(hint).into())
+}
+
+/// Gives a claim that is about to be replaced the user's answer too, because a rollback may mount it again.
+pub(crate) async fn remember_answer(
+    session: &Session<'_>,
+    decision: &Decision,
+    claims: &[Object],
+) -> Result<(), ApiError> {
+    let known = claims.iter().find(|claim| claim.name() == decision.claim).and_then(Shipment::of);
+    let Some(known) = known.filter(|known| known.winner != decision.shipment.winner) else { return Ok(()) };
+    // Without a stamp, the next `up` compares the files again.
+    Shipment { winner: decision.shipment.winner, stamp: String::new(), ..known }.store(session, &decision.claim).await
 }
 
 /// Returns the digests of a claim that a container of a pod with this `spec` mounts.

@@ -413,6 +413,22 @@ pub(crate) async fn retain(session: &mut Session<'_>, name: &str) -> Result<Opti
     }
 }
 
+const IMAGE_GONE: &str = "push that image again, or take the tag's present one with `quorate compose up --pull always`";
+
+/// Warns if neither a Ready node nor the registry has an image that a template names by its digest.
+pub(crate) async fn warn_if_gone(session: &mut Session<'_>, reference: &str) -> Result<(), CliError> {
+    let is_unobtainable = |found| matches!(found, Err(Failure::Unobtainable(_)));
+    if reference.contains('@')
+        && is_unobtainable(node::find(session, reference).await)
+        && is_unobtainable(node::pull(session, reference).await)
+    {
+        session.warn(&[format!(
+            "its service will not start, because no node and no registry has {reference}; {IMAGE_GONE}"
+        )])?;
+    }
+    Ok(())
+}
+
 /// Brings the image that a template names to a node.
 pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &str) -> Result<(), CliError> {
     let is_pinned = reference.contains('@');
@@ -422,8 +438,7 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
     }
     match fetched {
         Err(Failure::Unobtainable(error)) if is_pinned => {
-            let remedy = "push that image again, or take the tag's present one with `quorate compose up --pull always`";
-            Err(error.hint(format!("node {node} needs it, so no service was changed; {remedy}")).into())
+            Err(error.hint(format!("node {node} needs it, so no service was changed; {IMAGE_GONE}")).into())
         }
         // The node then obtains it when the pod starts, by means that only a pod has.
         Ok(_) | Err(Failure::Unobtainable(_) | Failure::Forbidden(_)) => Ok(()),

@@ -20,7 +20,7 @@ use quorate_client::{
     session::Session,
 };
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
-use quorate_compose::{Condition, Options, PROJECT_LABEL};
+use quorate_compose::{Condition, ONE_OFF_LABEL, Options, PROJECT_LABEL};
 use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, REPLICASETS, SERVICES},
     object::Object,
@@ -149,12 +149,20 @@ pub(crate) async fn restart(
     renewed
 }
 
-/// Stops all services of a project until they are written or started again, also the pods that replace theirs.
+/// Stops all services of a project until they are written or started again, also the pods that replace theirs. It deletes
+/// the pods of `run`, which could reach the next release's data over the network.
 pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
     // A user who may not keep new pods stopped must not get as far as replacing their data.
     stop_new_pods(session, journal, project).await?;
+    let mut one_offs = inventory::list(session, project, &[&PODS]).await?;
+    one_offs.retain(|pod| pod.label(ONE_OFF_LABEL).is_some() && pod.as_pod().is_active() && !pod.as_pod().is_lost());
+    inventory::delete_all(session, &one_offs).await?;
     let services = unfinished_services(session, project).await?;
-    stop_until_started(session, project, services.iter().collect(), None).await
+    stop_until_started(session, project, services.iter().collect(), None).await?;
+    for pod in &one_offs {
+        inventory::wait_until_gone(session, pod, Instant::now() + STOP_MARGIN).await?;
+    }
+    Ok(())
 }
 
 /// Lets the pods of a project keep running, but no pod that replaces one of them. The project's status names the services

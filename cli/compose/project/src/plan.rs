@@ -225,13 +225,14 @@ fn is_predecessor(stored: &Object, service: &Service) -> bool {
 
 fn fetches(target: &Target, observed: &Observed) -> BTreeSet<(String, String)> {
     let mut fetches = BTreeSet::new();
-    for service in target.updated().into_iter().filter(|service| service.update_order.stops_first_because.is_some()) {
+    for service in target.updated() {
         let Some(next) = target.contents.service(&service.name) else { continue };
         let current = target.current.as_ref().and_then(|current| current.service(&service.name));
-        if current.is_some_and(|current| current.has_same_images(next)) {
-            continue;
-        }
-        let pods = readiness::pods(&observed.objects, Some(&service.name)).map(Object::as_pod);
+        let is_new = current.is_none_or(|current| !current.has_same_images(next));
+        let stops_first = service.update_order.stops_first_because.is_some();
+        // A pod that cannot pull the same image shows that its successor could not either.
+        let needs_image = |pod: &&Object| if is_new { stops_first } else { readiness::fails_to_pull(pod) };
+        let pods = readiness::pods(&observed.objects, Some(&service.name)).filter(needs_image).map(Object::as_pod);
         let containers = service.workload.object["spec"]["template"]["spec"]["containers"].as_array();
         for node in pods.filter(|pod| !pod.is_lost()).filter_map(|pod| pod.node_name()) {
             let images = containers.into_iter().flatten().filter_map(|container| container["image"].as_str());

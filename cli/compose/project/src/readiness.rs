@@ -219,6 +219,11 @@ pub(crate) enum Obstacle {
     BackOff,
 }
 
+pub(crate) fn fails_to_pull(pod: &Object) -> bool {
+    let mut reasons = pod.as_pod().status().container_statuses().filter_map(|it| it.state().waiting()?.reason());
+    reasons.any(|reason| matches!(reason, "ErrImagePull" | "ImagePullBackOff"))
+}
+
 /// Returns the most serious obstacle of a pod's containers.
 pub(crate) fn obstacle(pod: &Object) -> Option<Obstacle> {
     let of_container = |status: ContainerStatus<'_>| match status.state().waiting()?.reason()? {

@@ -114,6 +114,11 @@ async fn make_order(
         }
         return Ok(order(Data::Present));
     };
+    let contents = history.contents(session, target).await?;
+    for path in contents.unwritten_paths() {
+        let risk = "if a service runs a migration from there, first put back the files of that release";
+        session.warn(&[format!("{path} is in no copy, and stays as it is; {risk}")])?;
+    }
     let loss = describe_loss(time, &data, session);
     if arguments.yes {
         writeln!(session.console.err, "Returning to release {number} and its data. {loss}")?;

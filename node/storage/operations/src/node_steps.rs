@@ -373,7 +373,7 @@ async fn recall(step: &Step, undone: &str) -> Result<(), StepError> {
         let Place { layout, work } = step.place(volume).await?;
         if !layout.recall(&work, undone, volume_name(volume)?).await? {
             return Err(StepError::Failed(format!(
-                "the node has no replaced data of claim {}: the volume was empty, {UNDO_DAYS} days have passed, or \
+                "the node has no replaced data of claim {}: the volume was unused, {UNDO_DAYS} days have passed, or \
                  its disk needed the room",
                 volume.claim
             )));

@@ -309,12 +309,14 @@ impl Layout {
     /// Renames a volume's directory away, if it exists.
     async fn displace(&self, work: &WorkDir, name: &str, fate: Fate) -> Result<(), VolumeError> {
         let volume = self.volume(name)?;
-        // A replicated volume that is mounted between two attempts gets an empty directory in this place.
-        if !exists(&volume).await? || remove_if_empty(&volume).await? {
+        let displaced = work.path.join(DISPLACED).join(name);
+        // A replicated volume that is mounted between two attempts gets an empty directory in this place. A volume that
+        // really is empty is displaced like any other, because an undo needs all volumes of its restore.
+        if !exists(&volume).await? || exists(&displaced).await? && remove_if_empty(&volume).await? {
             return Ok(());
         }
         match fate {
-            Fate::Delete => rename(&volume, &work.path.join(DISPLACED).join(name)).await,
+            Fate::Delete => rename(&volume, &displaced).await,
             Fate::Keep => self.set_aside(&volume, name, &work.id).await,
         }
     }

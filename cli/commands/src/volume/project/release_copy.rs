@@ -4,8 +4,19 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use quorate_client::{error::CliError, session::Session, volumes};
-use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy};
+use quorate_client::{
+    error::CliError,
+    session::{Filter, Session},
+    volumes,
+};
+use quorate_objects::{
+    compose::{
+        ONE_OFF_LABEL,
+        release::{CopyKind, CopyPart, DataCopy},
+    },
+    kinds::PODS,
+    object::Object,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -174,12 +185,17 @@ pub async fn start_restores(
     copy: &DataCopy,
     key: RequestId,
 ) -> Result<Vec<OperationStatus>, ApiError> {
-    let mut operations = Vec::new();
+    let (mut operations, pods) = (Vec::new(), session.list(&PODS, &Filter::default()).await?);
     for CopyPart { kind, id, claims } in copy.parts.iter().cloned() {
+        // The pods of `compose run` stop with their project. Any other pod without a controller is the user's to delete.
+        let uses_claims = |pod: &&Object| pod.as_pod().named_claims().any(|name| claims.iter().any(|it| it == name));
+        let mut unowned =
+            pods.iter().filter(|pod| !pod.is_owned() && pod.as_pod().is_active()).filter(uses_claims).peekable();
+        let force = unowned.peek().is_some() && unowned.all(|pod| pod.label(ONE_OFF_LABEL).is_some());
         let intent = match kind {
-            CopyKind::Backup => Intent::Restore { snapshot: Some(id), from: None, force: false },
-            CopyKind::Checkpoint => Intent::RestoreCheckpoint { operation: id, force: false },
-            CopyKind::Replaced => Intent::Undo { operation: id, force: false },
+            CopyKind::Backup => Intent::Restore { snapshot: Some(id), from: None, force },
+            CopyKind::Checkpoint => Intent::RestoreCheckpoint { operation: id, force },
+            CopyKind::Replaced => Intent::Undo { operation: id, force },
         };
         let group = ClaimGroup { namespace: session.namespace().to_owned(), claims };
         operations.push(start::start_once(session, &group, &intent, key).await?);
@@ -206,8 +222,8 @@ pub async fn warn_of_earlier_site(session: &mut Session<'_>, project: &str) -> R
     let fact =
         format!("the backup target has backups of namespace {namespace} from another cluster, the last of {time}");
     let remedy = format!(
-        "`quorate compose -p {project} -n {namespace} restore --snapshot {:.8}` brings that data back, and \
-         `quorate restore site` on a new machine the whole site",
+        "`quorate compose -p {project} -n {namespace} restore --snapshot {:.8}` and then `quorate follow run {project} -n \
+         {namespace}` bring that data back, and `quorate restore site` on a new machine the whole site",
         last.id
     );
     Ok(session.warn(&[format!("{fact}, and this one starts with empty data; {remedy}")])?)

@@ -11,7 +11,11 @@ use std::io::Read;
 use quorate_args::{compose::ComposeRestore, volume::OperationWaitArgs};
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
 use quorate_objects::compose::release::{CopyKind, CopyPart};
-use quorate_objects::{kinds::NAMESPACES, object::Object};
+use quorate_objects::{
+    kinds::{CONFIGMAPS, NAMESPACES},
+    object::Object,
+    source,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
@@ -160,6 +164,12 @@ impl Restoration {
         self.plan.gives_up_node
     }
 
+    /// Returns whether the pods move to a node that need not have their images. That of a standby has them.
+    #[must_use]
+    pub const fn needs_images(&self) -> bool {
+        self.plan.gives_up_node && self.standbys.is_empty()
+    }
+
     /// Returns whether one operation replaces all the data, so that its failure leaves everything as it was.
     #[must_use]
     pub fn is_atomic(&self) -> bool {
@@ -261,11 +271,13 @@ impl Restoration {
         }
         let location =
             project.directory_volume().and_then(|volume| volume.host_path.as_ref().zip(volume.node.as_ref()));
-        let place = match location {
-            Some((directory, node)) => format!("in {directory} on node/{node}"),
-            None => "with its files".to_owned(),
+        let is_followed = session.find(&CONFIGMAPS, &source::object_name(name)).await?.is_some();
+        let command = match location {
+            _ if is_followed => format!("`quorate follow run {name} -n {}`", session.namespace()),
+            Some((directory, node)) => format!("`quorate compose up` in {directory} on node/{node}"),
+            None => "`quorate compose up` with its files".to_owned(),
         };
-        Ok(writeln!(session.console.out, "The data of project {name} is restored. Run `quorate compose up` {place}.")?)
+        Ok(writeln!(session.console.out, "The data of project {name} is restored. Run {command}.")?)
     }
 }
 

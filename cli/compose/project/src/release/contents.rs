@@ -1,12 +1,15 @@
 //! The contents of a release: everything that deploys it again without its files (pure).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use data_encoding::HEXLOWER;
 use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
 use quorate_compose::{
-    Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service, ServiceStorage,
-    Sources, UpdateOrder, written_claims,
+    Condition, Dependency, Location, ONE_OFF_LABEL, Project, ProjectId, ProjectStorage, Resource, Service,
+    ServiceStorage, Sources, UpdateOrder, written_claims,
 };
 use quorate_objects::{
     accessors::PodSpec,
@@ -106,6 +109,12 @@ impl Contents {
         self.services.iter().find(|service| service.name == name)
     }
 
+    /// Returns whether another service waits for a service to complete.
+    pub(super) fn awaits_completion(&self, name: &str) -> bool {
+        let mut dependencies = self.services.iter().flat_map(|service| &service.dependencies);
+        dependencies.any(|it| it.service == name && it.condition == Condition::Completed && it.is_required)
+    }
+
     /// Returns whether both run the same services, in whatever order.
     pub(crate) fn has_same_services(&self, other: &Self) -> bool {
         let is_in_other = |own: &ReleasedService| other.service(&own.name).is_some_and(|it| it.is_same(own));
@@ -148,6 +157,17 @@ impl Contents {
         // Unlike these types, the objects get no new fields in a later release of Quorate.
         let objects: Vec<_> = plain.services.iter().map(|service| (&service.workload, &service.resources)).collect();
         HEXLOWER.encode(digest(&SHA256, json!([objects, self.returns_on_failure]).to_string().as_bytes()).as_ref())
+    }
+
+    /// Returns the paths in the project's directory that the services mount from their node, and that no copy has.
+    pub(crate) fn unwritten_paths(&self) -> BTreeSet<&str> {
+        let definitions = self.sources.iter().flat_map(|sources| &sources.definitions);
+        let directories: Vec<&Path> = definitions.filter_map(|file| file.parent()).collect();
+        let written: Vec<_> = self.services.iter().flat_map(|service| written_paths(service.pod_spec())).collect();
+        let volumes = self.services.iter().flat_map(|service| service.pod_spec().volumes());
+        let paths = volumes.filter_map(|volume| volume.host_path()?["path"].as_str());
+        let own = paths.filter(|path| directories.iter().any(|directory| Path::new(path).starts_with(directory)));
+        own.filter(|path| !written.iter().any(|it| Path::new(path).starts_with(&it.path))).collect()
     }
 
     /// Returns the claims that the services list.
@@ -197,6 +217,27 @@ impl Contents {
     }
 }
 
+/// Returns the texts in a workload's `spec` that decide what its containers do: images, commands, variables and the names
+/// of what they mount. The server's defaults add none of them.
+pub(super) fn programs(spec: &Value) -> BTreeSet<&str> {
+    let pod = &spec["template"]["spec"];
+    let containers = pod["containers"].as_array().into_iter().flatten();
+    let parts = containers.flat_map(|it| ["image", "command", "args", "env", "envFrom"].map(|key| &it[key]));
+    let (mut pending, mut texts): (Vec<&Value>, _) = (parts.chain([&pod["volumes"]]).collect(), BTreeSet::new());
+    while let Some(value) = pending.pop() {
+        match value {
+            Value::String(text) if !text.is_empty() => _ = texts.insert(text.as_str()),
+            Value::Array(items) => pending.extend(items),
+            Value::Object(fields) => {
+                let is_normalized = |key: &str| ["apiVersion", "divisor", "sizeLimit"].contains(&key);
+                pending.extend(fields.iter().filter(|(key, _)| !is_normalized(key)).map(|(_, value)| value));
+            }
+            _ => {}
+        }
+    }
+    texts
+}
+
 impl ReleasedService {
     pub(crate) fn new(service: &Service, loaded: Vec<LoadedName>) -> Self {
         Self {
@@ -223,6 +264,11 @@ impl ReleasedService {
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.workload == other.workload && self.resources == other.resources && self.loaded_ids() == other.loaded_ids()
+    }
+
+    /// Returns whether both run the same programs with the same inputs, on however many pods.
+    pub(crate) fn has_same_programs(&self, other: &Self) -> bool {
+        self.has_same_images(other) && programs(&self.workload["spec"]) == programs(&other.workload["spec"])
     }
 
     pub(crate) fn has_same_resources(&self, other: &Self) -> bool {

@@ -21,7 +21,7 @@ use quorate_proto::clock::Timestamp;
 use quorate_schema::patch::LAST_APPLIED;
 use serde_json::Value;
 
-use super::{Contents, ReleasedService};
+use super::{Contents, ReleasedService, contents::programs};
 use crate::readiness::{self, Phase};
 
 /// The age in seconds up to which a release that has never been ready has failed. An older one has been in use.
@@ -51,7 +51,7 @@ pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &
         return crash.map_or(observed.clone(), failed);
     }
     let Some(contents) = contents else { return observed };
-    let mut pending = contents.services.iter().filter(|service| !has_served(service, objects)).peekable();
+    let mut pending = contents.services.iter().filter(|service| !has_served(service, contents, objects)).peekable();
     if pending.peek().is_none() {
         return Release { outcome: Outcome::Ready, ready_at: Some(now.as_second()), cause: None, ..observed };
     }
@@ -119,7 +119,9 @@ fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<S
         let exit = status.last_state().terminated()?;
         let age = seconds(exit.as_json()["finishedAt"].as_str())? - ready_at;
         let is_error = exit.reason() == Some("Error") && !INTERRUPTIONS.contains(&exit.exit_code()?);
-        let has_crashed = is_error || exit.reason() == Some("OOMKilled");
+        // An interruption is followed by no back-off. A worker may exit with 0 again and again on purpose.
+        let is_backing_off = status.state().waiting().is_some_and(|it| it.reason() == Some("CrashLoopBackOff"));
+        let has_crashed = is_error || exit.reason() == Some("OOMKilled") || is_backing_off && exit.exit_code()? != 0;
         (has_crashed && (1..=FIRST_MINUTE).contains(&age)).then(|| {
             format!("in its first minute, container {} {}", status.name().unwrap_or_default(), describe_exit(exit))
         })
@@ -127,18 +129,30 @@ fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<S
 }
 
 /// Returns whether a service has been ready with its definition, even if it no longer is.
-fn has_served(service: &ReleasedService, objects: &[Object]) -> bool {
+fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]) -> bool {
     let Some(workload) = workloads(objects).find(|it| service_of(it) == Some(&service.name)) else { return false };
     let applied = workload.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
     let containers = "/spec/template/spec/containers";
-    if applied.is_none_or(|applied| applied.pointer(containers) != service.workload.pointer(containers)) {
+    let Some(applied) = applied.filter(|applied| applied.pointer(containers) == service.workload.pointer(containers))
+    else {
         return false;
+    };
+    // After `rollout undo` or `set image`, another version is ready.
+    if programs(&applied["spec"]) != programs(workload.at(&["spec"]).unwrap_or_default()) {
+        return false;
+    }
+    // A migration that hangs is as ready as any container that runs.
+    if contents.awaits_completion(&service.name) {
+        return readiness::state(workload, objects).phase == Phase::Completed || task::has_finished_earlier(workload);
     }
     let is_observed = workload.as_workload().observed_generation() >= Some(workload.generation());
     let revision = workload.annotation(REVISION).filter(|_| is_observed && !workload.is_true(ROLLED_BACK));
     let was_rolled_out = revision.is_some()
         && objects.iter().any(|set| set.is_owned_by(workload) && set.annotation(ROLLED_OUT) == revision);
-    let is_ready = matches!(readiness::state(workload, objects).phase, Phase::Ready | Phase::Completed);
+    // A workload is ready without a pod once a user has scaled it down.
+    let is_scaled_down = workload.as_workload().replicas() == Some(0) && applied["spec"]["replicas"] != 0;
+    let is_ready =
+        !is_scaled_down && matches!(readiness::state(workload, objects).phase, Phase::Ready | Phase::Completed);
     was_rolled_out || is_ready || task::has_finished_earlier(workload)
 }
 
@@ -172,9 +186,10 @@ mod tests {
         let manifest = |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"image": image}]}}}});
         let contents = json!({"services": [{"name": "web", "workload": manifest("web:2")}]});
         let contents: Contents = serde_json::from_value(contents).unwrap();
-        let observed = |image: &str, rolled_out: &str| {
+        let observed = |image: &str, rolled_out: &str, (running, replicas): (&str, u32)| {
             let annotations = json!({LAST_APPLIED: manifest(image).to_string(), REVISION: "2"});
-            let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "status": {"observedGeneration": 2},
+            let spec = json!({"replicas": replicas, "template": manifest(running)["spec"]["template"]});
+            let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": spec, "status": {"observedGeneration": 2},
                 "metadata": {"name": "web", "uid": "1", "generation": 2, "labels": {SERVICE_LABEL: "web"}, "annotations": annotations}});
             let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "1"});
             let set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
@@ -182,9 +197,11 @@ mod tests {
             let objects = [deployment, set].map(|value| Object::from_value(value).unwrap());
             observe(&Release::default(), Some(&contents), &objects, Timestamp::UNIX_EPOCH).outcome
         };
-        assert_eq!(observed("web:2", "2"), Outcome::Ready);
-        assert_eq!(observed("web:2", "1"), Outcome::Deploying);
-        assert_eq!(observed("web:1", "2"), Outcome::Deploying);
+        assert_eq!(observed("web:2", "2", ("web:2", 1)), Outcome::Ready);
+        assert_eq!(observed("web:2", "1", ("web:2", 1)), Outcome::Deploying);
+        assert_eq!(observed("web:1", "2", ("web:1", 1)), Outcome::Deploying);
+        assert_eq!(observed("web:2", "2", ("web:1", 1)), Outcome::Deploying, "it was undone");
+        assert_eq!(observed("web:2", "1", ("web:2", 0)), Outcome::Deploying, "it was scaled down");
     }
 
     #[test]
@@ -206,13 +223,17 @@ mod tests {
     fn only_a_crash_in_the_first_minute_fails_a_ready_release() {
         let ready = Release { outcome: Outcome::Ready, ready_at: Some(100), time: 90, ..Release::default() };
         let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
-        let observed = |release: &Release, created: i64, exited: i64, code: i64| {
+        let observed_in = |state: Value, release: &Release, created: i64, exited: i64, code: i64| {
             let exit = json!({"reason": "Error", "exitCode": code, "finishedAt": time(exited).to_string()});
             let pod = json!({"apiVersion": "v1", "kind": "Pod",
                 "metadata": {"name": "web", "creationTimestamp": time(created).to_string()},
-                "status": {"containerStatuses": [{"name": "web", "lastState": {"terminated": exit}}]}});
+                "status": {"containerStatuses": [{"name": "web", "state": state, "lastState": {"terminated": exit}}]}});
             observe(release, Some(&Contents::default()), &[Object::from_value(pod).unwrap()], time(170))
         };
+        let backing_off = |code| observed_in(json!({"waiting": {"reason": "CrashLoopBackOff"}}), &ready, 95, 130, code);
+        assert_eq!([137, 143].map(|code| backing_off(code).outcome), [Outcome::Failed; 2]);
+        let observed =
+            |release: &Release, created, exited, code| observed_in(json!({}), release, created, exited, code);
         let failed = observed(&ready, 95, 130, 1);
         assert_eq!(failed.outcome, Outcome::Failed);
         assert_eq!(observed(&failed, 95, 99, 1).outcome, Outcome::Failed, "it has served, and stays failed");

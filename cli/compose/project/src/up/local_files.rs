@@ -42,6 +42,7 @@ pub(super) async fn supply(
         let unwritten = decisions.iter().filter(|it| it.assumes_no_writes()).map(|it| it.claim.clone()).collect();
         let suffix = session.client.request_id().to_string();
         for decision in decisions.iter_mut().filter(|decision| decision.is_replaced) {
+            directories::remember_answer(session, decision, &claims).await?;
             let version = format!("{}.{suffix:.8}", first_version(&decision.claim));
             converter
                 .options

@@ -101,6 +101,7 @@ pub(crate) async fn perform(
     session.namespace().clone_into(&mut order.project.id.namespace);
     preflight::check_kinds(&order.project, session.namespace())?;
     let mut deployment = Box::pin(Deployment::read(session, journal, &order)).await?;
+    deployment.check_keeps_way_back()?;
     Box::pin(deployment.check(session)).await?;
     if let Some(service) = &order.settings.one_off {
         warn_of_new_image(session, &deployment.target, service)?;
@@ -194,6 +195,29 @@ impl Deployment {
         let (plan, is_repetition, is_new) = Box::pin(make_plan(session, &target, &order.new_claims)).await?;
         let (is_new, new_claims) = (is_new && !history.ends_with_own(journal), order.new_claims.clone());
         Ok(Self { target, plan, history, definitions, deployed, is_repetition, is_new, new_claims })
+    }
+
+    /// Fails if `run` or `scale` would start, as a side effect, a version that the project has just gone back from. The
+    /// files still have it, and it could destroy the data again.
+    fn check_keeps_way_back(&self) -> Result<(), ApiError> {
+        let Target { current, contents, settings, .. } = &self.target;
+        let is_side_effect = settings.one_off.is_some() || matches!(settings.tasks, Tasks::None);
+        let returned_to =
+            self.history.current().and_then(|release| release.source.repeats()).filter(|_| is_side_effect);
+        let Some((number, current)) = returned_to.zip(current.as_ref().filter(|it| it.writes_data())) else {
+            return Ok(());
+        };
+        let differs = |service: &&Service| {
+            let definitions = current.service(&service.name).zip(contents.service(&service.name));
+            settings.one_off.as_ref() != Some(&service.name)
+                && definitions.is_none_or(|(current, next)| !current.has_same_programs(next))
+        };
+        let Some(service) = self.target.updated().into_iter().find(differs) else { return Ok(()) };
+        let what = format!("failed to start service {}", service.name);
+        let because = format!("the project has returned to release {number}, and its files have another version");
+        let instead = if settings.one_off.is_some() { "pass `--no-deps`" } else { "use `quorate scale`" };
+        let hint = format!("{instead}; or correct the files, and deploy them with `quorate compose up`");
+        Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
     }
 
     /// Fails if the cluster would refuse an object or a pod of the plan.

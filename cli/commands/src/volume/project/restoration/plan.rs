@@ -8,7 +8,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{BackupSnapshot, VolumeSummary},
+    rpc::volume::{BackedUpVolume, BackupSnapshot, VolumeSummary},
 };
 use quorate_storage::{
     volume_backup::selection::{self, SelectError, SiteMoment, WantedClaim},
@@ -71,6 +71,13 @@ impl Plan {
                     plan.warnings.push(format!("pvc/{claim} needs `{command}`, because {error}"));
                 }
                 Err(error) => return Err(selection_error(situation.what, &error, situation.namespace)),
+            }
+        }
+        // The release that has written a backup may mount a claim that has been deleted since.
+        let ids: BTreeSet<String> = chosen.values().cloned().collect();
+        for backup in situation.sources.volumes.iter().filter(|backup| ids.contains(&backup.id)) {
+            for volume in backup.volumes.iter().filter(|volume| situation.is_deleted(volume)) {
+                chosen.entry(&volume.claim).or_insert_with(|| backup.id.clone());
             }
         }
 
@@ -177,6 +184,14 @@ impl Situation<'_> {
         volume.node.as_deref().is_some_and(|node| self.is_ready(node))
     }
 
+    /// Returns whether a volume of a backup was the project's, and has no claim any longer.
+    fn is_deleted(&self, volume: &BackedUpVolume) -> bool {
+        let mut claims = self.project.claims.iter().chain(&self.project.other_claims);
+        volume.release.as_ref().is_some_and(|release| release.project == self.name)
+            && volume.claim != PIN_CLAIM
+            && claims.all(|claim| claim.name() != volume.claim)
+    }
+
     /// The latest backup of a claim tells this once the claim is deleted.
     fn is_separate(&self, claim: &str) -> bool {
         if self.project.volume(claim).is_some() {
@@ -246,7 +261,6 @@ impl Situation<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::rpc::volume::{BackedUpVolume, BackupSnapshot};
     use serde_json::json;
 
     use super::*;
