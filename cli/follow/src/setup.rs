@@ -1,6 +1,6 @@
 //! `quorate follow URL` and `quorate follow set`: check the settings, and store them as a source.
 //!
-//! Invariant: a user vouches only for settings that they have given or seen, or for which an author has vouched before.
+//! Invariant: a user vouches only for settings that they have given or seen. Any editor can be the previous author.
 
 use std::{
     collections::BTreeMap,

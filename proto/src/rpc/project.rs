@@ -146,7 +146,7 @@ pub struct ProjectStatus {
     pub is_same_command: bool,
     /// Whether the caller has asked for the last operation.
     pub is_requester: bool,
-    /// The UID and the generation of the settings for which a user vouches, if a source has the project's name.
+    /// The UID and the generation of the settings for which the caller vouches, if a source has the project's name.
     pub source_settings: Option<(String, i64)>,
 }
 

@@ -13,11 +13,15 @@ use quorate_objects::{
         ONE_OFF_LABEL,
         release::{DataCopy, Outcome, Release, Source},
     },
-    kinds::PODS,
+    kinds::{CONFIGMAPS, PODS},
     object::Object,
-    pod::task,
+    pod::{run_state, task},
+    source::{self, Phase, State},
 };
-use quorate_proto::rpc::project::{OperationKind, ProjectFacts};
+use quorate_proto::{
+    error::ApiError,
+    rpc::project::{OperationKind, ProjectFacts},
+};
 use serde_json::json;
 
 use crate::{
@@ -31,6 +35,9 @@ use crate::{
 
 /// The time beyond a release's timeout for which its copy may still replace the data.
 const MARGIN: Duration = Duration::from_secs(60);
+
+/// The age in seconds up to which the copy of an earlier failed release may replace the data, whatever the timeout.
+const MAX_AGE_OF_EARLIER_COPY: i64 = (DEFAULT_TIMEOUT.as_secs() + MARGIN.as_secs()).cast_signed();
 
 /// What follows a release.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,6 +74,8 @@ pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: 
             session.warn(&[format!("`on-failure` has no effect, because {because}")])?;
             Ok(Next::Nothing)
         }
+        // The correction gets its turn first, as it would have if the release had only waited for readiness.
+        Decision::Return(_, Some(_)) if Box::pin(has_correction(session, &history)).await? => Ok(Next::LookAgain),
         Decision::Return(target, data) => {
             let loss = data.as_ref().map(|(time, copy)| rollback::describe_loss(*time, copy, session));
             let loss = loss.as_deref().unwrap_or("The data stays as it is.");
@@ -75,6 +84,15 @@ pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: 
             Ok(Next::Ask(RollbackOrder::automatic(target, data, timeout.max(DEFAULT_TIMEOUT))))
         }
     }
+}
+
+/// Returns whether the project's source is about to deploy another commit than that of the current release.
+async fn has_correction(session: &Session<'_>, history: &History) -> Result<bool, ApiError> {
+    let stored = session.find(&CONFIGMAPS, &source::object_name(&history.project)).await?;
+    // A status that cannot be read is a problem of its own.
+    let attempt = stored.and_then(|stored| State::read(&stored).ok()?.status.attempt);
+    let failed = history.current().and_then(|current| current.commit.as_ref());
+    Ok(attempt.is_some_and(|attempt| attempt.phase == Phase::Deploying && Some(&attempt.commit) != failed))
 }
 
 /// Asks for the rollback, which ends the operation that asks. A user's operation that has come first takes its place.
@@ -107,12 +125,19 @@ fn decide<'a>(releases: &'a [Release], facts: &ProjectFacts, pods: &[Object], ma
     if !facts.verified_releases.contains(&target.id) {
         return Decision::Refuse("the earlier release is unverified");
     }
+    if pods.iter().any(|pod| run_state::is_stopped(pod) && is_created_since(pod, current.time)) {
+        return Decision::Refuse("a user has stopped a service of this release");
+    }
     // The pods of an earlier failure may be gone.
     let may_have_run = failed.len() > 1 || pods.iter().any(|pod| has_run_since(pod, current.time));
     if !may_have_run || failed.iter().all(|release| release.data_before.is_none()) {
         return Decision::Return(target, None);
     }
     match rollback::data_of(releases, target) {
+        // An earlier failure may have had a shorter timeout, and left its writes for a user to decide.
+        Ok((time, _)) if time < current.time && now.saturating_sub(time) > MAX_AGE_OF_EARLIER_COPY => {
+            Decision::Refuse(COPY_IS_OLD)
+        }
         Ok((time, copy)) if is_recent(time) => Decision::Return(target, Some((time, copy))),
         Ok(_) => Decision::Refuse(COPY_IS_OLD),
         Err(_) => Decision::Refuse("the data of the earlier release has no copy"),
@@ -121,13 +146,16 @@ fn decide<'a>(releases: &'a [Release], facts: &ProjectFacts, pods: &[Object], ma
 
 /// Returns whether a pod of a service was created at a Unix time or later, and has had a process.
 fn has_run_since(pod: &Object, time: i64) -> bool {
-    let is_new = pod.creation_time().is_none_or(|created| created.as_second() >= time);
     let mut statuses = pod.as_pod().status().container_statuses();
     let has_run = statuses.any(|status| {
         let mut exits = [status.state(), status.last_state()].into_iter().filter_map(|state| state.terminated());
         status.state().running().is_some() || exits.any(|exit| exit.reason() != Some("ContainerCannotRun"))
     });
-    is_new && has_run && pod.label(ONE_OFF_LABEL).is_none()
+    is_created_since(pod, time) && has_run && pod.label(ONE_OFF_LABEL).is_none()
+}
+
+fn is_created_since(pod: &Object, time: i64) -> bool {
+    pod.creation_time().is_none_or(|created| created.as_second() >= time)
 }
 
 #[cfg(test)]
@@ -169,6 +197,19 @@ mod tests {
         for age in [361, -1] {
             assert!(decision(&releases(), &exited, age).contains("too old"), "{age}");
         }
+    }
+
+    #[test]
+    fn neither_a_stop_nor_a_longer_timeout_gives_up_writes() {
+        let facts = ProjectFacts { verified_releases: ["1-a".to_owned()].into(), ..ProjectFacts::default() };
+        let metadata = json!({"name": "web", "annotations": {run_state::STOPPED: "true"}});
+        let stopped = Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata})).unwrap();
+        let mut releases = releases();
+        assert!(matches!(decide(&releases, &facts, &[stopped], 360, COPIED), Decision::Refuse(_)));
+
+        releases.push(Release { number: 3, time: COPIED + 100, ..releases[1].clone() });
+        assert!(matches!(decide(&releases, &facts, &[], 1860, COPIED + 360), Decision::Return(_, Some(_))));
+        assert_eq!(decide(&releases, &facts, &[], 1860, COPIED + 361), Decision::Refuse(COPY_IS_OLD));
     }
 
     #[test]

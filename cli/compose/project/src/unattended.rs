@@ -224,7 +224,12 @@ pub async fn mark(session: &Session<'_>, project: &str) -> Result<ProjectMark, A
     Ok(ProjectMark { operation, services })
 }
 
-/// Returns the UID and the generation of the settings for which a user vouches, if a source has this name.
+/// Returns a project's last operation if that is a return for which no user has asked.
+pub async fn last_return(session: &Session<'_>, project: &str) -> Result<Option<ProjectOperation>, ApiError> {
+    Ok(status::read(session, project, None).await?.operations.pop().filter(|operation| operation.is_automatic))
+}
+
+/// Returns the UID and the generation of the settings for which the session's user vouches, if a source has this name.
 pub async fn vouched_settings(session: &Session<'_>, source: &str) -> Result<Option<(String, i64)>, ApiError> {
     Ok(status::read(session, source, None).await?.source_settings)
 }

@@ -11,6 +11,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use data_encoding::BASE64_NOPAD;
 use quorate_backup::encryption::DecryptionKey;
 use quorate_client::{error::CliError, input::read_limited, session::Session};
 use quorate_commands::resource::compose::LocalFiles;
@@ -48,7 +49,8 @@ struct Usage {
     trees: BTreeSet<PathBuf>,
     /// The decrypted files under each name that leads to one, with the variables that they define.
     decrypted: BTreeMap<PathBuf, BTreeSet<String>>,
-    values: BTreeSet<String>,
+    /// The values of each decrypted file.
+    values: Vec<BTreeSet<String>>,
     /// The files that the namespace's key does not open, relative to the root.
     foreign: Vec<String>,
     /// The empty directories, which Git writes only for submodules.
@@ -170,9 +172,17 @@ impl Checkout {
             return Err(io::Error::other("viewers would read the values of a Compose file; put them in `.env.age`"));
         }
         let (name, mut variables) = (target.file_name().unwrap_or_default().to_string_lossy(), BTreeSet::new());
+        let mut values = BTreeSet::new();
         // A binary file has no lines that a message could quote.
         if let Ok(text) = decode_text(&plain, &name) {
-            usage.values.extend(values_in(&text).into_iter().map(str::to_owned));
+            values.extend(values_in(&text).into_iter().map(str::to_owned));
+            // The `data` of a Secret's manifest reaches a container decoded.
+            let decoded = values_in(&text)
+                .into_iter()
+                .filter_map(|value| BASE64_NOPAD.decode(value.trim_end_matches('=').as_bytes()).ok());
+            for decoded in decoded.filter_map(|bytes| String::from_utf8(bytes).ok()) {
+                values.extend(decoded.lines().map(str::to_owned));
+            }
             variables = env_names(&text);
             if name.contains(".env") && target.is_file() {
                 let public = decode_text(&fs::read(&target)?, &name).map_err(io::Error::other)?;
@@ -182,7 +192,8 @@ impl Checkout {
         // A container gets a value without its quotes and escapes.
         let mut parsed = env_values(&decode_text(&plain, &name).unwrap_or_default(), &self.environment);
         parsed.retain(|name, _| variables.contains(name) && !MANIFEST_KEYS.contains(&name.as_str()));
-        usage.values.extend(parsed.values().flat_map(|value| value.lines()).map(str::to_owned));
+        values.extend(parsed.values().flat_map(|value| value.lines()).map(str::to_owned));
+        usage.values.push(values);
         // The mode becomes that of the file in a container, whose user may be any.
         replace(&target, &plain, 0o644)?;
         usage.decrypted.insert(target, variables);
@@ -222,9 +233,11 @@ impl Checkout {
         self.usage.borrow().decrypted.clone()
     }
 
-    /// Returns the values in the decrypted files.
+    /// Returns the values in the decrypted files. Only the first ones are kept, so those of a long list come last.
     pub(super) fn values(&self) -> Vec<String> {
-        self.usage.borrow().values.iter().cloned().collect()
+        let mut of_files = self.usage.borrow().values.clone();
+        of_files.sort_by_key(BTreeSet::len);
+        of_files.into_iter().flatten().collect()
     }
 
     /// Warns of the used submodules, and fails if a used file could not be decrypted.
@@ -321,6 +334,8 @@ mod tests {
                 "\u{feff}export PIN='battery staple' # old\r\nDEBUG=a$$dollar\r\n",
             ),
             ("paris.env.age", vec![other], "PIN=1"),
+            ("users.age", vec![own.clone()], "a:000001\nb:000002\nc:000003\nd:000004\ne:000005\nf:000006\ng:000007"),
+            ("secret.yaml.age", vec![own.clone()], "data:\n  PIN: aG9yc2UtcGluMQ=="),
             ("unused.age", vec![own], "services: {web: {image: web}}"),
         ] {
             let key = EncryptionKey::Recipients(recipients);
@@ -339,6 +354,9 @@ mod tests {
         assert_eq!(fs::read_to_string(path("public")).unwrap(), "TAG=1");
         assert_eq!(Vec::from_iter(&checkout.variables()[&path("linked")]), ["DEBUG", "PIN"]);
         assert!(["battery staple", "a$dollar"].iter().all(|it| checkout.values().contains(&(*it).to_owned())));
+        ["users", "secret.yaml"].iter().for_each(|name| checkout.prepare(&path(name)));
+        assert!(checkout.values().contains(&"horse-pin1".to_owned()));
+        assert_eq!(checkout.values().last().unwrap(), "000007");
 
         assert_eq!(checkout.metadata(&path("paris.env")).unwrap().mode, 0);
         let error = ApiError::new(Reason::Invalid, "failed", "failed to read paris.env");

@@ -97,13 +97,22 @@ pub(super) async fn poll(run: &mut Run<'_>, repository: &Repository, sandbox: &d
 
 /// Returns the retry of the last commit if its time has come, and ends the retries if a user has changed the project.
 async fn due_retry(run: &mut Run<'_>) -> Result<Option<Retry>, ApiError> {
-    let Some(retry) = run.tracker.state.retry().cloned() else { return Ok(None) };
+    let Some(mut retry) = run.tracker.state.retry().cloned() else { return Ok(None) };
     if run.status().is_unfinished() {
         return Ok(run.is_interrupted().then_some(retry));
     }
     let mut mark = run.mark().await?;
     // The cluster forgets the operations of a project that has no release.
     mark.operation = mark.operation.or_else(|| retry.project.operation.clone());
+    // The return from an earlier commit changes the project too, and leaves it in need of this one.
+    match unattended::last_return(&run.session, &run.project).await? {
+        Some(way_back) if way_back.progress.stage.is_active() => return Ok(None),
+        Some(way_back) if retry.project.operation.as_ref() != Some(&way_back.id) => {
+            retry.project = mark.clone();
+            run.attempt().retry = Some(retry.clone());
+        }
+        _ => {}
+    }
     if mark != retry.project {
         run.attempt().retry = None;
         return Ok(None);
@@ -173,7 +182,11 @@ async fn deploy(
 
     let converted = match (run.begin(&commit, retry).await?, refusal) {
         (Err(error), _) => Err(error),
-        (Ok(()), Some(because)) => Err(refuse(because).into()),
+        (Ok(()), Some(because)) => {
+            // One of them may be what is too large, and the next commit need not use it.
+            run.status().other_paths.clear();
+            Err(refuse(because).into())
+        }
         (Ok(()), None) => Box::pin(convert(run, repository, &mut checkout, directories)).await,
     };
     let missing = checkout.missing_paths();

@@ -47,6 +47,15 @@ pub enum Author {
     },
 }
 
+impl Author {
+    /// Returns the user name.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        let (Self::Local { name } | Self::Administrator { name } | Self::Registered { name, .. }) = self;
+        name
+    }
+}
+
 impl RecordType for Grant {
     const KIND: &'static Kind = &CLUSTERS;
     const FIELD: &'static str = "sourceGrant";

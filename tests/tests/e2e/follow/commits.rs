@@ -102,3 +102,36 @@ fn version_that_never_runs_costs_no_writes_and_a_forged_status_gives_no_rights()
     let patch = format!(r#"patch {} -p {{"data":{{"release":"{{}}"}}}}"#, release.lines().next().unwrap());
     editor.run(&patch).assert_error(1, &["cannot be changed"]);
 }
+
+#[test]
+fn correction_comes_before_a_return_with_data_and_is_tried_again_after_one() {
+    let cluster = DevCluster::single_node();
+    let (server, registry) = (GitServer::start(&cluster), start_registry(&["n1"]));
+    let author = LimitedUser::add(&cluster, "ci", "admin");
+    let push = |tag: &str, migration: &str| {
+        let task = format!("image: '127.0.0.1:5099/app:{tag}', init: true, command: [/busybox, {migration}]");
+        let waits = "depends_on: {migrate: {condition: service_completed_successfully}}";
+        let worker = format!("image: '127.0.0.1:5099/app:stable', init: true, command: [/busybox, sleep, 1d], {waits}");
+        let database = project("stable", "volumes: ['data:/data']");
+        let services = database.replace("{web:", &format!("{{migrate: {{{task}}}, worker: {{{worker}}}, web:"));
+        let file = format!("{services}\nvolumes: {{data: }}\nx-quorate: {{on-failure: rollback-with-data}}");
+        server.write("compose.yaml", &file);
+        server.push("")
+    };
+    let hang = || {
+        let commit = push("stable", "sleep, 1d");
+        wait_for_words(|| author.run("compose -p shop history"), &[&commit]);
+    };
+    push("stable", "sleep, '0'");
+    author.succeed(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --wait-timeout 30s"));
+    hang();
+    author.succeed("compose -p shop exec -T web /busybox touch /data/order");
+    assert_eq!(wait_for_commit(&cluster, &push("stable", "sleep, '1'"))["status"]["attempt"]["phase"], "deployed");
+    author.succeed("compose -p shop exec -T web /busybox ls /data/order");
+
+    hang();
+    let late = push("late", "sleep, '2'");
+    wait_for_words(|| author.run("compose -p shop history"), &["rollback to"]);
+    registry.push("late", &json!({}), vec![Layer::busybox()]);
+    wait_for_words(|| author.run("compose -p shop history"), &[&late]);
+}

@@ -75,7 +75,10 @@ fn each_hint_leads_back_to_a_healthy_site() {
     let _ = cluster.run_ok("user revoke ann");
     let renewal = hinted_command(&cluster, "SourceStopped");
     second.run(&follow).assert_error(1, &["only signed commits", "--no-signers"]);
-    assert!(second.succeed(&renewal).contains("changes nothing"));
+    let question = second.run(&renewal);
+    question.assert_error(1, &["not confirmed"]);
+    assert!(question.stderr.contains("branch main, path deploy"), "{question}");
+    assert!(second.succeed(&format!("{renewal} --yes")).contains("changes nothing"));
     assert!(["SITE=berlin", "IMAGE=1"].iter().all(|it| inside("env").contains(it)));
 
     second.succeed(r#"patch secret/quorate-source-shop -p {"stringData":{"a":"b"}}"#);

@@ -155,3 +155,18 @@ fn commit_reads_nothing_of_the_node_and_must_be_small_and_signed() {
     server.push("-S../user");
     assert!(author.succeed("follow run shop").contains("configmap/settings deleted"));
 }
+
+#[test]
+fn large_file_outside_the_path_blocks_only_the_commit_that_uses_it() {
+    let cluster = DevCluster::single_node();
+    let server = GitServer::start(&cluster);
+    server.write("deploy/settings.yaml", "{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}}");
+    server.shell("yes | head -c 300M >clone/large.yaml");
+    server.push("");
+    let _ = cluster.run_ok(&format!("follow {HTTPS_URL} {HTTPS_FLAGS} --path deploy"));
+    server.shell("ln -s ../large.yaml clone/deploy");
+    assert_refused(&cluster, &server, &["exceeds the limit of 256 MiB"]);
+    server.shell("rm clone/deploy/large.yaml");
+    server.push("");
+    let _ = cluster.run_ok("follow run shop");
+}

@@ -79,7 +79,8 @@ impl Shared {
         let record = ProjectRecord::find(&snapshot, namespace, project)?;
         let status = record.map(|record| visible_status(record, command, &caller.user(), &snapshot));
         let grant = Grant::find(&snapshot, namespace, project)?;
-        let source_settings = grant.map(|Grant { delegation, .. }| (delegation.uid, delegation.generation));
+        let own_grant = grant.filter(|grant| grant.author.name() == caller.user().username);
+        let source_settings = own_grant.map(|Grant { delegation, .. }| (delegation.uid, delegation.generation));
         let status = ProjectStatus { source_settings, ..status.unwrap_or_default() };
         Ok(Response::Overview(Document(json!(status).to_string().into())))
     }
