@@ -95,10 +95,13 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
         before.any(|before| before.volume == volume.volume && before.marker != volume.marker)
     };
     let replaced: Vec<&StandbyVolume> = group.volumes.iter().filter(is_replaced).collect();
-    let term = earlier.map_or(1, |earlier| earlier.term + u64::from(!replaced.is_empty()));
     // A move, which also starts a term if it fails, repairs nothing.
-    let mut restored = replaced;
+    let mut restored = replaced.clone();
     restored.retain(|volume| volume.marker.as_deref().is_some_and(markers::is_restored));
+    // If it has failed with its primary, that term waits. It would disarm the standby, whose copy is then needed.
+    let is_lost = !group.primary.as_node().is_ready() && restored.is_empty() && !replaced.is_empty();
+    let waiting = earlier.filter(|earlier| is_lost && earlier.primary == NodeRef::new(group.primary));
+    let term = earlier.map_or(1, |earlier| earlier.term + u64::from(!replaced.is_empty() && waiting.is_none()));
     let mut report = earlier.map_or_else(Report::default, |earlier| earlier.report.clone());
     let is_unrepaired = |claim: &str| group.volumes.iter().any(|it| it.claim == claim && !restored.contains(&it));
     report.emptied.take_if(|claim| !is_unrepaired(claim));
@@ -122,7 +125,7 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
         restored_in,
         primary: NodeRef::new(group.primary),
         node: earlier.and_then(|earlier| earlier.node.clone()),
-        volumes: group.volumes.clone(),
+        volumes: waiting.map_or(&group.volumes, |earlier| &earlier.volumes).clone(),
         left_out: group.left_out.clone(),
         obstacle: None,
         report,

@@ -105,7 +105,12 @@ pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss],
         ties_pod && stranded.iter().any(is_claim)
     };
     let used = used_volumes(objects, pod).find(is_stranded)?;
-    if Standby::of_claim(objects, used.claim).is_some_and(|standby| standby.report.has_copy) {
+    let standby = Standby::of_claim(objects, used.claim).filter(|standby| standby.report.has_copy);
+    if standby.as_ref().is_some_and(Standby::is_armed) {
+        let cause = format!("the standby of its claim {} takes over only with a quorum", used.claim.name());
+        return Some(Setback::new(PodOutcome::DataOnNode, cause, "keep three healthy voters"));
+    }
+    if standby.is_some() {
         let cause = format!("the standby of its claim {} takes over only on request", used.claim.name());
         return Some(Setback::new(PodOutcome::DataOnNode, cause, "be ready to run `quorate compose failover`"));
     }

@@ -62,7 +62,7 @@ fn lasting_obstacle(objects: &Snapshot, group: &Group<'_>) -> Option<String> {
     (voters < MIN_VOTERS).then(|| "a takeover needs a quorum, and so a third machine or a witness".to_owned())
 }
 
-/// Disarms a standby whose takeover has ended without moving the data, so that its primary can serve again.
+/// Disarms a standby whose takeover will not move the data, so that its primary can serve again.
 pub(super) fn end_failed_takeover(objects: &Snapshot, stored: &Stored, record: &Standby, decision: &mut Decision) {
     if record.arming.state != ArmingState::TakenOver || !record.has_data_on_primary(objects) {
         return;
@@ -76,7 +76,8 @@ pub(super) fn end_failed_takeover(objects: &Snapshot, stored: &Stored, record: &
         Some(Err(_)) => true,
         Some(Ok(None)) | None => false,
     };
-    if is_project_busy || Record::any_may_match(objects, is_own) {
+    // A takeover gives way to a primary that has returned, but its end may wait for a standby node that is lost.
+    if !record.is_primary_ready(objects) && (is_project_busy || Record::any_may_match(objects, is_own)) {
         return;
     }
     let volumes = record.volumes.iter().filter_map(|volume| objects.find(&PERSISTENTVOLUMES, None, &volume.volume));

@@ -279,3 +279,30 @@ fn whatever_rules_a_takeover_out_disarms() {
         assert_eq!(cluster.standby().manual_because.is_some(), index >= 3, "{index}");
     }
 }
+
+#[test]
+fn switch_that_fails_with_its_primary_leaves_the_standby_armed() {
+    let mut cluster = with_standby();
+    cluster.arm();
+    let switch = cluster.start_operation(cluster.plan_failover(false));
+    cluster.complete_steps_until(&switch, Phase::Stopping);
+    cluster.lose("n1");
+    cluster.advance(120);
+    cluster.complete_steps_until(&switch, Phase::Failed);
+    assert_eq!((cluster.roles().as_str(), cluster.standby().is_armed()), ("n1 n2 1", true));
+    let id = cluster.take_over();
+    cluster.complete_steps_until(&id, Phase::Succeeded);
+    assert_eq!(cluster.roles(), "n2 n3 2");
+}
+
+#[test]
+fn returned_primary_serves_although_the_end_of_a_takeover_waits_for_the_standby_node() {
+    let mut cluster = with_standby();
+    cluster.arm();
+    cluster.lose("n1");
+    let id = cluster.take_over();
+    cluster.partitioned.clear();
+    cluster.lose("n2");
+    assert!(!cluster.operation(&id).phase.is_final());
+    assert_eq!((cluster.volume_node(DATA), cluster.standby().arming.state), ("n1", ArmingState::Disarmed));
+}
