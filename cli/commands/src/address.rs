@@ -22,11 +22,22 @@ use quorate_proto::{
         write::{Patch, PatchType, WriteOperation},
     },
 };
-use quorate_routing::network_settings::{NAME, NetworkSettings};
+use quorate_routing::{
+    address_conflict::UNUSED_CLUSTER_ADDRESS,
+    network_settings::{NAME, NetworkSettings},
+};
 use serde_json::{Map, Value, json};
-use tokio::{net::lookup_host, time::timeout};
+use tokio::{
+    net::lookup_host,
+    time::{sleep, timeout},
+};
 
 const FAILED: &str = "failed to set the floating addresses";
+
+const UNUSED_HINT: &str = "use unused addresses of the nodes' LAN";
+
+/// The time in which the nodes find and report that another machine has an address.
+const PROBE_TIME: Duration = Duration::from_secs(3);
 
 const CLUSTER_ADDRESS: &str = "cluster-address";
 const ADDRESS_POOL: &str = "address-pool";
@@ -50,7 +61,7 @@ impl AddressChange {
         let entry =
             |(key, text): (&str, Option<&str>)| Some((key.to_owned(), json!(Some(text?).filter(|it| *it != "none"))));
         let change = Self(given.into_iter().filter_map(entry).collect());
-        let refused = |because: String| CliError::usage(FAILED, because, "use unused addresses of the nodes' LAN");
+        let refused = |because: String| CliError::usage(FAILED, because, UNUSED_HINT);
         let config_map = Object::from_value(change.config_map()).map_err(|error| refused(error.to_string()))?;
         match NetworkSettings::parse(&config_map).1.first() {
             Some((key, error)) => Err(refused(format!("the `{key}` {error}"))),
@@ -61,17 +72,41 @@ impl AddressChange {
     /// Stores the settings, and leaves all others as they are.
     ///
     /// # Errors
-    /// Fails if the user may not write the cluster's settings.
+    /// Fails if the user may not write the cluster's settings, or if the address is in use. The earlier settings then stay.
     pub async fn apply(&self, session: &mut Session<'_>) -> Result<(), CliError> {
         if self.0.is_empty() {
             return Ok(());
         }
-        if session.find_by_reference(reference(session)).await?.is_none() {
-            session.create(&Self(Map::new()).config_map()).await?;
+        let stored = match session.find_by_reference(reference(session)).await? {
+            Some(stored) => stored,
+            None => session.create(&Self(Map::new()).config_map()).await?,
+        };
+        self.check_address(session).await?;
+        let warnings = self.write(session, false).await?;
+        if self.0.get(CLUSTER_ADDRESS).is_some_and(Value::is_string) {
+            // The nodes probe only an address that is set.
+            sleep(PROBE_TIME).await;
+            if let Err(error) = self.check_address(session).await {
+                let earlier = self.0.keys().map(|key| (key.clone(), json!(stored.text(&["data", key]))));
+                Self(earlier.collect()).write(session, false).await?;
+                return Err(error.into());
+            }
         }
+        Ok(session.warn(&warnings)?)
+    }
+
+    /// Fails if the cluster knows that a new address is in use.
+    async fn check_address(&self, session: &Session<'_>) -> Result<(), ApiError> {
+        let warnings = self.write(session, true).await?;
+        let conflict = warnings.iter().find_map(|warning| warning.strip_prefix(UNUSED_CLUSTER_ADDRESS));
+        let Some(conflict) = conflict.filter(|_| self.0.contains_key(CLUSTER_ADDRESS)) else { return Ok(()) };
+        Err(ApiError::new(Reason::Conflict, FAILED, conflict).hint(UNUSED_HINT))
+    }
+
+    /// Returns the server's warnings.
+    async fn write(&self, session: &Session<'_>, is_trial: bool) -> Result<Vec<String>, ApiError> {
         let patch = Patch::new(PatchType::Merge, Document(json!({"data": self.0}).to_string().into()));
-        let written = session.write(WriteOperation::Patch(reference(session), patch), false).await?;
-        Ok(session.warn(&written.warnings)?)
+        Ok(session.write(WriteOperation::Patch(reference(session), patch), is_trial).await?.warnings)
     }
 
     fn config_map(&self) -> Value {

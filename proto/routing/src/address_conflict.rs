@@ -20,6 +20,9 @@ use crate::{
 /// The type of the Node condition, which exists only while the node has something to report.
 pub const CONDITION: &str = "FloatingAddressesInUse";
 
+/// The start of the warning about a `cluster-address` with a conflict, which follows.
+pub const UNUSED_CLUSTER_ADDRESS: &str = "the `cluster-address` is not used: ";
+
 /// Maximum number of addresses that one node reports.
 const MAX_REPORTED: usize = 512;
 
@@ -164,7 +167,7 @@ pub fn settings_warnings(settings: &NetworkSettings, snapshot: &Snapshot) -> Vec
     let check = ConflictCheck::read(snapshot);
     let mut warnings = Vec::new();
     if let Some(conflict) = settings.cluster_address.and_then(|address| check.conflict(address)) {
-        warnings.push(format!("the `cluster-address` is not used: {conflict}"));
+        warnings.push(format!("{UNUSED_CLUSTER_ADDRESS}{conflict}"));
     }
     let pool = &settings.address_pool;
     for range in &check.ranges {

@@ -181,6 +181,9 @@ fn announced_loss(cluster: &DevCluster, primary: &str) -> Duration {
 fn lose_primary(default_cuts: u32) {
     let cluster = DevCluster::up();
     assert!(cluster.run_ok(&format!("address {CLUSTER_ADDRESS}")).contains(CLUSTER_ADDRESS));
+    for used in ["10.99.0.1", "10.99.0.254"] {
+        cluster.run(&format!("address {used}")).assert_error(1, &[used]);
+    }
     let summary = deploy_databases(&cluster, TILL);
     assert!(summary.contains("after 30 s without its node, the project starts there by itself"), "{summary}");
     let clients = Clients::start(HOSTS.map(address_of).into_iter().chain([CLUSTER_ADDRESS.to_owned()]));
