@@ -195,3 +195,32 @@ fn power_cut_discards_only_unsynced_writes_and_leaks_no_device() {
     wait_for("the loop device to be freed", WAIT_TIMEOUT, || ensure(devices().is_empty(), devices()));
     fs::remove_file(&kept).unwrap();
 }
+
+#[test]
+fn no_pod_gets_the_address_of_another_after_a_power_cut() {
+    let cluster = DevCluster::on_native().with_one_host();
+    cluster.load_images();
+    let template = "{metadata: {labels: {app: web}}, spec: {containers: [{name: web, image: 'shop/hello:1'}]}}";
+    let spec = format!("{{replicas: 4, selector: {{matchLabels: {{app: web}}}}, template: {template}}}");
+    cluster.apply(&format!("{{apiVersion: apps/v1, kind: Deployment, metadata: {{name: web}}, spec: {spec}}}"));
+    let addresses = |since: &str| {
+        wait_for("four pods that have started", WAIT_TIMEOUT, || {
+            let list = cluster.json("get pods")?;
+            let describe = |pod: &serde_json::Value| {
+                let text = |pointer| Some(pod.pointer(pointer)?.as_str()?.to_owned());
+                let container = text("/status/containerStatuses/0/containerID").filter(|id| !since.contains(id));
+                text("/status/containerStatuses/0/state/running/startedAt")?;
+                Some([text("/metadata/name")?, text("/status/podIP")?, container?])
+            };
+            let found: Vec<_> = list["items"].as_array().unwrap().iter().filter_map(describe).collect();
+            ensure(found.len() == 4, list.to_string()).map(|()| found)
+        })
+    };
+    let before = addresses("");
+    let _ = cluster.run_ok("dev kill --power n1");
+    let _ = cluster.run_ok("dev start n1");
+    for [name, address, _] in addresses(&before.concat().concat()) {
+        let is_foreign = before.iter().any(|[other, earlier, _]| *other != name && *earlier == address);
+        assert!(!is_foreign, "{name} has {address}, after {before:?}");
+    }
+}

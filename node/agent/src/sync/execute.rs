@@ -456,6 +456,9 @@ impl ActionExecutor {
 
     async fn start_sandbox(&self, sandbox: &SandboxSpec) -> Result<(), RuntimeError> {
         let _permit = self.in_flight.starts.acquire(&sandbox.pod.namespace).await;
+        let published = self.network_gate.as_ref().map(|gate| gate.published_addresses(&sandbox.pod));
+        let sandbox =
+            &SandboxSpec { published_addresses: published.into_iter().flatten().collect(), ..sandbox.clone() };
         let started = self.runtime.start_sandbox(sandbox).await;
         if !matches!(started, Err(RuntimeError::NotFound(_))) {
             return started;

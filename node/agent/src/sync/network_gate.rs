@@ -15,6 +15,9 @@ pub trait NetworkGate: Send + Sync + 'static {
     /// Fails if the node cannot enforce them.
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError>;
 
+    /// Returns the addresses that the store has for the other pods of a pod's node.
+    fn published_addresses(&self, pod: &PodRef) -> Vec<Ipv4Addr>;
+
     /// Checks that a pod can have its host paths.
     ///
     /// # Errors

@@ -71,6 +71,7 @@ pub(crate) fn sandbox_spec(bound: &BoundPod, config: &Config, attempt: u32) -> S
         attempt,
         grace: bound.grace(),
         host_network: bound.host_network(),
+        published_addresses: [].into(),
         hostname,
         domain: options.domainname.or(cluster_domain),
         fqdn_as_hostname: spec.set_hostname_as_fqdn == Some(true),

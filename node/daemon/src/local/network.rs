@@ -280,6 +280,14 @@ impl NetworkGate for PolicyGate {
         }
     }
 
+    fn published_addresses(&self, pod: &PodRef) -> Vec<Ipv4Addr> {
+        let snapshot = Arc::clone(&self.snapshots.borrow());
+        let stored = snapshot.find(&PODS, Some(&pod.namespace), &pod.name);
+        let Some(node) = stored.and_then(|stored| stored.object.as_pod().node_name()) else { return Vec::new() };
+        let others = snapshot.pods_on_node(node).filter(|other| other.object.uid() != pod.uid);
+        others.filter_map(|other| other.object.as_pod().ip()).collect()
+    }
+
     async fn wait_for_policies(&self, pod: &PodRef, address: Ipv4Addr) -> Result<(), RuntimeError> {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         let Some(stored) = snapshot.find(&PODS, Some(&pod.namespace), &pod.name) else { return Ok(()) };

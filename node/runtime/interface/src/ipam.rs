@@ -34,6 +34,20 @@ pub fn next_free(range: Ipv4Net, last: Option<Ipv4Addr>, taken: &BTreeSet<Ipv4Ad
     })
 }
 
+/// Like [`next_free`], but takes one of `published` only if no other is free. A power cut can make a node forget its last
+/// addresses, to which the cluster still sends the clients of other pods.
+///
+/// # Errors
+/// Fails if every address is in use.
+pub fn next_unpublished(
+    range: Ipv4Net,
+    last: Option<Ipv4Addr>,
+    taken: &BTreeSet<Ipv4Addr>,
+    published: &BTreeSet<Ipv4Addr>,
+) -> Result<Ipv4Addr, RuntimeError> {
+    next_free(range, last, &(taken | published)).or_else(|_| next_free(range, last, taken))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -45,6 +59,15 @@ mod tests {
         let taken = taken.iter().copied().map(address).collect();
         let next = next_free("10.214.1.0/29".parse().unwrap(), last.map(address), &taken);
         next.map(|address| address.octets()[3]).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn address_of_another_pod_is_the_last_choice() {
+        let addresses = |bytes: &[u8]| bytes.iter().map(|byte| Ipv4Addr::new(10, 214, 1, *byte)).collect();
+        let next = |published| {
+            next_unpublished("10.214.1.0/29".parse().unwrap(), None, &addresses(&[2]), &addresses(published))
+        };
+        assert_eq!([&[3][..], &[3, 4]].map(|published| next(published).unwrap().octets()[3]), [4, 3]);
     }
 
     #[test]

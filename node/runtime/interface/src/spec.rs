@@ -1,6 +1,10 @@
 //! The configuration of sandboxes and containers.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+    time::Duration,
+};
 
 use quorate_objects::pod::container_options::ContainerOptions;
 
@@ -17,6 +21,8 @@ pub struct SandboxSpec {
     pub grace: Duration,
     /// The pod uses the node's network instead of one of its own.
     pub host_network: bool,
+    /// The addresses that the cluster has on record for the node's other pods, and that this one avoids.
+    pub published_addresses: BTreeSet<Ipv4Addr>,
     /// The pod's hostname, at most 63 bytes. With `host_network`, the node's hostname is used
     /// instead.
     pub hostname: String,
@@ -52,6 +58,7 @@ impl SandboxSpec {
             attempt: 0,
             grace: Duration::ZERO,
             host_network: false,
+            published_addresses: BTreeSet::new(),
             hostname: "probe".to_owned(),
             domain: None,
             fqdn_as_hostname: false,

@@ -107,7 +107,7 @@ impl Docker {
         if sandbox.host_network {
             return self.launch_sandbox_in(sandbox, SandboxNetwork::Host).await;
         }
-        let reserved = self.reserve().await?;
+        let reserved = self.reserve(&sandbox.published_addresses).await?;
         let address = reserved.address;
         // The node's nameservers may be on its loopback, which only the engine's resolver can
         // reach.
@@ -222,17 +222,17 @@ impl Docker {
     }
 
     /// Allocates a free address and reserves it until the engine lists its owner.
-    async fn reserve(&self) -> Result<AddressReservation<'_>, RuntimeError> {
+    async fn reserve(&self, published: &BTreeSet<Ipv4Addr>) -> Result<AddressReservation<'_>, RuntimeError> {
         let mut pool = self.sandboxes.addresses.lock().await;
         // Read this before querying the engine, so that a concurrently created sandbox appears in
         // at least one of the two.
         let mut taken = self.sandboxes.reserved.lock().clone();
         taken.extend(engine_assigned_addresses(&self.inspect_pod_network().await?));
         let queried = pool.queried.filter(|queried| self.cache.lock().events_complete_since(*queried, Instant::now()));
-        let next = || ipam::next_free(self.config.pod_range, pool.last, &(&pool.taken | &taken));
+        let next = || ipam::next_unpublished(self.config.pod_range, pool.last, &(&pool.taken | &taken), published);
         let chosen = match queried.and_then(|_| next().ok()) {
             Some(chosen) => chosen,
-            None => self.refresh_and_allocate(&mut pool, taken).await?,
+            None => self.refresh_and_allocate(&mut pool, taken, published).await?,
         };
         pool.last = Some(chosen);
         pool.taken.insert(chosen);
@@ -245,13 +245,14 @@ impl Docker {
         &self,
         pool: &mut AddressPool,
         mut taken: BTreeSet<Ipv4Addr>,
+        published: &BTreeSet<Ipv4Addr>,
     ) -> Result<Ipv4Addr, RuntimeError> {
         let queried = self.cache.lock().tick(Instant::now());
         let sandboxes = self.list_sandboxes().await?;
         taken.extend(sandboxes.iter().filter(|sandbox| !has_exited(sandbox)).filter_map(address_of));
         // After a restart, continue from the newest sandbox's address.
         let newest = || sandboxes.first().and_then(address_of);
-        let chosen = ipam::next_free(self.config.pod_range, pool.last.or_else(newest), &taken)?;
+        let chosen = ipam::next_unpublished(self.config.pod_range, pool.last.or_else(newest), &taken, published)?;
         (pool.queried, pool.taken) = (Some(queried), taken);
         Ok(chosen)
     }
@@ -320,7 +321,7 @@ impl Docker {
             Ok(_) | Err(RuntimeError::NotFound(_)) => {}
             Err(error) => return Err(error),
         }
-        let reserved = self.reserve().await?;
+        let reserved = self.reserve(&BTreeSet::new()).await?;
         let body = self.with_sandbox_image(convert::anchor_body(&self.config, reserved.address, self.oom_floor));
         let id = self.create_or_replace(&name, body).await?;
         self.run_container(&id).await?;

@@ -43,6 +43,7 @@ pub fn sandbox_spec(name: &str) -> SandboxSpec {
         attempt: 0,
         grace: Duration::from_secs(7),
         host_network: false,
+        published_addresses: [].into(),
         hostname: name.into(),
         domain: None,
         fqdn_as_hostname: false,

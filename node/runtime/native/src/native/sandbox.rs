@@ -105,7 +105,8 @@ impl Containers {
             sandbox.first_host_id = Some(self.choose_ids(&spec.pod.uid)?);
         }
         if !spec.host_network {
-            sandbox.address = Some(ipam::next_free(self.config.pod_range, *last_address, &self.taken_addresses())?);
+            let (range, taken) = (self.config.pod_range, self.taken_addresses());
+            sandbox.address = Some(ipam::next_unpublished(range, *last_address, &taken, &spec.published_addresses)?);
             *last_address = sandbox.address;
         }
         self.insert(Record { kind: Kind::Sandbox(sandbox), ..record })

@@ -284,6 +284,7 @@ impl TestNode {
             attempt: 0,
             grace: Duration::ZERO,
             host_network: true,
+            published_addresses: [].into(),
             hostname: pod.name.clone(),
             domain: None,
             fqdn_as_hostname: false,

@@ -585,6 +585,7 @@ mod tests {
             attempt: 0,
             grace: Duration::from_secs(7),
             host_network: false,
+            published_addresses: [].into(),
             hostname: "web".into(),
             domain: None,
             fqdn_as_hostname: false,

@@ -94,7 +94,7 @@ impl Docker {
     /// Tries both kinds of network setup, as the sandbox of a pod does.
     async fn probe_any_network(&self) -> Result<(), RuntimeError> {
         // Pods can use up the addresses, which is no fault of the node.
-        let Ok(reserved) = self.reserve().await else { return self.run_probe(SandboxNetwork::Host).await };
+        let Ok(reserved) = self.reserve(&[].into()).await else { return self.run_probe(SandboxNetwork::Host).await };
         match self.run_probe(SandboxNetwork::Own(reserved.address)).await {
             Err(RuntimeError::Rejected(_)) => self.run_probe(SandboxNetwork::Engine(reserved.address)).await,
             probed => probed,

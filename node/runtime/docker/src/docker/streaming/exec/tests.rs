@@ -27,6 +27,7 @@ fn spec(engine: &TestEngine, sandbox: &str, script: &str) -> ContainerSpec {
 async fn container(engine: &TestEngine, change: impl FnOnce(&mut ContainerSpec), script: &str) -> String {
     let pod = PodRef { namespace: "shop".into(), name: "web".into(), uid: uid(engine) };
     let sandbox = SandboxSpec {
+        published_addresses: [].into(),
         pod,
         attempt: 0,
         grace: Duration::from_secs(1),
