@@ -74,5 +74,5 @@ fn mounts_stay_with_their_data_whichever_machine_runs_up() {
     assert!(refusal.code == Some(1) && refusal.stderr.contains("hostPath volumes"), "{refusal}");
     let _ = cluster.run_ok("label namespace tenant pod-security.kubernetes.io/enforce=baseline");
     let output = run_on(&cluster, "n1", &format!("{tenant} up")).expect_success();
-    assert!(output.contains("volume bind-data (not synchronised with"), "{output}");
+    assert!(output.contains("volume bind-data (a copy of"), "{output}");
 }
