@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use quorate_args::Address;
 use quorate_client::{
     error::CliError,
+    output::progress::Progress,
     session::{Filter, Session},
 };
 use quorate_objects::{
@@ -36,8 +37,8 @@ const FAILED: &str = "failed to set the floating addresses";
 
 const UNUSED_HINT: &str = "use unused addresses of the nodes' LAN";
 
-/// The time in which the nodes find and report that another machine has an address.
-const PROBE_TIME: Duration = Duration::from_secs(3);
+/// The time for the nodes to report that another machine has an address. They confirm that for 4 s.
+const PROBE_SECONDS: u32 = 8;
 
 const CLUSTER_ADDRESS: &str = "cluster-address";
 const ADDRESS_POOL: &str = "address-pool";
@@ -57,6 +58,9 @@ impl AddressChange {
     /// # Errors
     /// Fails if the nodes would not accept a value.
     pub fn new(address: Option<&str>, pool: Option<&str>) -> Result<Self, CliError> {
+        if [address, pool].contains(&Some("")) {
+            return Err(CliError::usage(FAILED, "a value is empty", "to remove a setting, give `none`"));
+        }
         let given = [(CLUSTER_ADDRESS, address), (ADDRESS_POOL, pool)];
         let entry =
             |(key, text): (&str, Option<&str>)| Some((key.to_owned(), json!(Some(text?).filter(|it| *it != "none"))));
@@ -84,15 +88,23 @@ impl AddressChange {
         self.check_address(session).await?;
         let warnings = self.write(session, false).await?;
         if self.0.get(CLUSTER_ADDRESS).is_some_and(Value::is_string) {
-            // The nodes probe only an address that is set.
-            sleep(PROBE_TIME).await;
-            if let Err(error) = self.check_address(session).await {
+            if let Err(error) = self.await_probes(session).await {
                 let earlier = self.0.keys().map(|key| (key.clone(), json!(stored.text(&["data", key]))));
                 Self(earlier.collect()).write(session, false).await?;
                 return Err(error.into());
             }
         }
         Ok(session.warn(&warnings)?)
+    }
+
+    /// Fails as soon as the nodes find the address in use. They probe only one that is set.
+    async fn await_probes(&self, session: &Session<'_>) -> Result<(), ApiError> {
+        let _progress = Progress::spinner("Checking that no other machine has the address");
+        for _ in 0..PROBE_SECONDS {
+            sleep(Duration::from_secs(1)).await;
+            self.check_address(session).await?;
+        }
+        Ok(())
     }
 
     /// Fails if the cluster knows that a new address is in use.
@@ -105,7 +117,12 @@ impl AddressChange {
 
     /// Returns the server's warnings.
     async fn write(&self, session: &Session<'_>, is_trial: bool) -> Result<Vec<String>, ApiError> {
-        let patch = Patch::new(PatchType::Merge, Document(json!({"data": self.0}).to_string().into()));
+        let mut body = json!({"data": self.0});
+        if is_trial {
+            // A write that changes nothing gets no warnings.
+            body["metadata"] = json!({"annotations": {"trial": session.client.request_id().to_string()}});
+        }
+        let patch = Patch::new(PatchType::Merge, Document(body.to_string().into()));
         Ok(session.write(WriteOperation::Patch(reference(session), patch), is_trial).await?.warnings)
     }
 
@@ -128,7 +145,8 @@ pub(crate) async fn run(session: &mut Session<'_>, Address { address, pool }: &A
     writeln!(session.console.out, "Address:  {}", setting(CLUSTER_ADDRESS).unwrap_or(no_address))?;
     writeln!(session.console.out, "Pool:     {}", setting(ADDRESS_POOL).unwrap_or("none"))?;
     if pool.is_some() && setting(ADDRESS_POOL).is_some() {
-        let note = "published ports move from the nodes' addresses to the pool; `quorate get services -A` shows where";
+        let note =
+            "published ports move from the nodes and the address to the pool; `quorate get services -A` shows where";
         writeln!(session.console.err, "note: {note}")?;
     }
     Ok(())
@@ -168,7 +186,7 @@ fn advice(domain: &str, resolved: &[IpAddr], machines: &[Vec<IpAddr>], floating:
     let first = resolved.first()?;
     machines.iter().find(|machine| resolved.iter().all(|address| machine.contains(address)))?;
     let remedy = match floating {
-        Some(address) => format!("point it to the cluster's address {address}"),
+        Some(address) => format!("point it to the cluster's address {address}, which has published ports only for a project with a standby"),
         None => "on a LAN, run `quorate address ADDRESS` and point it there; at a hosting provider, put its load balancer in \
             front of all nodes, or add a DNS record for each"
             .to_owned(),
@@ -186,7 +204,7 @@ mod tests {
         let machines = [vec![ip(1), ip(11)], vec![ip(2)]];
         let advise = |resolved: &[IpAddr], floating| advice("shop.test", resolved, &machines, floating);
         assert!(advise(&[ip(1), ip(11)], None).unwrap().contains("`quorate address ADDRESS`"));
-        assert!(advise(&[ip(2)], Some(ip(9))).unwrap().ends_with("the cluster's address 10.0.0.9"));
+        assert!(advise(&[ip(2)], Some(ip(9))).unwrap().contains("the cluster's address 10.0.0.9"));
         for resolved in [&[ip(1), ip(2)][..], &[ip(9)], &[]] {
             assert_eq!(advise(resolved, Some(ip(9))), None);
         }
@@ -197,7 +215,9 @@ mod tests {
         let change = AddressChange::new(Some("none"), None).unwrap();
         assert_eq!(json!(change.0), json!({"cluster-address": null}));
         assert!(AddressChange::new(Some("10.0.0.9"), Some("10.0.0.20-10.0.0.29")).is_ok());
-        for (address, pool) in [(Some("shop.test"), None), (Some("127.0.0.1"), None), (None, Some("10.0.0.9-"))] {
+        for (address, pool) in
+            [(Some("shop.test"), None), (Some("127.0.0.1"), None), (Some(""), None), (None, Some("10.0.0.9-"))]
+        {
             assert!(AddressChange::new(address, pool).is_err());
         }
     }

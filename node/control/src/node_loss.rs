@@ -201,7 +201,12 @@ impl Outage<'_> {
         let armed = setback::armed_standby(self.before, pod, self.lost);
         if let Some(standby) = armed.filter(|_| setback.outcome != PodOutcome::NoQuorum) {
             let seconds = standby.failover_seconds.unwrap_or_default();
-            let cause = format!("its standby takes over after {seconds} s, without the last seconds of writes");
+            let is_left_out = |name: &&str| standby.left_out.iter().any(|claim| claim == name);
+            let emptied =
+                pod.as_pod().named_claims().filter(is_left_out).map(|name| format!(", and with {name} empty"));
+            let emptied: String = emptied.collect();
+            let cause =
+                format!("its standby takes over after {seconds} s, without the last seconds of writes{emptied}");
             let entry = self.entry(workload, PodOutcome::Moves, Some(cause), None);
             return entry.destinations.extend(standby.node.map(|node| node.name));
         }

@@ -36,6 +36,7 @@ pub mod volume;
 mod warnings;
 pub mod workload;
 
+pub use self::standby::FAILED_OVER;
 pub use self::{
     checks::{NO_QUORUM, OBJECTS_UNCHECKED, find, sort},
     report::CLUSTER_KIND,

@@ -20,6 +20,9 @@ use quorate_storage::{
 
 use crate::report::{Report, START_GRACE, changed};
 
+/// The reason of the problem about a takeover. Its cause changes only with the next one.
+pub const FAILED_OVER: &str = "FailedOver";
+
 /// More would not fit into a hint. The next ones follow once these are settled.
 const CLAIMS_PER_HINT: usize = 2;
 
@@ -132,7 +135,7 @@ fn check_left_data(
         standby.subject(),
         end.max(start)
     );
-    Some(Finding::warning("FailedOver", cause).hint(hint))
+    Some(Finding::warning(FAILED_OVER, cause).hint(hint))
 }
 
 /// Returns where the data is that a claim has left behind.

@@ -193,7 +193,9 @@ pub(crate) async fn print_summary(
         let knows_images = service.images.iter().all(|image| images.contains_key(image));
         let mut line = summary(service, &cluster, knows_images);
         match line.strip_suffix(CANNOT_FAIL_OVER).filter(|_| has_data(service)) {
-            Some(place) if project.storage.has_standby => line = format!("{place}has a standby"),
+            Some(place) if project.storage.has_standby => {
+                line = format!("{place}has a standby{}", exclusions(project, service));
+            }
             Some(_) => has_unprotected_data = true,
             None => {}
         }
@@ -213,6 +215,15 @@ pub(crate) async fn print_summary(
         writeln!(session.console.err, "note: no service mounts these volumes, which keep their data: {names}")?;
     }
     Ok(())
+}
+
+/// Names the claims of a service that its standby leaves out.
+fn exclusions(project: &Project, service: &Service) -> String {
+    let claims = project.volumes.iter().map(|volume| &volume.object["metadata"]);
+    let excluded =
+        claims.filter(|claim| claim["annotations"][STANDBY] == "false").filter_map(|claim| claim["name"].as_str());
+    let own: Vec<&str> = excluded.filter(|name| listed_claims(service).any(|listed| listed == *name)).collect();
+    if own.is_empty() { String::new() } else { format!(", but {} would start empty there", own.join(", ")) }
 }
 
 fn failover_choice(project: &Project) -> FailoverChoice {

@@ -59,6 +59,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: 
         Box::pin(storage::print_summary(session, &project, &selected, &images)).await?;
         let checked = if settings.checks_domains { &selected[..] } else { &[] };
         Box::pin(print_addresses(session, name, selected.iter().map(|it| it.name.as_str()), checked)).await?;
+        Box::pin(domain::advise(session, name, &selected)).await?;
     }
     Ok(())
 }

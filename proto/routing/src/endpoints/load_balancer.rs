@@ -13,8 +13,8 @@ use quorate_objects::{
     snapshot::{Snapshot, Stored},
 };
 
-use super::{PortHolder, external_ips::check_foreign_address, floating_addresses, has_builtin_ingress, number};
-use crate::{address_conflict::cluster_address, claims::metallb_record, network_settings::NetworkSettings};
+use super::{PortHolder, external_ips::check_foreign_address, floating_addresses, number};
+use crate::{address_conflict::cluster_address, claims::metallb_record};
 
 /// Label that excludes a node from load balancers, regardless of its value.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -63,15 +63,13 @@ impl LoadBalancer {
 }
 
 /// Returns the `cluster-address` if a Service asks for it, and has all its ports on the nodes. It so takes no port that
-/// another Service has.
+/// another Service or the Ingress controller has.
 #[must_use]
 pub fn shared_cluster_address(service: &Object, snapshot: &Snapshot) -> Option<IpAddr> {
     service.annotation(ON_CLUSTER_ADDRESS).filter(|value| *value == "true")?;
     let address = cluster_address(snapshot)?.ok()?;
     let is_own = |(protocol, port): &(Protocol, u16)| {
-        let is_ingress_port =
-            NetworkSettings::read(snapshot).ingress_ports().contains(port) && has_builtin_ingress(snapshot);
-        !is_ingress_port && PortHolder::of(snapshot, *protocol, *port).is_some_and(|holder| holder.is(service))
+        PortHolder::of(snapshot, *protocol, *port).is_some_and(|holder| holder.is(service))
     };
     let ports = load_balancer_ports(service);
     (!ports.is_empty() && ports.iter().all(is_own)).then_some(address)

@@ -186,6 +186,7 @@ fn lose_primary(default_cuts: u32) {
     }
     let summary = deploy_databases(&cluster, TILL);
     assert!(summary.contains("after 30 s without its node, the project starts there by itself"), "{summary}");
+    assert!(summary.contains("but cache would start empty there"), "{summary}");
     let clients = Clients::start(HOSTS.map(address_of).into_iter().chain([CLUSTER_ADDRESS.to_owned()]));
     let mut figures = BTreeMap::<&str, Vec<Duration>>::new();
     for cut in 0..cuts(default_cuts) {

@@ -57,6 +57,11 @@ pub(super) async fn check_all(session: &mut Session<'_>, project: &str, services
             }
         }
     }
+    Ok(())
+}
+
+/// Notes each domain that leads to only one machine.
+pub(super) async fn advise(session: &mut Session<'_>, project: &str, services: &[&Service]) -> Result<(), CliError> {
     if services.iter().any(|service| !service.domains.is_empty()) {
         let ingresses = inventory::list(session, project, &[&INGRESSES]).await?;
         for advice in Box::pin(address::advise_on_domains(session, &ingresses)).await? {

@@ -238,7 +238,8 @@ impl Tracker {
         }
     }
 
-    /// Opens a problem. One that is open is reported again only if its warning has become an error.
+    /// Opens a problem. One that is open is reported again only if its warning has become an error, or if another
+    /// takeover has given up writes.
     fn open(&mut self, problem: Problem, audience: &BTreeSet<String>, now: i64) {
         let is_same =
             |record: &Record| record.problem.object == problem.object && record.problem.reason == problem.reason;
@@ -246,8 +247,10 @@ impl Tracker {
         if let Some(index) = self.state.records.iter().position(is_same) {
             let earlier = &self.state.records[index];
             let has_worsened = earlier.problem.severity == Severity::Warning && problem.severity == Severity::Error;
+            let is_new_takeover =
+                problem.reason == quorate_problems::FAILED_OVER && problem.cause != earlier.problem.cause;
             recurrences = match earlier.resolved {
-                None if has_worsened => earlier.recurrences,
+                None if has_worsened || is_new_takeover => earlier.recurrences,
                 None => return,
                 Some(time) if now.saturating_sub(time) < RECURRENCE_WINDOW_SECONDS => {
                     earlier.recurrences.saturating_add(1)

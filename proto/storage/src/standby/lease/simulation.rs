@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use proptest::prelude::ProptestConfig;
 use quorate_proto::{clock::Instant, random::Random as _, testing::SeededRandom};
 
 use super::{
@@ -345,13 +346,15 @@ impl World {
 
 #[test]
 fn one_node_serves_at_a_time_and_one_serves_in_the_end() {
+    // A build without optimisation lowers the properties' 256 cases, and these with them.
+    let seeds = SEEDS * u64::from(ProptestConfig::default().cases) / 256;
     let mut takeovers = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..seeds {
         let outcome = World::new(seed, None).run(World::disturb_at_random);
         assert!(matches!(outcome, Outcome::PrimaryServes | Outcome::StandbyServes), "seed {seed}: {outcome:?}");
         takeovers += u64::from(outcome == Outcome::StandbyServes);
     }
-    assert!(takeovers > SEEDS / 20, "only {takeovers} runs had a takeover");
+    assert!(takeovers > seeds / 20, "only {takeovers} runs had a takeover");
 }
 
 #[test]

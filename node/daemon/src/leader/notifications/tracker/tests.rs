@@ -254,3 +254,13 @@ fn message_has_the_whole_cause_that_is_listed_when_it_is_sent() {
     assert_eq!(report.unwrap().records[0].problem.cause, found_later);
     assert_eq!(site.tracker.state().records[0].problem.cause, "the cause is unknown");
 }
+
+#[test]
+fn each_takeover_is_reported_once() {
+    let mut site = Site::new();
+    site.run(0..3600, |second| {
+        let (reason, cause) = (quorate_problems::FAILED_OVER.to_owned(), format!("takeover {}", second / 1800));
+        vec![Problem { reason, cause, ..problem(Some("shop"), "data") }]
+    });
+    assert_eq!(site.messages.len(), 2, "{:?}", site.messages);
+}
