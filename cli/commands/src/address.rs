@@ -87,12 +87,12 @@ impl AddressChange {
         };
         self.check_address(session).await?;
         let warnings = self.write(session, false).await?;
-        if self.0.get(CLUSTER_ADDRESS).is_some_and(Value::is_string) {
-            if let Err(error) = self.await_probes(session).await {
-                let earlier = self.0.keys().map(|key| (key.clone(), json!(stored.text(&["data", key]))));
-                Self(earlier.collect()).write(session, false).await?;
-                return Err(error.into());
-            }
+        if self.0.get(CLUSTER_ADDRESS).is_some_and(Value::is_string)
+            && let Err(error) = self.await_probes(session).await
+        {
+            let earlier = self.0.keys().map(|key| (key.clone(), json!(stored.text(&["data", key]))));
+            Self(earlier.collect()).write(session, false).await?;
+            return Err(error.into());
         }
         Ok(session.warn(&warnings)?)
     }

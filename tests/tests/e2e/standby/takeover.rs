@@ -253,10 +253,10 @@ fn long_databases_come_back_from_thirty_faults() {
     lose_primary(30);
 }
 
-fn deploy_file_till() -> DevCluster {
+fn deploy_file_till(file: &str) -> DevCluster {
     let cluster = DevCluster::up();
     cluster.load_guestbook_images();
-    fs::write(cluster.directory().join("compose.yaml"), FILE_TILL).unwrap();
+    fs::write(cluster.directory().join("compose.yaml"), file).unwrap();
     let _ = cluster.run_ok("compose up");
     cluster
 }
@@ -270,7 +270,7 @@ fn stop_daemon(cluster: &DevCluster, host: &str, signal: Signal) {
 
 #[test]
 fn stopped_daemon_causes_no_failover_and_a_shutdown_loses_nothing() {
-    let cluster = deploy_file_till();
+    let cluster = deploy_file_till(FILE_TILL);
     let [primary, node, _] = wait_until_armed(&cluster);
     let clients = Clients::start([address_of(primary)]);
     stop_daemon(&cluster, primary, Signal::SIGTERM);
@@ -289,7 +289,7 @@ fn stopped_daemon_causes_no_failover_and_a_shutdown_loses_nothing() {
 
 #[test]
 fn primary_stops_only_without_both_peers_and_its_owner_can_overrule_that() {
-    let cluster = deploy_file_till();
+    let cluster = deploy_file_till(FILE_TILL);
     let [primary, node, third] = wait_until_armed(&cluster);
     let clients = Clients::start([address_of(primary)]);
     let _ = cluster.run_ok(&format!("dev kill --power {node}"));
@@ -324,4 +324,21 @@ fn primary_stops_only_without_both_peers_and_its_owner_can_overrule_that() {
     cluster.wait_for_voters();
     assert_eq!(wait_until_armed(&cluster)[0], primary);
     assert_eq!(clients.next(|_| true).run, alone.run);
+}
+
+#[test]
+fn standby_takes_over_from_a_primary_that_is_lost_during_a_switch() {
+    // The till ignores its stop signal, which keeps the switch in one phase.
+    let cluster = deploy_file_till(&FILE_TILL.replace("stop_grace_period: 1s", "stop_grace_period: 20s"));
+    let [primary, node, _] = wait_until_armed(&cluster);
+    let clients = Clients::start([address_of(node)]);
+    let before = clients.next(|_| true);
+    let _ = cluster.run_ok("compose failover --no-wait");
+    wait_for("the pod to be stopped", WAIT_TIMEOUT, || {
+        let operations = cluster.run_ok("volume operations -n shop");
+        ensure(operations.contains("Stopping"), operations)
+    });
+    let _ = cluster.run_ok(&format!("dev kill --power {primary}"));
+    clients.next(|ticket| ticket.run != before.run);
+    wait_for_problem(&cluster, &["FailedOver"]);
 }
