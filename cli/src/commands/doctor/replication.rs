@@ -7,7 +7,7 @@ use quorate_operations::replicated::{HostMachine, Machine, MachineError};
 use super::finding::Finding;
 
 const CHECK: &str = "volumes";
-const FIX: &str = "see the requirements in docs/reference/replicated-volumes.md";
+const FIX: &str = "see the requirements in docs/reference/volumes.md";
 
 pub(super) async fn check(data: &Path) -> Finding {
     let machine = HostMachine::new(data);
