@@ -295,7 +295,7 @@ impl Plan {
         {
             let because = "this machine is a running node with the other container runtime".to_owned();
             let hint = "drain the node, stop its pods and the daemon by sending SIGUSR1 to it, and run this command \
-                again; see docs/reference/runtimes.md";
+                again; see docs/reference/nodes.md";
             return Err(conflict(because, hint.to_owned()).into());
         }
         let changed = current.changed_keys(&saved);

@@ -34,7 +34,7 @@ pub(super) fn features(probed: io::Result<RuntimeFeatures>) -> Finding {
         return Finding::ok("runtime", format!("pods may use {}", all.map(|(name, _)| name).join(", ")));
     }
     let message = format!("pods that use {} are not scheduled on this node", missing.join(" or "));
-    Finding::note("runtime", message, "if you need them, see what a node needs in docs/reference/runtimes.md")
+    Finding::note("runtime", message, "if you need them, see what a node needs in docs/reference/nodes.md")
 }
 
 #[cfg(test)]

@@ -176,6 +176,6 @@ fn running_pods_error(old: RuntimeKind, pods: &BTreeSet<String>) -> ApiError {
     let because = format!("the {old} runtime still runs {} pod(s): {}", pods.len(), names.join(", "));
     ApiError::new(Reason::Conflict, SWITCH_FAILED, because).hint(format!(
         "nothing was changed; start the node with `--runtime {old}`, drain it, stop the remaining pods by sending \
-         SIGUSR1 to the daemon, and then switch; see docs/reference/runtimes.md"
+         SIGUSR1 to the daemon, and then switch; see docs/reference/nodes.md"
     ))
 }

@@ -21,7 +21,7 @@ use crate::{
 
 #[test]
 fn manual_lists_every_requirement_with_its_condition() {
-    let manual = include_str!("../../../../../docs/reference/host.md");
+    let manual = include_str!("../../../../../docs/reference/nodes.md");
     let (_, section) = manual.split_once("## Requirements").unwrap();
     let rows = section.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"));
     let rows: Vec<&str> = rows.collect();
