@@ -24,7 +24,7 @@ def move(ledger: Ledger, target: Machine) -> None:
 
 
 def stop_node(machine: Machine) -> None:
-    """Stops the daemon and its containers, as docs/reference/recovery.md prescribes."""
+    """Stops the daemon and its containers, as docs/reference/backups.md prescribes."""
     machine.shell("systemctl stop quorate")
     machine.shell("quorate release-volumes")
     machine.shell("docker ps -q --filter label=quorate.io/cluster | xargs -r docker stop")
