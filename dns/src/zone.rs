@@ -221,7 +221,7 @@ impl Zone {
         match &service.address {
             ServiceAddress::Cluster(_) => {
                 // A StatefulSet's pods have names even if its Service is not headless.
-                for pod in service.pods.iter().filter(|pod| pod.ready || service.publish_not_ready) {
+                for pod in service.pods.iter().filter(|pod| pod.has_own_name() || service.publish_not_ready) {
                     let Some(hostname) = &pod.hostname else { continue };
                     for address in addresses(service, pod) {
                         self.add(
@@ -258,18 +258,18 @@ impl Zone {
         // Most clients take the first address, so listing local pods first would leave the others idle.
         let prefers_local = service.routing.preference != Preference::None;
         let mut listed = BTreeSet::new();
-        for endpoint in service.pods.iter().filter(named) {
+        for endpoint in service.pods.iter().filter(|endpoint| named(endpoint) || endpoint.has_own_name()) {
             let is_local = prefers_local && endpoint.node == self.settings.node;
             let Some(pod) = pod_name(own, endpoint) else { continue };
             for address in addresses(service, endpoint) {
-                if listed.insert((address, is_local)) {
+                if named(&endpoint) && listed.insert((address, is_local)) {
                     self.add_distinct(Some(own.clone()), DnsRecord { data: address.into(), ttl: POD_TTL, is_local });
                 }
                 self.add(Some(pod.clone()), address.into(), POD_TTL, is_local);
                 self.add_pointer(address, endpoint, pod.clone());
             }
             // Peer discovery needs only the targets, so a Service without ports lists them with port 0.
-            if service.ports.is_empty() {
+            if named(&endpoint) && service.ports.is_empty() {
                 self.add(Some(own.clone()), RData::SRV(SRV::new(0, 100, 0, pod)), POD_TTL, is_local);
             }
         }

@@ -38,8 +38,11 @@ pub enum ProblemsCommand {
 
 #[derive(Debug, Args)]
 pub struct ProblemName {
-    /// The object as `quorate problems` names it: node/n1, deployment/web
+    /// The object as `quorate problems` names it: node/n1, service/web, deployment/web
     pub object: String,
     /// The problem's reason: PublishedPortsUnreachable
     pub reason: String,
+    /// Select the problem of one port [default: of all that have it now]
+    #[arg(long)]
+    pub port: Option<u16>,
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     apply::in_namespace,
-    get, node,
+    get, node, node_loss,
     resource::{custom_kinds, manifests, targets},
 };
 
@@ -58,6 +58,10 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Delete, stdin: &mu
     let mut errors = Vec::new();
     let mut deleted = Vec::new();
     for (kind, object) in to_delete {
+        if kind == &NODES {
+            let warnings = node_loss::deletion_warnings(&session.client, &object.name).await;
+            session.warn(&warnings)?;
+        }
         match delete(session, &object, grace, arguments.cascade).await {
             Ok(WriteResult { object: last, warnings, .. }) => {
                 session.warn(&warnings)?;

@@ -168,7 +168,8 @@ mod tests {
     async fn only_the_removal_of_a_member_recommends_rotation() {
         for line in ["quorate leave n3 --wait=false", "quorate delete node n3 --wait=false"] {
             for (labels, is_member) in [(json!({}), true), (json!({node_role::ROLE_LABEL: "worker"}), false)] {
-                let mut responses = if line.contains("leave") { crate::tests::no_bind_mounts() } else { Vec::new() };
+                let no_loss = vec![Err(ApiError::new(Reason::NotFound, "failed to explain the loss", "no such node"))];
+                let mut responses = if line.contains("leave") { crate::tests::no_bind_mounts() } else { no_loss };
                 responses.push(changed(ChangeKind::Configured, &node("n3", &labels)));
                 let printed = run_command(line, "", responses).await;
                 assert_eq!(printed.contains("`quorate ca rotate`"), is_member, "{printed}");

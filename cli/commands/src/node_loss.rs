@@ -15,11 +15,12 @@ use quorate_proto::{
     kv::txn::Document,
     rpc::{
         Request, Response,
-        node_loss::{LossSummary, NodeLoss, PodOutcome, WorkloadLoss},
+        node_loss::{LossSummary, NodeLoss, PodOutcome, VolumeLoss, WorkloadLoss},
+        problem::Scope,
     },
 };
 
-use crate::{problems::describe, resource::targets, volume::standby};
+use crate::{resource::targets, volume::standby};
 
 const FAILED: &str = "failed to predict the loss of a node";
 
@@ -51,6 +52,24 @@ pub async fn run(session: &mut Session<'_>, what: &[String], format: StatusOutpu
         writeln!(session.console.out, "Standby   {}: {cost}", standby::subject(standby))?;
     }
     Ok(())
+}
+
+/// Returns a warning for each volume whose only copy is on a node that is about to be deleted.
+pub(crate) async fn deletion_warnings(client: &Client, node: &str) -> Vec<String> {
+    let loss =
+        fetch(client, Some(node.to_owned())).await.and_then(|document| output::decode_json::<NodeLoss>(&document));
+    match loss {
+        Ok(loss) => {
+            let warn = |volume: &VolumeLoss| {
+                let name = Scope::default().describe(&volume.object);
+                format!("node {node} holds the only current copy of the data of {name}, and {}", volume.cause)
+            };
+            loss.volumes.iter().map(warn).collect()
+        }
+        // The deletion reports that itself.
+        Err(error) if error.reason == Reason::NotFound => Vec::new(),
+        Err(error) => vec![format!("cannot check whether node {node} holds the only copy of data: {}", error.because)],
+    }
 }
 
 /// Requests the verdict on all nodes. Returns `None` if the user may not see it.
@@ -90,7 +109,7 @@ fn print(loss: &NodeLoss, out: &mut dyn Write) -> io::Result<()> {
         }
     }
     for volume in &loss.volumes {
-        writeln!(out, "Data      {}: {}", describe(&volume.object), volume.cause)?;
+        writeln!(out, "Data      {}: {}", Scope::default().describe(&volume.object), volume.cause)?;
         writeln!(out, "  hint: {}", volume.hint)?;
     }
     if loss.omitted > 0 {
@@ -119,5 +138,5 @@ fn headline(workload: &WorkloadLoss) -> String {
         "Moves"
     };
     let unit = if workload.pods == 1 { "pod" } else { "pods" };
-    format!("{effect:<10}{}: {} {unit} {outcome}", describe(&workload.object), workload.pods)
+    format!("{effect:<10}{}: {} {unit} {outcome}", Scope::default().describe(&workload.object), workload.pods)
 }

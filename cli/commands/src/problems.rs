@@ -17,7 +17,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
         Request, Response,
-        problem::{Problem, ProblemList, Severity, SilencedProblem, Subject},
+        problem::{Problem, ProblemList, Severity, SilencedProblem},
     },
 };
 
@@ -40,9 +40,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Problems) -> Resul
     if list.problems.is_empty() {
         writeln!(out, "No problems found.")?;
     }
-    for SilencedProblem { object, reason, silence } in &list.silenced {
+    for SilencedProblem { object, reason, scope, silence, .. } in &list.silenced {
         let until = silence.until.as_ref().map(|until| format!(", until {until}")).unwrap_or_default();
-        writeln!(out, "Silenced {}: {reason}{until}: {}", describe(object), silence.because)?;
+        writeln!(out, "Silenced {}: {reason}{until}: {}", scope.describe(object), silence.because)?;
     }
     if list.omitted > 0 {
         writeln!(out, "{} more problems are not shown; select a namespace with -n", list.omitted)?;
@@ -70,21 +70,11 @@ fn print(problem: &Problem, now: Timestamp, out: &mut dyn Write) -> io::Result<(
         Severity::Warning => "Warning",
     };
     let duration = problem.since.as_deref().map(|since| format!(", for {}", age::since(since, now)));
-    let headline =
-        format!("{severity:<9}{}: {}{}", describe(&problem.object), problem.reason, duration.unwrap_or_default());
-    writeln!(out, "{headline}")?;
+    let subject = problem.scope.describe(&problem.object);
+    writeln!(out, "{severity:<9}{subject}: {}{}", problem.reason, duration.unwrap_or_default())?;
     writeln!(out, "  because: {}", problem.cause)?;
     if let Some(hint) = &problem.hint {
         writeln!(out, "  hint: {hint}")?;
     }
     Ok(())
-}
-
-/// Formats a subject as in `deployment/web in shop`.
-pub(crate) fn describe(subject: &Subject) -> String {
-    let name = format!("{}/{}", subject.kind.to_lowercase(), subject.name);
-    match &subject.namespace {
-        Some(namespace) => format!("{name} in {namespace}"),
-        None => name,
-    }
 }

@@ -249,7 +249,7 @@ fn print_problems(
     let remaining: Vec<&Problem> = list.problems.iter().filter(|problem| !has_own_line(problem, overview)).collect();
     for (index, problem) in select_fairly(&remaining, MAX_PROBLEMS_SHOWN).into_iter().enumerate() {
         let label = if index == 0 { "Problems:" } else { "" };
-        let line = format!("{}: {}", problems::describe(&problem.object), problem.cause);
+        let line = format!("{}: {}", problem.scope.describe(&problem.object), problem.cause);
         writeln!(out, "{label:<12}{line}")?;
     }
     let more = remaining.len().saturating_sub(MAX_PROBLEMS_SHOWN) + list.omitted;

@@ -267,6 +267,15 @@ fn ready_stateful_pod_has_a_name_behind_a_cluster_ip() {
 }
 
 #[test]
+fn pod_of_a_silent_node_keeps_its_own_name() {
+    let silent = Endpoint { ready: false, ..pod("n2", [10, 214, 2, 8], true, Some("db-0")) };
+    let services = [service("db", ServiceAddress::Headless, &[silent, pod("n1", [10, 214, 1, 9], true, Some("db-1"))])];
+    let zone = Zone::build(&settings(), &Sources { services: &services.map(Arc::new), ..Sources::default() }, 1);
+    let expected = "db.shop.svc. A: NoError 10.214.1.9(5)\ndb-0.db.shop.svc. A: NoError 10.214.2.8(5)\n";
+    assert_eq!(table(&zone, &[("db.shop.svc.", A), ("db-0.db.shop.svc.", A)]), expected);
+}
+
+#[test]
 fn host_network_pod_has_a_ptr_record_but_a_slice_endpoint_has_none() {
     let of_slice = Endpoint { pod: String::new(), ..pod("", [192, 168, 7, 9], true, Some("nas")) };
     let pods = [pod("n2", [192, 168, 7, 2], true, Some("db-0")), of_slice];

@@ -15,6 +15,7 @@ use quorate_objects::{
         CRONJOBS, DAEMONSETS, EVENTS, JOBS, MUTATINGWEBHOOKCONFIGURATIONS, PODS, REPLICASETS,
         VALIDATINGADMISSIONPOLICYBINDINGS, VALIDATINGWEBHOOKCONFIGURATIONS,
     },
+    node_fault::NodeFault,
     object::Object,
     pod::run_state,
     snapshot::{Snapshot, Stored},
@@ -49,7 +50,13 @@ pub fn keeps_quorum(health: &ClusterHealth, node: &str) -> bool {
     // The tolerance already leaves out a voter that is unreachable.
     let is_needed =
         member.is_some_and(|member| member.role != Role::Learner && member.ready.as_deref() != Some("Unknown"));
-    health.tolerates.is_some_and(|spare| spare > 0 || !is_needed)
+    // The tolerance is one lower for a broken link, which no longer matters once either of its ends is lost.
+    let reason = NodeFault::MembersRelayed.condition_type();
+    let ends: Vec<&str> =
+        health.node_alarms.iter().filter(|alarm| alarm.reason == reason).map(|alarm| alarm.node.as_str()).collect();
+    let are_all_healthy = health.members.iter().all(|member| member.ready.as_deref() != Some("Unknown"));
+    let mends_link = ends.len() == 2 && ends.contains(&node) && are_all_healthy;
+    health.tolerates.is_some_and(|spare| spare > 0 || !is_needed || mends_link)
 }
 
 /// Predicts the loss of one node.

@@ -18,6 +18,7 @@ use quorate_objects::{
 use quorate_problems::{
     CLUSTER_KIND, NO_QUORUM, OBJECTS_UNCHECKED,
     certificate::{self, Certificate, CertificateError},
+    scope,
 };
 use quorate_proto::{
     clock::Timestamp,
@@ -26,6 +27,7 @@ use quorate_proto::{
         problem::{Problem, Subject},
     },
 };
+use quorate_routing::address_conflict::cluster_address;
 
 /// The reason of the problem of a node that is more than one release apart.
 pub(crate) const UNSUPPORTED_RELEASE: &str = "UnsupportedRelease";
@@ -59,6 +61,8 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
             let is_replaced = |reason: &str| reason == "NodeNotReady" || reason == alarm.reason;
             found.retain(|problem| problem.object != subject || !is_replaced(&problem.reason));
             Finding::error("Alarm", &alarm.message).hint(hint)
+        } else if alarm.reason == NodeFault::MembersRelayed.condition_type() {
+            Finding::warning("Alarm", &alarm.message).hint(NodeFault::MembersRelayed.hint())
         } else {
             Finding::warning("Alarm", &alarm.message)
         };
@@ -94,8 +98,12 @@ pub(crate) fn disk_failure<'a>(health: &'a ClusterHealth, node: &str) -> Option<
 
 fn check_objects(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     let mut found = quorate_problems::find(snapshot, now);
-    found.extend(certificate::find(snapshot, now, read_certificate));
-    found.extend(tls_settings::find(snapshot, now));
+    for mut problem in
+        certificate::find(snapshot, now, read_certificate).into_iter().chain(tls_settings::find(snapshot, now))
+    {
+        scope::assign(snapshot, &mut problem);
+        found.push(problem);
+    }
     found
 }
 
@@ -131,6 +139,10 @@ fn check_cluster(snapshot: &Snapshot, health: &ClusterHealth) -> Vec<Finding> {
         && let Some(summary) = upgrade.summary()
     {
         findings.push(Finding::warning("UpgradeStopped", summary).hint("run `quorate upgrade status`"));
+    }
+    if let Some(Err(conflict)) = cluster_address(snapshot) {
+        let finding = Finding::error("AddressUnavailable", format!("no node holds the cluster's address: {conflict}"));
+        findings.push(finding.hint("free that address, or choose another with `quorate address`"));
     }
     findings
 }

@@ -10,7 +10,6 @@ pub mod accessors;
 pub mod address_request;
 pub mod backstop;
 pub mod capability;
-pub mod closed_port;
 pub mod compose;
 pub mod daemon_ports;
 pub mod diagnosis;
@@ -40,6 +39,7 @@ pub mod secret;
 pub mod settings;
 pub mod snapshot;
 pub mod source;
+pub mod unserved;
 pub mod upgrade;
 
 pub use k8s_openapi as k8s;

@@ -48,8 +48,8 @@ pub enum NodeFault {
     PeersUnreachable,
     /// A port that the node publishes accepts only the node's own connections.
     PublishedPortsUnreachable,
-    /// Ready pods refuse connections to their published ports. The message is a list of
-    /// [`ClosedPort`](crate::closed_port::ClosedPort), and each is a problem of its pod.
+    /// Ports of ready pods serve no connection. The message is a list of
+    /// [`FailingPort`](crate::unserved::FailingPort), and each is a problem of its pod.
     PortsNotListening,
     /// The file system of a host path that a pod writes to has become read-only.
     HostPathReadOnly,
@@ -57,13 +57,23 @@ pub enum NodeFault {
     HostPathHung,
     /// Connections from this node to a port of a Service's ready pod get no answer.
     EndpointsUnreachable,
-    /// Many requests for some Ingresses end with 502 or 504. The message lists them as `NAMESPACE/NAME`, and
-    /// each has a problem of its own.
+    /// Many requests for some hosts fail. The message is a list of [`FailingHost`](crate::unserved::FailingHost),
+    /// and each is a problem of its Ingress.
     IngressesFailing,
-    /// A restore of some volumes would not fit beside their data. The message lists their claims in the same way.
+    /// A restore of some volumes would not fit beside their data. The message lists their claims as `NAMESPACE/NAME`.
     RestoreSpaceLacking,
     /// A repair has moved a store aside, and its directory still exists.
     StoreSetAside,
+    /// Processes of the machine have ports that Services or pods ask for. The message is a list of
+    /// [`TakenPort`](crate::unserved::TakenPort), and each is a problem of its object.
+    PortsTaken,
+    /// The node's pods get no answer from outside the cluster, although the node does.
+    OutboundBlocked,
+    /// The kernel's connection tracking table is nearly full.
+    ConnectionTableFull,
+    /// The member reaches some others only through a third. The message lists their names. It is a problem only
+    /// between voters.
+    MembersRelayed,
     /// The node cannot keep its copy of the cluster's state current. It cannot update its Node either, so this
     /// fault is no condition.
     StateOutdated,
@@ -71,7 +81,7 @@ pub enum NodeFault {
 
 impl NodeFault {
     /// All faults that are conditions.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 28] = [
         Self::ClockSkew,
         Self::HostDegraded,
         Self::HostUnfit,
@@ -96,6 +106,10 @@ impl NodeFault {
         Self::IngressesFailing,
         Self::RestoreSpaceLacking,
         Self::StoreSetAside,
+        Self::PortsTaken,
+        Self::OutboundBlocked,
+        Self::ConnectionTableFull,
+        Self::MembersRelayed,
     ];
 
     /// The faults for which the scheduler prefers other nodes. Many pods work despite them, and all nodes may
@@ -104,8 +118,14 @@ impl NodeFault {
 
     /// Returns the faults that are the administrator's to fix, and so raise an alarm.
     pub fn of_machine() -> impl Iterator<Item = Self> {
-        let of_objects = [Self::PortsNotListening, Self::IngressesFailing, Self::RestoreSpaceLacking];
-        Self::ALL.into_iter().filter(move |fault| !of_objects.contains(fault))
+        let lists = [
+            Self::PortsNotListening,
+            Self::IngressesFailing,
+            Self::RestoreSpaceLacking,
+            Self::PortsTaken,
+            Self::MembersRelayed,
+        ];
+        Self::ALL.into_iter().filter(move |fault| !lists.contains(fault))
     }
 
     /// Returns the type of the fault's condition, which is also its reason.
@@ -136,6 +156,10 @@ impl NodeFault {
             Self::IngressesFailing => "IngressesFailing",
             Self::RestoreSpaceLacking => "RestoreSpaceLacking",
             Self::StoreSetAside => "StoreSetAside",
+            Self::PortsTaken => "PortsTaken",
+            Self::OutboundBlocked => "OutboundBlocked",
+            Self::ConnectionTableFull => "ConnectionTableFull",
+            Self::MembersRelayed => "MembersRelayed",
             Self::StateOutdated => "StateOutdated",
         }
     }
@@ -178,7 +202,16 @@ impl NodeFault {
                 "look for a rule about that port in the firewalls of both machines; the pod may also have a firewall \
                  of its own, or be overloaded"
             }
-            Self::IngressesFailing => "see the logs of the backend's pods, and the proxy's lines in the daemon's log",
+            Self::IngressesFailing => "see the logs of the application, and the proxy's lines in the daemon's log",
+            Self::PortsTaken => {
+                "publish another port, or move that process to one; `ss -lntup` on the machine names it"
+            }
+            Self::OutboundBlocked => "the node tests this again by itself",
+            Self::ConnectionTableFull => {
+                "raise `net.netfilter.nf_conntrack_max` with `sysctl` on the machine; `conntrack -L` shows who has the \
+                 connections"
+            }
+            Self::MembersRelayed => "check the network and the firewalls between these two machines",
             Self::StoreSetAside => {
                 "the node has replicated the store again; check its disk and that no write is missing, and then delete \
                  that directory"

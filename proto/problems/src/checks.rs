@@ -10,7 +10,7 @@ use crate::{
     backup, claim, deletion, ingress, local_volume, namespace_limits, node, pod_security, record, release, replicas,
     replication,
     report::{CLUSTER_KIND, Report},
-    service, settings, source, standby, volume,
+    scope, service, settings, source, standby, unserved, volume,
     warnings::Warnings,
     workload,
 };
@@ -42,13 +42,16 @@ pub fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {
     volume::report(inspector, &mut report);
     service::report(inspector, &mut report);
     ingress::report(inspector, &mut report);
-    node::report_failing_ingresses(snapshot, &mut report);
+    unserved::report(snapshot, &mut report);
     namespace_limits::report(inspector, &mut report);
     pod_security::report(inspector, &mut report);
     settings::report(inspector, &mut report);
     deletion::report(inspector, &mut report);
     report.redact(snapshot);
     let mut problems = report.into_problems();
+    for problem in &mut problems {
+        scope::assign(snapshot, problem);
+    }
     sort(&mut problems);
     problems
 }

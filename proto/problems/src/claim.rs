@@ -40,8 +40,8 @@ pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
                 None => format!("quorate restore claim {} -n {namespace}", claim.name()),
             };
             let hint = format!(
-                "bring back a machine that has the data, run `{command}` if it has a backup, or delete the claim to \
-                 start with an empty volume"
+                "bring back a machine that has the data, or run `{command}` if it has a backup; only without both, \
+                 delete the claim to start with an empty volume"
             );
             Some(Finding::error("DataLost", message(bound)).hint(hint).since(changed(bound), 0))
         }

@@ -25,6 +25,7 @@ mod replicas;
 pub mod replication;
 mod report;
 pub mod resource_claim;
+pub mod scope;
 pub mod service;
 mod settings;
 pub mod silence;
@@ -32,6 +33,7 @@ pub mod source;
 mod standby;
 #[cfg(test)]
 mod tests;
+mod unserved;
 pub mod volume;
 mod warnings;
 pub mod workload;

@@ -3,9 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::{
-    closed_port::ClosedPort,
     diagnosis::{Finding, Inspector, explain_command},
-    kinds::{INGRESSES, PODS},
     node_fault::{DEVICE_PLUGIN_FAULT, DEVICES_WITHHELD, NodeFault},
     node_role::{self, NodeRole},
     object::{Object, PRESSURE_CONDITIONS},
@@ -14,14 +12,13 @@ use quorate_objects::{
 };
 use quorate_routing::endpoints::host_ports;
 
-use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message, subject};
+use crate::report::{Report, SHORT_GRACE, START_GRACE, changed, message};
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for stored in inspector.snapshot.nodes() {
         let node = stored.object.unparsed();
         report.add(&node, check(&node));
         report.add(&node, check_sctp_host_ports(&node, inspector.snapshot));
-        report_closed_ports(&node, inspector.snapshot, report);
     }
     report_duplicate_addresses(inspector.snapshot, report);
 }
@@ -45,42 +42,6 @@ fn report_duplicate_addresses(snapshot: &Snapshot, report: &mut Report) {
             let cause = format!("its address {address} is also that of node {}", member.name());
             let hint = "give each machine an address of its own, or name the right one with --advertise";
             report.add(node, [Finding::warning("DuplicateAddress", cause).hint(hint)]);
-        }
-    }
-}
-
-/// Reports the published ports on which a node has found no listener, as problems of their pods.
-fn report_closed_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) {
-    if !node.as_node().is_ready() {
-        return;
-    }
-    for closed in ClosedPort::reported_by(node) {
-        let Some(stored) = snapshot.find(&PODS, Some(&closed.namespace), &closed.pod) else { continue };
-        let pod = stored.object.as_pod();
-        // A node speaks only for its own pods, and one that is not ready has a problem of its own.
-        if pod.node_name() == Some(node.name()) && pod.is_ready() {
-            let cause = format!("its TCP port {} is published, but nothing listens on it", closed.port);
-            let finding = Finding::warning("PortNotListening", cause).hint(NodeFault::PortsNotListening.hint());
-            report.add(&stored.object, [finding]);
-        }
-    }
-}
-
-/// Reports the Ingresses whose requests fail on a node, unless they have a problem that would be the cause.
-pub(crate) fn report_failing_ingresses(snapshot: &Snapshot, report: &mut Report) {
-    for stored in snapshot.nodes() {
-        let node = stored.object.unparsed();
-        if !node.as_node().is_ready() {
-            continue;
-        }
-        for (namespace, name) in NodeFault::IngressesFailing.listed_objects(&node) {
-            if let Some(ingress) = snapshot.find(&INGRESSES, Some(namespace), name)
-                && !report.has_any(&subject(&ingress.object))
-            {
-                let cause = format!("its requests through {} keep ending with 502 or 504", node.name());
-                let finding = Finding::error("RequestsFailing", cause).hint(NodeFault::IngressesFailing.hint());
-                report.add(&ingress.object, [finding]);
-            }
         }
     }
 }

@@ -5,14 +5,14 @@
 
 use quorate_objects::{
     accessors::{Container, ContainerStateTerminated, ContainerStatus},
-    compose::unhealthy_containers,
+    compose::{PROJECT_LABEL, unhealthy_containers},
     diagnosis::{Finding, Inspector, Lookup, enumerate},
     kinds::{CONFIGMAPS, Kind, NODES, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
     pod::{READY_TO_START_CONTAINERS, SANDBOX_CHANGED, container_options::has_completed, run_state, task},
 };
 use quorate_proto::clock::{Timestamp, is_from_the_future};
-use quorate_storage::standby::Standby;
+use quorate_storage::{persistent_volume, replicated_volume::Slot, standby::Standby};
 use serde_json::Value;
 
 use crate::{
@@ -67,28 +67,10 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     let Some(node) = pod.as_pod().node_name() else {
         return resource_claim::check_pod(inspector, pod).or_else(|| check_scheduling(inspector, pod));
     };
-    if let Lookup::Found(found) = inspector.lookup(&NODES, None, node)
-        && !found.as_node().is_ready()
+    if let Lookup::Found(node) = inspector.lookup(&NODES, None, node)
+        && !node.as_node().is_ready()
     {
-        let since = found.as_node().status().condition("Ready").and_then(changed);
-        let mut finding = Finding::error(NODE_UNAVAILABLE, format!("its node {node} is not ready"));
-        let has_data = pod.as_pod().spec().volumes().any(|volume| volume.claim_name().is_some());
-        if let Some(project) = pod.label(quorate_objects::compose::PROJECT_LABEL).filter(|_| has_data) {
-            let namespace = pod.namespace().unwrap_or_default();
-            let mut standbys = Standby::readable(inspector.snapshot).map(|(_, standby)| standby);
-            let is_own =
-                |standby: &Standby| standby.namespace == namespace && standby.project.as_deref() == Some(project);
-            let remedy = match standbys
-                .find(|standby| is_own(standby) && standby.primary.name == node && standby.report.has_copy)
-            {
-                Some(standby) => format!("`{}` starts the project on its standby", standby.failover_command()),
-                None => format!(
-                    "`quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
-                ),
-            };
-            finding = finding.hint(format!("it waits for its data there; if that machine is gone, {remedy}"));
-        }
-        return Some(finding.since(since, SCHEDULING_GRACE));
+        return Some(node_unavailable(inspector, pod, node));
     }
     if pod.is_terminating() {
         return None;
@@ -104,6 +86,40 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
         }
     }
     check_health(warnings, pod, inspector.now).or_else(|| check_readiness(warnings, pod))
+}
+
+/// Describes a pod that is on a node which is not ready, or that waits for the data there.
+fn node_unavailable(inspector: Inspector<'_>, pod: &Object, node: &Object) -> Finding {
+    let since = node.as_node().status().condition("Ready").and_then(changed);
+    let finding = Finding::error(NODE_UNAVAILABLE, format!("its node {} is not ready", node.name()));
+    let finding = finding.since(since, SCHEDULING_GRACE);
+    let Some(claim) = claim_on(inspector, pod, node) else { return finding };
+    let namespace = pod.namespace().unwrap_or_default();
+    let standby = Standby::of_claim(inspector.snapshot, claim).filter(|standby| standby.report.has_copy);
+    let remedy = match (standby, pod.label(PROJECT_LABEL)) {
+        (Some(standby), _) => format!("`{}` starts it on its standby", standby.failover_command()),
+        (None, Some(project)) => format!(
+            "`quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
+        ),
+        (None, None) => format!(
+            "`quorate delete node {}` and `quorate restore claim {} -n {namespace}` bring the data back from its backup",
+            node.name(),
+            claim.name()
+        ),
+    };
+    finding.hint(format!("it waits for its data there; if that machine is gone, {remedy}"))
+}
+
+/// Returns a claim of a pod whose only copy is on a node. One with a standby is preferred, for its remedy.
+fn claim_on<'a>(inspector: Inspector<'a>, pod: &Object, node: &Object) -> Option<&'a Object> {
+    let snapshot = inspector.snapshot;
+    let claims = pod.as_pod().named_claims();
+    let claims = claims.filter_map(|name| Some(&snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name)?.object));
+    let is_there = |claim: &&Object| {
+        let volume = snapshot.named_volume(claim).map(|stored| &stored.object);
+        volume.is_some_and(|volume| persistent_volume::is_on(volume, node) && Slot::of(volume).is_none())
+    };
+    claims.filter(is_there).min_by_key(|claim| Standby::of_claim(snapshot, claim).is_none())
 }
 
 /// Describes why a pod has failed.
@@ -141,6 +157,11 @@ fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     // Whoever has set a gate holds the pod on purpose.
     if pod.is_terminating() || !pod.as_pod().spec().scheduling_gates().is_empty() {
         return None;
+    }
+    // The scheduler would blame the volume's node affinity, which nobody has chosen.
+    let mut down = inspector.snapshot.nodes().map(|node| &node.object).filter(|node| !node.as_node().is_ready());
+    if let Some(node) = down.find(|node| claim_on(inspector, pod, node).is_some()) {
+        return Some(node_unavailable(inspector, pod, node));
     }
     let scheduled = pod.as_pod().status().condition("PodScheduled");
     let why = scheduled.map_or("no scheduler has processed it", message);

@@ -41,7 +41,7 @@ struct Census<'a> {
     failed: Vec<(Timestamp, &'a Object)>,
 }
 
-/// Reports the workloads that have no other problem, which would be the cause.
+/// Reports the workloads that have no other problem as severe, which would be the cause.
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     let snapshot = inspector.snapshot;
     let mut censuses = BTreeMap::<Subject, Census<'_>>::new();
@@ -58,9 +58,12 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     for kind in [&DEPLOYMENTS, &STATEFULSETS, &DAEMONSETS, &REPLICASETS, &REPLICATIONCONTROLLERS] {
         for stored in snapshot.list(kind).filter(|stored| !stored.object.is_terminating()) {
             let own = subject(&stored.object);
-            if subject(top_controller(snapshot, &stored.object)) == own && !report.has_any(&own) {
+            if subject(top_controller(snapshot, &stored.object)) == own {
                 let census = censuses.remove(&own).unwrap_or_default();
-                report.add(&stored.object, check(&stored.object.unparsed(), census, inspector.now));
+                let finding = check(&stored.object.unparsed(), census, inspector.now);
+                // The more severe one sorts first.
+                let finding = finding.filter(|new| report.findings_of(&own).all(|other| other.severity > new.severity));
+                report.add(&stored.object, finding);
             }
         }
     }

@@ -8,7 +8,7 @@ use quorate_objects::{
 };
 use quorate_proto::{
     clock::Timestamp,
-    rpc::problem::{Problem, Subject},
+    rpc::problem::{Problem, Scope, Subject},
 };
 
 /// The kind in the subject of a problem of the whole cluster.
@@ -21,11 +21,11 @@ pub(crate) const SHORT_GRACE: i64 = 10;
 /// Grace period in seconds for a state that is normal during a start or a rollout.
 pub(crate) const START_GRACE: i64 = 60;
 
-/// Collects the findings that are due. It keeps the first one of each object and reason, because
-/// these two identify a problem.
+/// Collects the findings that are due. It keeps the first one of each object, reason and scope, because
+/// these identify a problem.
 pub(crate) struct Report {
     now: Timestamp,
-    findings: BTreeMap<(Subject, &'static str), Finding>,
+    findings: BTreeMap<(Subject, &'static str, Scope), Finding>,
 }
 
 impl Report {
@@ -42,19 +42,21 @@ impl Report {
     /// Adds a finding whose subject need not be an object.
     pub(crate) fn add_to(&mut self, subject: Subject, finding: Finding) {
         if finding.is_due(self.now) {
-            self.findings.entry((subject, finding.reason)).or_insert(finding);
+            self.findings.entry((subject, finding.reason, finding.scope.clone())).or_insert(finding);
         }
     }
 
-    pub(crate) fn has_any(&self, subject: &Subject) -> bool {
-        self.findings.range((subject.clone(), "")..).next().is_some_and(|((found, _), _)| found == subject)
+    /// Returns the findings of a subject so far.
+    pub(crate) fn findings_of(&self, subject: &Subject) -> impl Iterator<Item = &Finding> {
+        let from_first = self.findings.range((subject.clone(), "", Scope::default())..);
+        from_first.take_while(move |((found, ..), _)| found == subject).map(|(_, finding)| finding)
     }
 
     /// Removes the values that sources have decrypted. A cause may quote a container's output, and notifications leave
     /// the cluster.
     pub(crate) fn redact(&mut self, snapshot: &Snapshot) {
         let mut by_namespace = BTreeMap::new();
-        for ((subject, _), finding) in &mut self.findings {
+        for ((subject, ..), finding) in &mut self.findings {
             let Some(namespace) = &subject.namespace else { continue };
             let read = || {
                 Some(DecryptedValues::read(&snapshot.find(&SECRETS, Some(namespace), DecryptedValues::SECRET)?.object))
@@ -66,7 +68,7 @@ impl Report {
     }
 
     pub(crate) fn into_problems(self) -> Vec<Problem> {
-        self.findings.into_iter().map(|((object, _), finding)| finding.into_problem(object)).collect()
+        self.findings.into_iter().map(|((object, ..), finding)| finding.into_problem(object)).collect()
     }
 }
 

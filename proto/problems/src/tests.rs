@@ -20,6 +20,7 @@ use crate::{
 };
 
 mod local_volumes;
+mod outages;
 mod releases;
 mod replication;
 mod resource_claims;
@@ -524,7 +525,7 @@ fn workload_that_keeps_losing_pods_is_a_problem_although_it_runs() {
 }
 
 #[test]
-fn failing_requests_are_a_problem_of_an_ingress_that_has_no_other() {
+fn failing_requests_are_not_hidden_by_another_problem() {
     let reported = json!({"status": {"conditions": [
         {"type": "Ready", "status": "True"},
         {"type": "IngressesFailing", "status": "True", "message": "shop/web other/absent"},
@@ -532,7 +533,7 @@ fn failing_requests_are_a_problem_of_an_ingress_that_has_no_other() {
     let node = object("node", "n1", &reported);
     let service = service("web", &json!(8080));
     assert_eq!(summary(&[node.clone(), ingress("web", 80), service, ready_pod("a")]), "Error Ingress RequestsFailing");
-    assert_eq!(summary(&[node, ingress("web", 80)]), "Error Ingress ServiceNotFound");
+    assert_eq!(summary(&[node, ingress("web", 80)]), "Error Ingress RequestsFailing, Error Ingress ServiceNotFound");
 }
 
 #[test]

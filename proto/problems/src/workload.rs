@@ -153,7 +153,12 @@ impl PodGroup<'_> {
             if finding.reason == pod::NODE_UNAVAILABLE && !self.misses_lost_pods() {
                 continue;
             }
-            if self.owner.kind() != PODS.kind {
+            if self.working == 0 {
+                let available = condition(self.owner, "Available").filter(|available| !available.is_true());
+                finding = finding.continuing(available.and_then(changed));
+            }
+            // The users of a Compose project know its services, and not their pods.
+            if self.owner.kind() != PODS.kind && self.owner.label(SERVICE_LABEL).is_none() {
                 let others = if *other_pods == 0 { String::new() } else { format!(" (and {other_pods} more)") };
                 finding.cause = format!("pod {pod}{others}: {}", finding.cause);
             }

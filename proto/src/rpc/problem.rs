@@ -13,8 +13,11 @@ pub struct Problem {
     /// The object that has the problem.
     pub object: Subject,
     /// The type of the problem, in upper camel case, such as `NodeNotReady`. Together with
-    /// [`Self::object`], it identifies the problem for as long as it lasts.
+    /// [`Self::object`] and [`Self::scope`], it identifies the problem for as long as it lasts.
     pub reason: String,
+    /// The part of an application that is affected.
+    #[serde(flatten)]
+    pub scope: Scope,
     /// The effect on the cluster's users.
     pub severity: Severity,
     /// The cause, as a sentence without a full stop. Its numbers can change while the problem lasts.
@@ -25,6 +28,56 @@ pub struct Problem {
     /// The time at which the problem began in RFC 3339 format, if it is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
+}
+
+/// The part of an application to which a problem belongs. Unlike its object, it outlasts pods and releases.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Scope {
+    /// The Compose project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub project: Option<String>,
+    /// The project's service, or the name of a workload that is in no project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// The port, if the problem concerns only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// The host of an Ingress, if the problem concerns only one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+}
+
+impl Scope {
+    /// Returns the name by which people know the object of a problem, as in `service/web` or `deployment/web`.
+    #[must_use]
+    pub fn name(&self, object: &Subject) -> String {
+        match (&self.project, &self.service, object.kind.as_str()) {
+            (Some(_), _, "PersistentVolumeClaim") => format!("volume/{}", object.name),
+            (Some(_), Some(service), _) => format!("service/{service}"),
+            (Some(project), None, _) => format!("project/{project}"),
+            (None, ..) => format!("{}/{}", object.kind.to_lowercase(), object.name),
+        }
+    }
+
+    /// Returns [`Self::name`] with its place, as in `service/web of project blog in shop, port 8080`.
+    #[must_use]
+    pub fn describe(&self, object: &Subject) -> String {
+        let mut text = self.name(object);
+        // Most projects have a namespace of the same name.
+        if let Some(project) = self.project.as_ref().filter(|_| self.project != object.namespace)
+            && !text.starts_with("project/")
+        {
+            text = format!("{text} of project {project}");
+        }
+        if let Some(namespace) = &object.namespace {
+            text = format!("{text} in {namespace}");
+        }
+        match (self.port, &self.host) {
+            (Some(port), _) => format!("{text}, port {port}"),
+            (None, Some(host)) => format!("{text}, host {host}"),
+            (None, None) => text,
+        }
+    }
 }
 
 /// The object of a problem. A problem of the whole cluster has the kind `Cluster`.
@@ -86,6 +139,12 @@ pub struct SilencedProblem {
     pub object: Subject,
     /// See [`Problem::reason`].
     pub reason: String,
+    /// See [`Problem::scope`].
+    #[serde(flatten)]
+    pub scope: Scope,
+    /// The key of the silence in its ConfigMap.
+    #[serde(default)]
+    pub key: String,
     /// The silence.
     pub silence: Silence,
 }

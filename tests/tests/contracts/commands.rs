@@ -21,8 +21,8 @@ fn referenced_commands_and_flags_exist() {
     let arguments: String = arguments.collect();
     let is_flag = |flag: &str| {
         let [field, name] = [format!(" {}:", flag.replace('-', "_")), format!("\"{flag}\"")];
-        // `cfg` is a flag of rustc, and `no-install-recommends` is one of apt.
-        ["help", "version", "cfg", "no-install-recommends"].contains(&flag)
+        // `cfg` is a flag of rustc, `dport` of iptables, and `no-install-recommends` of apt.
+        ["help", "version", "cfg", "dport", "no-install-recommends"].contains(&flag)
             || arguments.contains(&field)
             || arguments.contains(&name)
     };

@@ -10,6 +10,7 @@ mod grammar;
 mod load;
 mod oracle;
 mod site;
+mod store;
 mod workload;
 
 use std::{env, sync::atomic::AtomicBool, thread, time::Duration};

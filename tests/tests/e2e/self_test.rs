@@ -114,7 +114,7 @@ fn firewall_and_closed_port_are_reported_with_remedies_that_work() {
     let causes = wait_for_problems(&cluster, &expected);
     assert!(causes[0].contains("port 8081"), "{causes:?}");
     let explained = cluster.run_ok("explain why ingress/web");
-    assert!(explained.contains("nft insert rule inet site input tcp dport 80 accept"), "{explained}");
+    assert!(explained.contains("nft add rule inet site input tcp dport 80 accept"), "{explained}");
 
     let mut unbound = pod_manifest("default", "unbound", "", "unbound");
     unbound["spec"].as_object_mut().unwrap().remove("nodeName");
@@ -142,8 +142,9 @@ fn lone_node_tests_its_ports_and_the_disk_of_its_volumes() {
     wait_for_doctor(&cluster, "n1", &["FAIL self-test disk"]);
     let causes = wait_for_problems(&cluster, &["n1 PublishedPortsUnreachable", "n1 VolumeDiskFailing"]);
 
+    // Someone has written that rule, so no command overrides it.
+    assert!(causes[0].contains("`iptables -S INPUT`") && !causes[0].contains("ACCEPT"), "{causes:?}");
     // A rule for the LAN's interface is right, although it does not admit the test pod.
-    assert!(causes[0].contains("iptables -I INPUT -p tcp --dport 80 -j ACCEPT"), "{causes:?}");
     shell(&cluster, "n1", &format!("iptables -w -I INPUT -i eth0 -p tcp --dport 80 -j ACCEPT; umount {volumes}"));
     wait_for_problems(&cluster, &[]);
 }

@@ -209,6 +209,7 @@ async fn leave_reports_what_the_node_is_waiting_for() {
 #[tokio::test(start_paused = true)]
 async fn status_and_problems_show_the_same_list() {
     let problem = |kind: &str, namespace: Option<&str>, cause: &str| Problem {
+        scope: Default::default(),
         object: Subject { kind: kind.to_owned(), namespace: namespace.map(str::to_owned), name: "web".to_owned() },
         reason: "Broken".to_owned(),
         severity: Severity::Error,

@@ -20,10 +20,9 @@ use quorate_args::{Explain, ExplainCommand};
 use quorate_client::{error::CliError, output, session::Session};
 use quorate_commands::{node_loss, problems, resource::targets};
 use quorate_objects::{
-    kinds::{INGRESSES, Kind, PERSISTENTVOLUMECLAIMS, PODS, SERVICES},
+    kinds::{Kind, PODS, SERVICES},
     object::Object,
 };
-use quorate_routing::ingress::is_builtin;
 
 use self::context::ExplainContext;
 
@@ -51,15 +50,7 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
         {
             Ok((object, mut context)) => {
                 add_leader_reasons(session, kind, &object, &mut context).await;
-                if kind == &INGRESSES && is_builtin(&object, &context.objects) {
-                    let what = "the nodes' Ingress proxies";
-                    Box::pin(add_reported_problems(session, &object, what, &mut context)).await;
-                } else if kind == &SERVICES {
-                    Box::pin(add_reported_problems(session, &object, "the nodes' self-tests", &mut context)).await;
-                } else if kind == &PERSISTENTVOLUMECLAIMS || has_unready_pod_with_claims(&context) {
-                    let what = "the copies of replicated volumes";
-                    Box::pin(add_reported_problems(session, &object, what, &mut context)).await;
-                }
+                Box::pin(add_reported_problems(session, &object, &mut context)).await;
                 let targets = listening::targets(context.inspector(), &object);
                 let tests = Box::pin(listening::test(session, targets)).await;
                 context.add_port_tests(tests);
@@ -80,17 +71,12 @@ async fn add_leader_reasons(session: &Session<'_>, kind: &Kind, object: &Object,
     }
 }
 
-fn has_unready_pod_with_claims(context: &ExplainContext) -> bool {
-    let mut pods = context.objects.list(&PODS).map(|stored| stored.object.as_pod());
-    pods.any(|pod| pod.is_active() && !pod.is_ready() && pod.claims().next().is_some())
-}
-
-/// Adds the cluster's problems, because no object that a client can read shows the state of `what`.
-async fn add_reported_problems(session: &Session<'_>, object: &Object, what: &str, context: &mut ExplainContext) {
+/// Adds the cluster's problems, because no object that a client can read shows what the nodes have found.
+async fn add_reported_problems(session: &Session<'_>, object: &Object, context: &mut ExplainContext) {
     let namespace = object.namespace().map(str::to_owned);
     match problems::fetch(&session.client, namespace).await {
         Ok(list) => context.reported_problems = list.problems,
-        Err(error) => context.mark_unchecked(what, &error.because),
+        Err(error) => context.mark_unchecked("what the nodes have found", &error.because),
     }
 }
 

@@ -40,10 +40,10 @@ pub(super) fn check(facts: FirewallFacts, port: u16) -> Vec<Finding> {
         None => rules.blockers(traffic).into_iter().find(|blocker| blocker.drops_by_default),
     };
     findings.push(match blocker {
-        Some(Blocker { firewall, command, .. }) => Finding::warning(
+        Some(blocker) => Finding::warning(
             "firewall",
-            format!("{firewall} drops input by default, and no rule allows UDP port {port}"),
-            format!("run `{command}`; for kubectl, also allow TCP port {port}"),
+            format!("{} drops input by default, and no rule allows UDP port {port}", blocker.firewall),
+            format!("{}; for kubectl, also allow TCP port {port}", blocker.advice()),
         ),
         None => Finding::ok("firewall", format!("found no rule on this machine that blocks UDP port {port}")),
     });
@@ -75,7 +75,7 @@ mod tests {
         assert_eq!(fix(None, &ufw("tcp"), "").unwrap(), "ufw allow 7443/udp");
         assert_eq!(fix(None, &ufw("udp"), ""), None);
         let chain = "table inet site {\nchain in {\ntype filter hook input priority filter; policy drop;\n";
-        assert_eq!(fix(None, "", chain).unwrap(), "nft insert rule inet site in udp dport 7443 accept");
+        assert_eq!(fix(None, "", chain).unwrap(), "nft add rule inet site in udp dport 7443 accept");
         assert_eq!(fix(None, "", &format!("{chain}udp dport {{ 53, 7400-7500 }} accept\n")), None);
     }
 

@@ -12,6 +12,8 @@
 //! start of the cluster, displacement waits for slow nodes to boot. It also waits for a daemon that an
 //! upgrade restarts. A ready pod stays on a node that only cannot start new containers.
 //! The pods of Jobs and those that write to host paths always get the 300 s, and are never displaced.
+//! A pod that can run on no other node tolerates both failures without a limit, because an eviction would only
+//! discard its container.
 //!
 //! An evicted pod remains until its agent confirms termination or the Node is deleted. Pods on an
 //! unreachable node get a `NodeLost` status. They are removed without confirmation if the user
@@ -31,10 +33,11 @@ use std::{
 
 use quorate_objects::{
     k8s::api::core::v1::{Taint, Toleration},
+    kinds::PERSISTENTVOLUMECLAIMS,
     node_fault::NodeFault,
     object::Object,
     pod::{CONTAINERS_ENDED, FORCED, NODE_SHUTDOWN, RUNTIME_NOT_READY},
-    snapshot::Stored,
+    snapshot::{Snapshot, Stored},
     upgrade::Upgrade,
 };
 use quorate_policy::workload::disruption_budget::{self, LEAVING};
@@ -42,7 +45,9 @@ use quorate_proto::{
     clock::{Timestamp, time_between},
     kv::txn::Txn,
 };
-use quorate_storage::csi::OUT_OF_SERVICE;
+use quorate_storage::{
+    csi::OUT_OF_SERVICE, persistent_volume, replicated_volume::Slot, volume_operation::create::Hold,
+};
 
 use crate::{
     controllers::node_lifecycle::{
@@ -52,6 +57,7 @@ use crate::{
     decision::{Decision, ReconcileContext},
     object::{
         edit::update,
+        node_affinity::NodeAffinity,
         pod::{force_delete, mark_terminating},
         taint::{self, NO_EXECUTE, NOT_READY, UNREACHABLE, taints, tolerates, tolerations},
     },
@@ -110,7 +116,8 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
             decision.explain(&pod.key, "stays on the leaving node until its CSI volumes are released");
             continue;
         }
-        let tolerations = tainted.effective_tolerations(&pod.object);
+        let is_tied = tainted.is_failed() && is_tied_to(&tainted.node.object, &pod.object, state.objects);
+        let tolerations = tainted.effective_tolerations(&pod.object, is_tied);
         if !pod.object.is_terminating()
             && tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some())
             && let Some(counted) = taint::restart_timers(&tainted.node.object, began)
@@ -213,8 +220,8 @@ impl<'a> TaintedNode<'a> {
         NodeFault::ContainersFailing.condition(node).is_some() && reason == Some(RUNTIME_NOT_READY) && !is_unfit
     }
 
-    /// Returns a pod's tolerations, plus the defaults that apply on this node.
-    fn effective_tolerations(&self, pod: &Object) -> Vec<Toleration> {
+    /// Returns a pod's tolerations, plus the defaults that apply on this node. A tied pod can run nowhere else.
+    fn effective_tolerations(&self, pod: &Object, is_tied: bool) -> Vec<Toleration> {
         let mut all = tolerations(pod);
         if self.only_fails_to_start_containers() && pod.as_pod().is_ready() {
             // The first toleration that matches decides, so this one also overrides a chart's 300 s.
@@ -229,14 +236,14 @@ impl<'a> TaintedNode<'a> {
         }
         let reason = self.node.object.as_node().status().condition("Ready").and_then(|ready| ready.reason());
         let ended = matches!(reason, Some(CONTAINERS_ENDED | NODE_SHUTDOWN));
-        let waits_for_runtime = !ended || displacement::keeps_its_place(pod);
+        let waits_for_runtime = !ended || is_tied || displacement::keeps_its_place(pod);
         for (key, applies) in [(NOT_READY, waits_for_runtime), (UNREACHABLE, true)] {
             let taint = self.taints.iter().find(|taint| taint.key == key && applies);
             if taint.is_some_and(|taint| !all.iter().any(|toleration| tolerates(toleration, taint))) {
                 all.push(Toleration {
                     key: Some(key.to_owned()),
                     operator: Some("Exists".to_owned()),
-                    toleration_seconds: Some(DEFAULT_TOLERATION),
+                    toleration_seconds: (!is_tied).then_some(DEFAULT_TOLERATION),
                     ..Toleration::default()
                 });
             }
@@ -278,6 +285,29 @@ impl<'a> TaintedNode<'a> {
     fn is_failed(&self) -> bool {
         self.unreachable.is_some() || self.taints.iter().any(|taint| taint.key == UNREACHABLE || taint.key == NOT_READY)
     }
+}
+
+/// Returns whether a pod's volumes or its selectors rule out every node but its own.
+fn is_tied_to(node: &Object, pod: &Object, objects: &Snapshot) -> bool {
+    let claims =
+        pod.as_pod().named_claims().filter_map(|name| objects.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name));
+    let volumes: Vec<&Object> =
+        claims.filter_map(|claim| objects.named_volume(&claim.object)).map(|volume| &volume.object).collect();
+    // A replicated volume fails over by itself, and a restore or a failover holds the claim while it takes it away.
+    let is_moving = |name| {
+        let claim = objects.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name);
+        claim.is_none_or(|claim| Hold::of(&claim.object).is_some())
+    };
+    if volumes.iter().any(|volume| Slot::of(volume).is_some()) || pod.as_pod().named_claims().any(is_moving) {
+        return false;
+    }
+    let Ok(affinity) = NodeAffinity::from_pod(pod) else { return false };
+    let fits = |node: &Object| {
+        let has_volumes = volumes.iter().all(|volume| persistent_volume::is_accessible_from(volume, node));
+        has_volumes && affinity.selects(node) && affinity.allows(node)
+    };
+    let mut others = objects.nodes().map(|other| &other.object).filter(|other| other.name() != node.name());
+    fits(node) && !others.any(fits)
 }
 
 /// Returns the time until a pod must be evicted, or `None` if it tolerates the taints indefinitely.

@@ -10,7 +10,7 @@ use quorate_objects::{
     meta::ZONE_LABEL,
     node_fault::NodeFault,
     node_role::{self, NodeRole},
-    snapshot::{Flag, Snapshot},
+    snapshot::{Flag, Snapshot, Stored},
     upgrade::Upgrade,
 };
 use quorate_peer::PeerTransport;
@@ -315,11 +315,40 @@ pub(crate) fn add_plan(overview: &mut ClusterHealth, view: &MembershipView, plan
     }
     overview.tolerates = tolerance.voters;
     overview.tolerance = Some(tolerance.describe(name));
+    add_relayed_voters(overview, &tolerance, snapshot);
     overview.next = plan.step.as_ref().map(|(step, reasons)| {
         let reasons: Vec<_> = reasons.iter().map(|reason| reason.describe(name)).collect();
         format!("{}: {}", step.describe(name), reasons.join("; "))
     });
     add_waits(overview, plan, snapshot);
+}
+
+/// Lowers the tolerance if two healthy voters reach each other only through a third, whose loss would part them too.
+fn add_relayed_voters(overview: &mut ClusterHealth, tolerance: &Tolerance, snapshot: &Snapshot) {
+    let healthy: Vec<&Stored> = tolerance
+        .all
+        .difference(&tolerance.unhealthy)
+        .filter_map(|voter| snapshot.node_by_id(*voter))
+        .map(AsRef::as_ref)
+        .collect();
+    let fault = NodeFault::MembersRelayed;
+    let mut broken_link = None;
+    for voter in &healthy {
+        let node = voter.object.unparsed();
+        let mut peers = fault.message(&node).into_iter().flat_map(str::split_whitespace);
+        let Some(peer) = peers.find(|peer| healthy.iter().any(|other| other.key.name() == *peer)) else { continue };
+        let message = format!("{} reaches the voter {peer} only through a third node", node.name());
+        broken_link.get_or_insert_with(|| message.clone());
+        let reason = fault.condition_type().to_owned();
+        add_node_alarm(overview, NodeAlarm { node: node.name().to_owned(), reason, message });
+    }
+    if let Some((spare, link)) = tolerance.voters.and_then(|spare| spare.checked_sub(1)).zip(broken_link) {
+        overview.tolerates = Some(spare);
+        overview.tolerance = Some(match spare {
+            0 => format!("no loss of the third voter: {link}"),
+            _ => format!("the loss of {spare} of the {} voters: {link}", tolerance.all.len()),
+        });
+    }
 }
 
 /// Adds what the voter plan and the leaving nodes wait for.

@@ -109,13 +109,13 @@ impl HostNetwork {
     /// the listener to which the API server's Service leads.
     pub(super) fn finish(self, mesh: &Mesh, dns_port: u16) -> Result<(NetworkSetup, Option<TcpListener>), ApiError> {
         let Self { network, mode, mtu, originals, tunnel } = self;
-        let blocked_ingress_ports = watch::Sender::default();
+        let (blocked_ingress_ports, disconnected) = (watch::Sender::default(), watch::Sender::default());
         let (tunnel, runtime) = match (tunnel, mesh.packet_runtime()) {
             (Ok(tunnel), Some(runtime)) => (tunnel, runtime),
             (tunnel, _) => {
                 let reason = tunnel.err().unwrap_or(RelayReason::NoPacketRuntime);
                 return Ok((
-                    NetworkSetup { network, mtu, originals, kernel: Err(reason), blocked_ingress_ports },
+                    NetworkSetup { network, mtu, originals, kernel: Err(reason), blocked_ingress_ports, disconnected },
                     None,
                 ));
             }
@@ -134,7 +134,10 @@ impl HostNetwork {
         let api = Some(mesh.local_address()).filter(|own| !own.ip().is_unspecified() && !own.ip().is_loopback());
         let listeners = DaemonListeners { builtin: builtin.into(), api, port: mesh.local_address().port() };
         let kernel = KernelSetup { mode, tunnel, runtime, listeners };
-        Ok((NetworkSetup { network, mtu, originals, kernel: Ok(kernel), blocked_ingress_ports }, Some(listener)))
+        Ok((
+            NetworkSetup { network, mtu, originals, kernel: Ok(kernel), blocked_ingress_ports, disconnected },
+            Some(listener),
+        ))
     }
 }
 

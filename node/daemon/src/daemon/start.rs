@@ -203,6 +203,7 @@ pub(super) async fn start(
     let (machine_shutdown, leases) = (deps.machine_shutdown.clone(), Arc::clone(&deps.leases));
     let kubelet_port = deps.kubelet_port.clone();
     let blocked_ports = deps.pod_network.as_ref().map(|setup| setup.blocked_ingress_ports.clone()).unwrap_or_default();
+    let disconnected = deps.pod_network.as_ref().map(|setup| setup.disconnected.clone()).unwrap_or_default();
     let running = match role {
         NodeRole::Worker => worker::start(daemon, record, deps, handles)?,
         NodeRole::Member | NodeRole::Witness => {
@@ -271,6 +272,7 @@ pub(super) async fn start(
             snapshots: snapshots.clone(),
             clock: Arc::clone(clock),
             blocked_ports,
+            disconnected: disconnected.subscribe(),
             faults: faults.clone(),
             last_failure: None,
             is_idle: false,

@@ -17,7 +17,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quorate_apiserver::notification_settings as settings;
 use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
 use quorate_offload::offload;
-use quorate_problems::{NO_QUORUM, notification_state::STATE_NAME, silence};
+use quorate_problems::{NO_QUORUM, notification_state::STATE_NAME, scope::Outages, silence};
 use quorate_proto::{error::ApiError, kv::query::ReadConsistency, rpc::problem::Problem};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 
@@ -112,11 +112,20 @@ async fn notify(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result
     }
 
     let mut problems: Vec<Problem> = Vec::new();
+    let mut outages = Outages::default();
     if settings.receivers.values().any(Receiver::wants_problems) {
-        let mut current = leader.cluster.problems().await?.to_vec();
-        current.retain(|problem| silence::find(&snapshot, problem, leader.clock.wall()).is_none());
+        problems = leader.cluster.problems().await?.to_vec();
         // The list can be older than the read above, which has shown that there is a quorum.
-        problems = current.iter().filter(|problem| problem.reason != NO_QUORUM).cloned().collect();
+        problems.retain(|problem| problem.reason != NO_QUORUM);
+        let silences = silence::current(&snapshot, leader.clock.wall());
+        let is_silenced = |problem: &mut Problem| silences.iter().any(|entry| entry.covers(problem));
+        let silenced: Vec<Problem> = problems.extract_if(.., is_silenced).collect();
+        // The leader's memory is ahead of the store while that refuses writes.
+        let state = notifier.as_ref().map_or(stored.state(), Notifier::state);
+        if state.records.iter().any(|record| record.resolved.is_none()) {
+            outages = offload(|| Outages::find(&snapshot, &problems));
+            silenced.iter().for_each(|problem| outages.excuse(problem));
+        }
     }
     let cluster = leader.cluster.status().await?.cluster;
     // A follower's read succeeds too.
@@ -126,6 +135,7 @@ async fn notify(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result
     }
     let notifier = notifier.get_or_insert_with(|| Notifier::new(cluster, stored.state().clone()));
     notifier.observe_commits(&snapshot);
+    notifier.observe_outages(outages);
     let due = offload(|| notifier.plan(&settings.receivers, &problems, Now::read(&*leader.clock)));
 
     let mut saved = stored.save(leader, notifier.state()).await;

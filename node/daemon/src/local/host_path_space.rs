@@ -91,7 +91,7 @@ impl Task for SpaceCheck {
     async fn run_once(&mut self, pass: &Pass) -> PassResult {
         let started = Instant::now();
         let snapshot = Arc::clone(&self.snapshots.borrow());
-        let paths = paths_in_use(&snapshot, &self.node);
+        let mut paths = paths_in_use(&snapshot, &self.node);
         drop(snapshot);
         let mounts = procfs::process::Process::myself().and_then(|own| own.mountinfo()).map_err(TaskError::new)?;
         let read_only = find_read_only(&paths, &mounts.0, &mut self.once_writable);
@@ -100,6 +100,8 @@ impl Task for SpaceCheck {
         for path in paths.iter().chain([&self.pods_dir]) {
             hung_for += self.wait_for_response(path, pass).await?;
         }
+        // A file system that takes no writes, such as an image, often has no free space by design.
+        paths.retain(|path| mount_of(path, &mounts.0).is_none_or(is_writable));
         self.full = find_full(paths, &self.full).await;
         self.faults.set(NodeFault::HostPathFull, describe(&self.full));
         Ok(Next::After(CHECK_INTERVAL.max(started.elapsed().saturating_sub(hung_for) * INTERVAL_PER_COST)))
@@ -129,6 +131,19 @@ fn paths_in_use(snapshot: &Snapshot, node: &str) -> BTreeSet<PathBuf> {
     writers::on_node(snapshot, node).into_iter().map(|(_, writer)| writer.path).collect()
 }
 
+pub(crate) fn mount_of<'a>(path: &Path, mounts: &'a [MountInfo]) -> Option<&'a MountInfo> {
+    let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
+    // Of several mounts at one place, the last is visible, and is also the maximum.
+    containing.max_by_key(|mount| mount.mount_point.as_os_str().len())
+}
+
+/// Since Linux 6.15, ext4 stays `rw` after an error, and shows one of the other two options instead.
+pub(crate) fn is_writable(mount: &MountInfo) -> bool {
+    let refuses_writes =
+        ["ro", "emergency_ro", "shutdown"].iter().any(|option| mount.super_options.contains_key(*option));
+    !refuses_writes && !mount.mount_options.contains_key("ro")
+}
+
 /// Names a path that has become read-only. One that was mounted so, like an immutable `/usr`, is meant to be.
 fn find_read_only(
     paths: &BTreeSet<PathBuf>,
@@ -138,11 +153,9 @@ fn find_read_only(
     once_writable.retain(|path| paths.contains(path));
     let mut found = None;
     for path in paths {
-        let containing = mounts.iter().filter(|mount| path.starts_with(&mount.mount_point));
-        // Of several mounts at one place, the last is visible, and is also the maximum.
-        let Some(mount) = containing.max_by_key(|mount| mount.mount_point.as_os_str().len()) else { continue };
+        let Some(mount) = mount_of(path, mounts) else { continue };
         let is_mounted_read_only = mount.mount_options.contains_key("ro");
-        if !is_mounted_read_only && !mount.super_options.contains_key("ro") {
+        if is_writable(mount) {
             once_writable.insert(path.clone());
         } else if !is_mounted_read_only || once_writable.contains(path) {
             // After an I/O error, the kernel changes only the file system's own option.
@@ -232,6 +245,7 @@ mod tests {
         let mut seen = BTreeSet::new();
         assert!(!is_reported(["ro", "ro"], &mut seen));
         assert!(is_reported(["rw", "ro"], &mut seen));
+        assert!(is_reported(["rw", "rw,emergency_ro"], &mut seen));
         assert!(!is_reported(["rw", "rw"], &mut seen));
         assert!(is_reported(["ro", "ro"], &mut seen));
     }

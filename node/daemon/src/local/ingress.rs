@@ -25,6 +25,7 @@ use quorate_objects::{
     kinds::INGRESSES,
     node_fault::NodeFault,
     snapshot::Snapshot,
+    unserved,
 };
 use quorate_offload::offload;
 use quorate_proto::{
@@ -54,9 +55,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// A failure within this time of the previous one counts as repeated.
 const STABLE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Maximum number of Ingresses in the node's condition.
-const MAX_FAILING_INGRESSES: usize = 64;
-
 /// The reason why the node has no working proxy.
 #[derive(Debug, Error)]
 enum ProxyError {
@@ -78,6 +76,8 @@ pub(crate) struct Supervisor {
     pub clock: Arc<dyn Clock>,
     /// Receives the ports that the proxy does not serve, although it should.
     pub blocked_ports: watch::Sender<BTreeSet<u16>>,
+    /// The nodes that this one cannot reach, while no leader judges them.
+    pub disconnected: watch::Receiver<BTreeSet<String>>,
     /// Receives what the proxy leaves out because of its crashes.
     pub faults: NodeFaults,
     pub last_failure: Option<Instant>,
@@ -121,7 +121,6 @@ impl Task for Supervisor {
         if self.is_idle {
             // A failure to serve ends with the last Ingress.
             self.report(&ProxyStatus::default(), pass);
-            self.faults.set(NodeFault::IngressesFailing, None);
             return Ok(Next::OnWork);
         }
         let (log, directory) =
@@ -190,6 +189,8 @@ impl Supervisor {
         let mut view = ProxyView::new();
         let mut duty = DutyCycle::default();
         let mut next_poll = self.clock.now();
+        // An adopted proxy still has the nodes that the previous daemon has named.
+        let mut disconnected = None;
         loop {
             let started = self.clock.now();
             let snapshot = Arc::clone(&self.snapshots.borrow_and_update());
@@ -200,10 +201,12 @@ impl Supervisor {
                 offload(|| backstop::run_pass(Component::Views, || view.advance(&snapshot))).unwrap_or_default();
             // Most writes of a busy cluster change nothing that the proxy sees.
             if !changes.is_empty() || started >= next_poll {
+                let current = self.disconnected.borrow().clone();
+                if disconnected.replace(current.clone()).as_ref() != Some(&current) {
+                    feed.set_disconnected(current).await?;
+                }
                 let status = feed.commit(changes, snapshot.revision(), self.clock.wall()).await?;
                 self.report(&status, pass);
-                let failing: Vec<&str> = feed.outcomes.failing(started).take(MAX_FAILING_INGRESSES).collect();
-                self.faults.set(NodeFault::IngressesFailing, (!failing.is_empty()).then(|| failing.join(" ")));
                 next_poll = started + POLL_INTERVAL;
             }
             sleep(duty.record_work(started, self.clock.now()).since(self.clock.now())).await;
@@ -215,8 +218,9 @@ impl Supervisor {
         }
     }
 
-    fn report(&self, ProxyStatus { blocked_ports: blocked, notices }: &ProxyStatus, pass: &Pass) {
+    fn report(&self, ProxyStatus { blocked_ports: blocked, notices, failing_hosts }: &ProxyStatus, pass: &Pass) {
         self.faults.set(NodeFault::IngressDegraded, notices.safe_mode.clone().or_else(|| notices.skipped.clone()));
+        self.faults.set(NodeFault::IngressesFailing, unserved::encode(failing_hosts));
         self.set_blocked_ports(blocked.iter().map(|port| port.number).collect());
         match blocked.first() {
             Some(port) => pass.failed(format!("failed to bind port {}: {}", port.number, port.cause)),

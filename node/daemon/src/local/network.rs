@@ -72,6 +72,8 @@ pub struct NetworkSetup {
     pub(crate) kernel: Result<KernelSetup, RelayReason>,
     /// The ports that the Ingress controller cannot bind, which it reports to the data plane.
     pub(crate) blocked_ingress_ports: watch::Sender<BTreeSet<u16>>,
+    /// The nodes that this one cannot reach while no leader judges them, which Services and the Ingress avoid.
+    pub(crate) disconnected: watch::Sender<BTreeSet<String>>,
 }
 
 /// The parts of the kernel data plane that the daemon creates before the node starts.

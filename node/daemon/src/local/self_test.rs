@@ -6,7 +6,6 @@
 //!
 //! Invariant: an outcome that repeats writes nothing, and no single attempt changes a condition.
 
-mod closed_ports;
 mod debounce;
 mod disk;
 mod echo;
@@ -14,8 +13,11 @@ mod endpoints;
 mod handshake;
 mod peers;
 mod pod_checks;
+mod pod_ports;
+mod port_history;
 mod probe_pod;
 mod published_ports;
+mod traffic;
 pub(crate) mod trial;
 
 use std::{
@@ -37,6 +39,7 @@ use quorate_network::{
 use quorate_objects::{node_fault::NodeFault, snapshot::Snapshot};
 use quorate_peer::{PeerTransport, Upstream};
 use quorate_proto::{
+    clock::Clock,
     error::{ApiError, Reason, chain},
     kv::txn::Document,
     rpc::{
@@ -114,6 +117,7 @@ pub(crate) struct Subject {
     pub pod_mtu: u16,
     /// The cluster's DNS zone.
     pub zone: String,
+    pub clock: Arc<dyn Clock>,
     pub snapshots: Snapshots,
     pub enforced: watch::Receiver<Enforced>,
     pub upstream: Upstream,
@@ -178,7 +182,7 @@ impl SelfTest {
             let disk = DiskCheck::new(node.volumes_dir.clone());
             let tester = Tester { shared: self.0, node, disk, probe_pods: Mutex::default() };
             let checks = join_all(Check::ALL.map(|check| tester.repeat(check)));
-            tokio::join!(checks, tester.watch_closed_ports(), tester.watch_endpoints());
+            tokio::join!(checks, tester.watch_traffic(), tester.watch_endpoints());
         })
     }
 }
@@ -281,22 +285,18 @@ impl Tester {
     }
 }
 
-/// Returns the commands that let traffic pass this machine's firewalls, or else `fallback`.
+/// Returns the advice about this machine's firewalls that may block some traffic, or else `fallback`.
 async fn firewall_fix(traffic: &[Traffic<'_>], fallback: &str) -> String {
     let rules = match ForeignRules::read().await {
         Ok(rules) => rules,
         Err(error) => return format!("{fallback}; this machine's firewall rules cannot be listed: {}", chain(&error)),
     };
-    let mut commands = BTreeMap::<&str, Vec<String>>::new();
-    for traffic in traffic {
-        for blocker in rules.blockers(*traffic).into_iter().take(MAX_BLOCKERS) {
-            commands.entry(blocker.firewall).or_default().push(blocker.command);
-        }
-    }
     let mut fixes = Vec::new();
-    for (firewall, commands) in commands {
-        let lasting = if firewall.ends_with("tables") { ", and add that to its configuration" } else { "" };
-        fixes.push(format!("the {firewall} firewall may block that: run `{}`{lasting}", commands.join(" && ")));
+    for blocker in traffic.iter().flat_map(|traffic| rules.blockers(*traffic).into_iter().take(MAX_BLOCKERS)) {
+        let fix = format!("the {} firewall may block that: {}", blocker.firewall, blocker.advice());
+        if !fixes.contains(&fix) {
+            fixes.push(fix);
+        }
     }
     if fixes.is_empty() { fallback.to_owned() } else { fixes.join("; ") }
 }

@@ -14,12 +14,13 @@ use std::{
 
 use futures_util::future::{BoxFuture, OptionFuture};
 use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
-use quorate_network::{DataPlane, Desired, NodeInfo};
+use quorate_network::{DataPlane, Desired, ListenAddr, NodeInfo};
 use quorate_objects::{
     backstop::{self, Component},
-    kinds::{NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES, SERVICES},
+    kinds::{Kind, NETWORKPOLICIES, NODES, PODS, REPLICATEDVOLUMES, SERVICES},
     node_fault::NodeFault,
     snapshot::{DependencyTracker, Difference, Snapshot, Stored},
+    unserved::{self, TakenPort},
 };
 use quorate_offload::offload;
 use quorate_proto::{
@@ -31,7 +32,7 @@ use quorate_routing::{
     address_conflict::cluster_address,
     cluster_dns::{DNS_NAMESPACE, with_cluster_dns},
     dns_client::DnsClient,
-    endpoints::{self, Endpoints, ServiceEndpoints, UnreachableNodes, has_builtin_ingress},
+    endpoints::{self, Endpoints, PortEndpoints, ServiceEndpoints, UnreachableNodes, has_builtin_ingress},
     network_policy::PolicyTable,
     network_settings::NetworkSettings,
 };
@@ -190,6 +191,9 @@ impl Task for SyncTask {
             sync.faults.set(NodeFault::HostUnfit, faults.unfit);
             sync.faults.set(NodeFault::HostDegraded, faults.degraded);
         }
+        if let Some(taken) = sync.data_plane.as_ref().map(DataPlane::taken_ports) {
+            sync.faults.set(NodeFault::PortsTaken, unserved::encode(askers_of(&taken, &derived.desired)));
+        }
         if let Some(because) = sync.network_failure.as_ref().and_then(|failure| failure.borrow().clone()) {
             pass.failed(format!("failed to update the pod network: {because}"));
         }
@@ -241,6 +245,36 @@ impl ServiceSync {
         };
         self.responder.publish(Arc::clone(derived.zone.insert(Arc::new(zone))));
     }
+}
+
+/// Returns the Services and pods that outside clients do not reach, because host processes have their ports.
+fn askers_of(taken: &[ListenAddr], desired: &Desired) -> BTreeSet<TakenPort> {
+    let mut askers = BTreeSet::new();
+    for ListenAddr { protocol, address } in taken {
+        let mut add = |namespace: &str, kind: &Kind, name: &str| {
+            let (namespace, kind, name) = (namespace.to_owned(), kind.kind.to_string(), name.to_owned());
+            askers.insert(TakenPort { namespace, kind, name, port: address.port() });
+        };
+        let is_public = !address.ip().is_loopback();
+        for mapping in &desired.host_ports {
+            let is_on_address = mapping.address.map_or(is_public, |own| own == address.ip());
+            if is_on_address && mapping.protocol == *protocol && mapping.port == address.port() {
+                add(&mapping.namespace, &PODS, &mapping.endpoint.endpoint.pod);
+            }
+        }
+        for service in desired.services.iter().filter(|_| is_public) {
+            // Its clients use the floating address, where the kernel serves the port.
+            let is_floating = !service.load_balancer.floating_addresses.is_empty();
+            let asks = |port: &PortEndpoints| {
+                let is_on_nodes = port.on_nodes && !is_floating && port.port == address.port();
+                port.protocol == *protocol && (is_on_nodes || port.node_port == Some(address.port()))
+            };
+            if service.ports.iter().any(asks) {
+                add(&service.namespace, &SERVICES, &service.name);
+            }
+        }
+    }
+    askers
 }
 
 /// Waits until another program may have changed what the data plane needs from the host.
@@ -391,7 +425,7 @@ impl DerivedState {
 #[cfg(test)]
 mod tests {
     use quorate_network::Mode;
-    use quorate_objects::{kinds::Kind, object::Object};
+    use quorate_objects::object::Object;
     use quorate_proto::{
         ids::{ClusterId, NodeId},
         kv::txn::Txn,

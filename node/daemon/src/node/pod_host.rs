@@ -158,7 +158,8 @@ impl<'a> PodHost<'a> {
                 },
             );
         }
-        let (unreachable, disconnected) = watch::channel(Default::default());
+        let unreachable = deps.pod_network.as_ref().map(|setup| setup.disconnected.clone()).unwrap_or_default();
+        let disconnected = unreachable.subscribe();
         if data_plane.is_some() {
             let reachability = Reachability {
                 node: local.name.clone(),
@@ -360,6 +361,7 @@ impl AgentLaunch {
                 network: setup.network.clone(),
                 pod_mtu: setup.mtu,
                 zone: deps.settings.zone.clone(),
+                clock: Arc::clone(&deps.clock),
                 snapshots: snapshots.clone(),
                 enforced,
                 upstream: self.upstream.clone(),

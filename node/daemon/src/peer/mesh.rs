@@ -82,6 +82,12 @@ impl PeerTransport for MeshTransport {
         found.map(|(node, peer)| (*node, peer.addresses.clone())).collect()
     }
 
+    fn relayed_peers(&self) -> Vec<NodeId> {
+        let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
+        let peers = Arc::clone(&mesh.peers().borrow());
+        peers.iter().filter(|(_, peer)| peer.is_relayed).map(|(node, _)| *node).collect()
+    }
+
     fn stay_reachable_through(&self, member: NodeId) {
         if let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) {
             mesh.stay_reachable_through(member);

@@ -18,6 +18,7 @@ use bytes::BytesMut;
 use quorate_objects::{
     backstop::{self, Component},
     snapshot::Snapshot,
+    unserved::FailingHost,
 };
 use quorate_proto::{
     clock::{Clock as _, Instant},
@@ -121,6 +122,9 @@ struct Controller {
     is_paused: bool,
     /// Whether the router left out an object at the last commit.
     has_skipped: bool,
+    /// The nodes that the daemon cannot reach.
+    disconnected: BTreeSet<String>,
+    failing_hosts: Vec<FailingHost>,
     listeners: Listeners,
     /// `None` until the proxy has its first routes.
     control: Option<ControlSocket>,
@@ -157,6 +161,8 @@ impl Controller {
             router: Router::default(),
             is_paused: false,
             has_skipped: false,
+            disconnected: BTreeSet::new(),
+            failing_hosts: Vec::new(),
             listeners: Listeners::new(directory),
             control: None,
             greeting: Greeting::default(),
@@ -186,7 +192,10 @@ impl Controller {
                     tracing::debug!(%error, "a peer of the Ingress proxy has gone");
                     peer = None;
                 }
-                _ = checks.tick() => self.listeners.reconcile(&self.router.ports, Vec::new(), &self.server).await,
+                _ = checks.tick() => {
+                    self.judge_hosts();
+                    self.listeners.reconcile(&self.router.ports, Vec::new(), &self.server).await;
+                }
                 _ = sweeps.tick() => self.close_idle(),
             }
             if self.control.as_ref().is_some_and(|control| !self.directory.has_own(control)) {
@@ -230,6 +239,11 @@ impl Controller {
                 }
                 Ok(())
             }
+            FeedMessage::Disconnected(nodes) => {
+                peer.has_changes = true;
+                self.disconnected = nodes;
+                Ok(())
+            }
             FeedMessage::Commit { revision, wall_millis } => {
                 self.clock.set_wall(wall_millis);
                 let skips = backstop::notices(pending).skipped.is_some();
@@ -242,8 +256,11 @@ impl Controller {
                     pending.advance(revision);
                     self.apply(pending).await?;
                 }
-                let status =
-                    ProxyStatus { blocked_ports: self.listeners.blocked_ports(), notices: backstop::notices(pending) };
+                let status = ProxyStatus {
+                    blocked_ports: self.listeners.blocked_ports(),
+                    notices: backstop::notices(pending),
+                    failing_hosts: self.failing_hosts.clone(),
+                };
                 let report = Report { status, counts: metrics::take() };
                 peer.channel.send(encode(&report)?).await
             }
@@ -254,6 +271,7 @@ impl Controller {
     async fn apply(&mut self, snapshot: &Snapshot) -> io::Result<()> {
         let proxy = &self.server.proxy;
         proxy.dialer.snapshot.store(Arc::new(snapshot.clone()));
+        self.router.set_disconnected(&self.disconnected);
         let update = || self.router.update(snapshot, &self.greeting.instance.node, &*proxy.dialer.tls);
         self.is_paused = backstop::run_pass(Component::IngressTable, update).is_none();
         let keep_alive_seconds = self.router.table.settings.ingress_keep_alive_seconds;
@@ -280,6 +298,29 @@ impl Controller {
             tracing::warn!(%error, "failed to take over the previous Ingress proxy's sockets; binding new ones");
             None
         })
+    }
+
+    /// Finds the hosts whose requests fail, and probes the suspects that have no visitors.
+    fn judge_hosts(&mut self) {
+        self.failing_hosts.clear();
+        let now = self.clock.now();
+        for ((ingress, host), outcomes) in &self.router.table.outcomes {
+            if let Some(probe) = outcomes.advance(now) {
+                let (outcomes, server) = (Arc::clone(outcomes), Arc::clone(&self.server));
+                self.server.proxy.dialer.tasks.spawn(async move {
+                    server.draining.run_until_cancelled(outcomes.probe(probe, &server.proxy.dialer)).await;
+                });
+            }
+            if let Some(((namespace, name), since)) = ingress.split_once('/').zip(outcomes.failing_since()) {
+                let (namespace, ingress) = (namespace.to_owned(), name.to_owned());
+                self.failing_hosts.push(FailingHost {
+                    namespace,
+                    ingress,
+                    host: host.clone(),
+                    since: Some(since.as_second()),
+                });
+            }
+        }
     }
 
     fn close_idle(&self) {

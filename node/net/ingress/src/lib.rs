@@ -49,5 +49,4 @@ mod upstream;
 
 pub use controller::{Config, serve};
 pub use metrics::register_metrics;
-pub use outcomes::Outcomes;
 pub use tls::{Certificate, ClientVerifier, Io, PeerCertificate, SelectCertificate, ServerTls, Tls, TlsSession};

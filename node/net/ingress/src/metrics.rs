@@ -82,11 +82,6 @@ impl Counts {
         self.durations.seconds += elapsed.as_secs_f64();
     }
 
-    /// Returns the Ingress, the status code and the number of each kind of request that matched a route.
-    pub(crate) fn by_ingress(&self) -> impl Iterator<Item = (&Arc<str>, u16, u64)> {
-        self.requests.iter().filter_map(|(labels, count)| Some((labels.ingress.0.as_ref()?, labels.code, *count)))
-    }
-
     fn add(&mut self, other: Self) {
         for (labels, count) in other.requests {
             self.add_requests(labels, count);

@@ -16,8 +16,8 @@ use quorate_routing::{
 pub(crate) use self::matcher::Matcher;
 use crate::{
     basic_auth::Users, canary::CanaryTarget, client_check::ClientCheck, client_limits::ClientLimiter,
-    forward_auth::ForwardAuthenticator, local_response::LocalResponse, path, redirects, request_facts::RequestFacts,
-    upstream::Backend,
+    forward_auth::ForwardAuthenticator, local_response::LocalResponse, outcomes::HostOutcomes, path, redirects,
+    request_facts::RequestFacts, upstream::Backend,
 };
 
 /// The settings that the routes of an Ingress share.
@@ -76,6 +76,8 @@ impl Target {
 pub(crate) struct Route {
     /// The namespace and name of the Ingress, for logs and metrics.
     pub ingress: Arc<str>,
+    /// The recent requests for the rule's host.
+    pub outcomes: Arc<HostOutcomes>,
     /// The namespace of the Ingress, to which its requests are charged.
     pub namespace: Arc<str>,
     /// The claim of the Ingress to the route's host, or to its place among the default backends.

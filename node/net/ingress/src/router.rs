@@ -54,14 +54,26 @@ pub(crate) struct Router {
     endpoints: Endpoints,
     resolved: BTreeMap<BackendKey, Resolved>,
     known_pods: BTreeMap<BackendKey, BTreeSet<KnownPod>>,
+    /// The nodes to which this one has no connection, while no leader could say so.
+    disconnected: BTreeSet<String>,
+    has_disconnected_changed: bool,
 }
 
 impl Router {
+    /// Makes the next update avoid the pods on these nodes.
+    pub(crate) fn set_disconnected(&mut self, nodes: &BTreeSet<String>) {
+        self.has_disconnected_changed |= self.disconnected != *nodes;
+        self.disconnected.clone_from(nodes);
+    }
+
     /// Updates to a newer snapshot.
     pub(crate) fn update(&mut self, snapshot: &Snapshot, node: &str, tls: &dyn Tls) {
         let mut outdated = self.tracker.advance(snapshot, |_| {});
         if !mem::replace(&mut self.is_initialized, true) {
             outdated.extend([Task::Table, Task::Ports]);
+        }
+        if mem::take(&mut self.has_disconnected_changed) {
+            outdated.insert(Task::Addresses);
         }
         if outdated.contains(&Task::Ports) {
             self.ports = self.tracker.run(&Task::Ports, |snapshot| ports(snapshot, node));
@@ -89,7 +101,8 @@ impl Router {
         }
         if self.endpoints.update(snapshot) || is_retargeted || outdated.contains(&Task::Addresses) {
             self.tracker.run(&Task::Addresses, |snapshot| {
-                let source = AddressSource { snapshot, services: &self.endpoints, node };
+                let source =
+                    AddressSource { snapshot, services: &self.endpoints, node, disconnected: &self.disconnected };
                 for (key, backend) in &self.table.backends {
                     let known = self.known_pods.entry(key.clone()).or_default();
                     backend.set_addresses(source.addresses(self.resolved.get(key), known));

@@ -27,7 +27,9 @@ use crate::{
     client_limits::ClientLimiter,
     hosts,
     local_response::LocalResponse,
-    matching, path, redirects,
+    matching,
+    outcomes::HostOutcomes,
+    path, redirects,
     request_facts::RequestFacts,
     route::Route,
     tls::{Certificate, ClientVerifier, ServerTls, Tls},
@@ -119,6 +121,8 @@ pub(crate) struct Table {
     patterns: BTreeMap<String, Result<Pattern, PatternError>>,
     /// The limiter of each Ingress. The next table reuses them, or any change would reset every count.
     limiters: BTreeMap<Arc<str>, Arc<ClientLimiter>>,
+    /// The recent requests, by Ingress and host. The next table reuses them.
+    pub outcomes: BTreeMap<(Arc<str>, String), Arc<HostOutcomes>>,
     pub backends: BTreeMap<BackendKey, Arc<Backend>>,
     pub settings: Arc<NetworkSettings>,
     pub problems: BTreeSet<Problem>,

@@ -100,6 +100,8 @@ pub struct Config {
 pub struct PeerState {
     /// Whether there is a connection for `quorate-peer/1`.
     pub is_up: bool,
+    /// Whether that connection leads through a third node.
+    pub is_relayed: bool,
     /// The peer's last seen incarnation.
     pub incarnation: u64,
     /// The version of its binary in its last hello, which may have been refused for that version.
@@ -559,7 +561,9 @@ impl Inner {
                 let table = self.table.lock();
                 let Some(known) = table.addresses.get(&node) else { return false };
                 state.addresses = known.candidates();
-                state.is_up = table.slots.get(&(node, Alpn::Peer)).is_some_and(|slot| slot.link().is_some());
+                let link = table.slots.get(&(node, Alpn::Peer)).and_then(|slot| slot.link());
+                state.is_up = link.is_some();
+                state.is_relayed = link.is_some_and(|link| link.is_relayed());
             }
             let changed = peers.get(&node) != Some(&state);
             if changed {

@@ -23,7 +23,7 @@ pub(crate) use self::{
 };
 pub use self::{
     check::{HostConfig, Violation},
-    foreign_rules::{Blocker, ForeignRules, Traffic},
+    foreign_rules::{Blocker, ForeignRules, Remedy, Traffic},
     health::HostFaults,
     inspection::inspect,
     originals::start_recording,

@@ -14,6 +14,7 @@ pub mod fence;
 mod floating;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod handshakes;
 mod health_check;
 pub mod host;
 mod kernel;
@@ -32,6 +33,7 @@ pub use data_plane::{DaemonListeners, Desired, KernelBackend, pod_mtu, probe};
 pub use error::{CommandError, NetworkError};
 #[cfg(any(test, feature = "fuzz"))]
 pub use floating::fuzz::{advertisement_seeds, decode_advertisement};
+pub use handshakes::Handshakes;
 pub use kernel::{events::NetworkChanges, iptables::ApiRedirect, local_route, tun::TunDevice};
 pub use link_role::LinkRole;
 pub use metrics::register_metrics;

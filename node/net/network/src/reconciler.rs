@@ -14,7 +14,7 @@ use crate::{
     health_check::HealthChecks,
     host::{HostFaults, HostReconciler, Topology},
     proxy::{PodAddresses, Proxy},
-    service_table::ServiceTable,
+    service_table::{ListenAddr, ServiceTable},
 };
 
 /// The changes that implement one [`Desired`] state.
@@ -115,6 +115,12 @@ impl DataPlane {
     /// Waits until the kernel reports a change that may affect a host requirement. Cancel safe.
     pub async fn host_changed(&mut self) {
         self.host.changed().await;
+    }
+
+    /// Returns the ports that Services or pods ask for, but that stay with a process of the machine.
+    #[must_use]
+    pub fn taken_ports(&self) -> Vec<ListenAddr> {
+        self.kernel.as_ref().map(KernelBackend::taken_ports).unwrap_or_default()
     }
 
     /// Describes the host requirements that the node cannot repair.

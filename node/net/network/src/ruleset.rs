@@ -6,6 +6,7 @@
 //! never text that a user wrote.
 
 mod frontend;
+pub(crate) mod handshakes;
 mod host_guard;
 mod policies;
 mod replication;
@@ -133,19 +134,21 @@ fn build_table(inputs: &Inputs<'_>, family: Family) -> Option<Ruleset> {
         replication::add(&mut ruleset, gateway(network.node_range), inputs.nodes, inputs.replication_peers);
     }
     let exemption = replicates.then(replication::untranslated_rule);
-    add_nat_chains(&mut ruleset, ranges, inputs.redirect, inputs.guard, exemption);
+    let observer = (family == Family::Ipv4).then(|| handshakes::add(&mut ruleset, ranges, inputs.nodes));
+    add_nat_chains(&mut ruleset, ranges, inputs.redirect, inputs.guard, exemption, observer);
     add_filter_chains(&mut ruleset, ranges, &network.bridge);
     Some(ruleset)
 }
 
 /// Adds the NAT chains. They run before Docker's, and the first translation of a connection is final.
-/// The rule `exemption` precedes those of Services.
+/// The rule `exemption` precedes those of Services, and the rule `observer` those that translate the source.
 fn add_nat_chains(
     ruleset: &mut Ruleset,
     Ranges { pods, own, services, gateway }: Ranges,
     redirect: SocketAddrV4,
     guard: &HostGuard,
     exemption: Option<String>,
+    observer: Option<String>,
 ) {
     let family = ruleset.family;
     let ip = keyword(family);
@@ -154,6 +157,7 @@ fn add_nat_chains(
     let mut translate = Vec::from_iter(exemption);
     translate.push(format!("{} vmap @services", services::port_key(family)));
     let mut source = vec!["oif lo accept".to_owned()];
+    source.extend(observer);
     if family == Family::Ipv4 {
         translate.push(format!("ip daddr @relaying_nodes meta l4proto tcp dnat to {redirect}"));
         source.push(format!("ip daddr {own} ip saddr 127.0.0.0/8 snat to {gateway}"));

@@ -117,6 +117,11 @@ pub trait PeerTransport: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the nodes that are connected only through a third.
+    fn relayed_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// Keeps this worker reachable through `member` for nodes that cannot dial it.
     fn stay_reachable_through(&self, _member: NodeId) {}
 

@@ -2,7 +2,7 @@
 
 use quorate_proto::{
     clock::{Timestamp, is_from_the_future, rfc3339},
-    rpc::problem::{Problem, Severity, Subject},
+    rpc::problem::{Problem, Scope, Severity, Subject},
 };
 
 use crate::object::Object;
@@ -24,6 +24,8 @@ pub struct Finding {
     pub cause: String,
     /// The remedy, if one is known.
     pub hint: Option<String>,
+    /// The port or the host, if the fault concerns only one. The object tells the project and the service.
+    pub scope: Scope,
     /// The time at which the fault began, if it is known.
     since: Option<Timestamp>,
     /// The period in which the fault is no problem yet.
@@ -39,7 +41,8 @@ struct GracePeriod {
 impl Finding {
     /// Creates a finding that something does not work.
     pub fn error(reason: &'static str, cause: impl Into<String>) -> Self {
-        Self { reason, severity: Severity::Error, cause: cause.into(), hint: None, since: None, grace: None }
+        let (cause, scope) = (cause.into(), Scope::default());
+        Self { reason, severity: Severity::Error, cause, hint: None, scope, since: None, grace: None }
     }
 
     /// Creates a finding that something works with less redundancy, or not for long.
@@ -68,6 +71,12 @@ impl Finding {
         Self { since: start, ..self.tolerated(start, grace) }
     }
 
+    /// Dates the fault from the start of an outage that it continues. Its grace period stays.
+    #[must_use]
+    pub fn continuing(self, outage_start: Option<Timestamp>) -> Self {
+        Self { since: self.since.into_iter().chain(outage_start).min(), ..self }
+    }
+
     /// Tolerates a fault whose start is unknown for `grace` seconds after another time, such as the
     /// creation of its object.
     #[must_use]
@@ -89,6 +98,7 @@ impl Finding {
         Problem {
             object,
             reason: self.reason.to_owned(),
+            scope: self.scope,
             severity: self.severity,
             cause: single_line(&self.cause),
             hint: self.hint.as_deref().map(single_line),

@@ -46,7 +46,7 @@ impl UnreachableNodes {
                 port.endpoints.retain(|end| !self.contains(&end.endpoint));
             }
         }
-        // The pods stay, because `publishNotReadyAddresses` promises their names to each other.
+        // The pods stay, because their own names have no other address to give.
         if reduced.pods.iter().any(is_usable) {
             reduced
                 .pods

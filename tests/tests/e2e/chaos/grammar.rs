@@ -1,4 +1,4 @@
-//! The grammar of lasting faults of a host (pure). Many of them hurt no client.
+//! The grammar of lasting faults of a host or a container (pure). Many of them hurt no client.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 
 const CHAINS: [&str; 5] = ["prerouting", "input", "forward", "output", "postrouting"];
 
-/// The first two are the ports of the site's pods, and the third is that of its Ingress.
-const TCP_PORTS: [u16; 6] = [8080, 7000, 80, 7443, 53, 22];
+/// The ports of the site's pods, those of its Ingress, the published one, and those of the machine.
+const TCP_PORTS: [u16; 9] = [8080, 7000, 5432, 80, 443, 8090, 7443, 53, 22];
 const UDP_PORTS: [u16; 3] = [53, 7443, 123];
 
 /// The LAN, the bridge of the node's pods, and the tunnel to those of other nodes.
@@ -27,6 +27,40 @@ pub(super) enum Fault {
         answer: DnsAnswer,
         is_only_first: bool,
     },
+    /// A fault in one container of the Compose project, on whichever host it runs.
+    Container(Service, ContainerFault),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Service {
+    Web,
+    Database,
+}
+
+impl Service {
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Web => "web",
+            Self::Database => "db",
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ContainerFault {
+    /// The program accepts connections, and answers none.
+    Hangs,
+    /// The program answers only with errors.
+    Fails,
+    StopsListening,
+    LosesRoutes,
+    OpensPortBriefly,
+    LeavesFiles,
+}
+
+impl ContainerFault {
+    const ALL: [Self; 6] =
+        [Self::Hangs, Self::Fails, Self::StopsListening, Self::LosesRoutes, Self::OpensPortBriefly, Self::LeavesFiles];
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,12 +94,15 @@ pub(super) enum DnsAnswer {
 
 impl Fault {
     pub(super) fn draw(random: &mut StdRng) -> Self {
-        match random.random_range(0..5) {
+        match random.random_range(0..7) {
             0 => {
                 let disk = pick(&[Disk::System, Disk::Volumes, Disk::HostPath, Disk::Unused], random);
                 Self::FileSystem(disk, pick(&[DiskState::Full, DiskState::ReadOnly, DiskState::Hung], random))
             }
             1 => Self::NameServers { answer: draw_answer(random), is_only_first: random.random_bool(0.3) },
+            2 | 3 => {
+                Self::Container(pick(&[Service::Web, Service::Database], random), pick(&ContainerFault::ALL, random))
+            }
             _ => draw_firewall(random),
         }
     }
@@ -75,6 +112,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Firewall { chain, rule } => write!(formatter, "the chain {chain} has `{rule}`"),
+            Self::Container(service, fault) => write!(formatter, "a container of {} {fault:?}", service.name()),
             Self::FileSystem(disk, state) => write!(formatter, "the disk {disk:?} is {state:?}"),
             Self::NameServers { answer, is_only_first: true } => write!(formatter, "one name server gives {answer:?}"),
             Self::NameServers { answer, is_only_first: false } => {

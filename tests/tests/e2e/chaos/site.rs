@@ -20,7 +20,10 @@ use quorate_tests::e2e::{
     wait::sleep_for,
 };
 
-use super::grammar::{Disk, DiskState, DnsAnswer, Fault};
+use super::{
+    grammar::{Disk, DiskState, DnsAnswer, Fault},
+    store,
+};
 use crate::pod_network::shell;
 
 /// Addresses of the test itself on the hosts' LAN.
@@ -100,6 +103,10 @@ impl<'a> Site<'a> {
                 }
                 return injected;
             }
+            Fault::Container(service, fault) => {
+                store::inject(self.cluster, *service, *fault);
+                return injected;
+            }
         };
         shell(self.cluster, host, &command);
         injected
@@ -118,6 +125,7 @@ impl<'a> Site<'a> {
                 let _ = self.cluster.run_ok("dev up");
             }
             Fault::NameServers { .. } => self.name_servers.iter().for_each(|server| server.lock().clear()),
+            Fault::Container(service, _) => store::repair(self.cluster, *service),
         }
     }
 }

@@ -78,7 +78,7 @@ pub(super) fn check_outside_requests() -> Result<(), String> {
 }
 
 /// Returns the address of a host, even while it is off.
-fn host_address(host: &str) -> IpAddr {
+pub(super) fn host_address(host: &str) -> IpAddr {
     let number: u8 = host.trim_start_matches('n').parse().unwrap();
     Ipv4Addr::new(10, 99, 0, number).into()
 }

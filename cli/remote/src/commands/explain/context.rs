@@ -19,8 +19,17 @@ use quorate_objects::{
     object::Object,
     snapshot::Snapshot,
 };
-use quorate_problems::{Warnings, deletion, replication};
-use quorate_proto::{clock::Timestamp, kv::txn::Txn, rpc::problem::Problem};
+use quorate_problems::{
+    Warnings, deletion,
+    ingress::{Backend, Route, follow, routes},
+    replication, scope,
+    service::selected_pods,
+};
+use quorate_proto::{
+    clock::Timestamp,
+    kv::txn::Txn,
+    rpc::problem::{Problem, Subject},
+};
 
 use super::{ingress, listening::PortTests, network_policy, node, pod, service, workload};
 
@@ -134,6 +143,47 @@ impl ExplainContext {
         }
     }
 
+    /// Appends what `quorate problems` lists for the object, its pods and its service, so that the two agree.
+    fn append_problems(&self, object: &Object, explanation: &mut Explanation) {
+        let service = scope::of_object(&self.objects, object);
+        let pods = self.pods_behind(object);
+        for problem in &self.reported_problems {
+            let Subject { kind, namespace, name } = &problem.object;
+            let is_own = kind == object.kind() && name == object.name();
+            let is_of_pod = *kind == PODS.kind && pods.iter().any(|pod| pod.name() == name);
+            let is_of_service = service.service.is_some()
+                && object.kind() != PODS.kind
+                && (&problem.scope.project, &problem.scope.service) == (&service.project, &service.service);
+            if namespace.as_deref() != object.namespace() || !(is_own || is_of_pod || is_of_service) {
+                continue;
+            }
+            // The checks that the explanation has run itself need no second line.
+            if !explanation.0.contains(&problem.cause) {
+                let subject = problem.scope.describe(&problem.object);
+                explanation.line(1, &format!("problem {} of {subject}: {}", problem.reason, problem.cause));
+            }
+            if let Some(hint) = problem.hint.as_ref().filter(|hint| !explanation.0.contains(*hint))
+                && !hint.contains("quorate explain why")
+            {
+                explanation.line(2, &format!("hint: {hint}"));
+            }
+        }
+    }
+
+    /// Returns the pods to which a Service or an Ingress leads.
+    fn pods_behind(&self, object: &Object) -> Vec<&Object> {
+        let inspector = self.inspector();
+        if object.kind() == SERVICES.kind {
+            return selected_pods(inspector, object);
+        }
+        let routes = if object.kind() == INGRESSES.kind { routes(object) } else { Vec::new() };
+        let pods_of = |route: &Route<'_>| match follow(inspector, object, route) {
+            Backend::Service { service, .. } => selected_pods(inspector, service),
+            Backend::Broken(_) | Backend::Unknown => Vec::new(),
+        };
+        routes.iter().flat_map(pods_of).collect()
+    }
+
     pub(super) fn add_port_tests(&mut self, tests: PortTests) {
         for obstacle in &tests.obstacles {
             self.mark_unchecked("whether a process listens on the target port", obstacle);
@@ -174,6 +224,7 @@ impl ExplainContext {
             Some(kind) if kind == &INGRESSES => ingress::explain(self, object, &mut explanation),
             _ => workload::explain(self, object, 0, &mut explanation),
         }
+        self.append_problems(object, &mut explanation);
         if object.is_terminating() {
             for holder in deletion::holders(self.inspector(), object) {
                 explanation.line(1, &holder);

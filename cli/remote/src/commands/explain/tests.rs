@@ -367,6 +367,7 @@ fn ingress_names_the_first_broken_link() {
         let mut context = context_with(&about, &others);
         let node = Subject { kind: "Node".to_owned(), namespace: None, name: "n1".to_owned() };
         context.reported_problems.push(Problem {
+            scope: Default::default(),
             object: node,
             reason: reason.to_owned(),
             severity: Severity::Warning,
@@ -433,6 +434,7 @@ fn pod_shows_what_its_replicated_volume_waits_for() {
     for (namespace, cause) in [("default", "no node serves its volume"), ("other", "a namesake is unavailable")] {
         let kind = "PersistentVolumeClaim".to_owned();
         context.reported_problems.push(Problem {
+            scope: Default::default(),
             object: Subject { kind, namespace: Some(namespace.to_owned()), name: "data".to_owned() },
             reason: "VolumeUnavailable".to_owned(),
             severity: Severity::Error,

@@ -71,16 +71,19 @@ impl<'a> Reader<'a> {
     }
 
     fn select(&mut self, problems: &[Problem], namespace: Option<&str>, now: Timestamp) -> ProblemList {
+        let silences = silence::current(self.snapshot, now);
         let (mut visible, mut silenced) = (Vec::new(), Vec::new());
         for problem in problems {
             let own_namespace = problem.object.namespace.as_deref();
             let is_requested = namespace.is_none() || own_namespace.is_none() || own_namespace == namespace;
             if is_requested && self.may_see(problem) {
-                match silence::find(self.snapshot, problem, now) {
-                    Some(silence) => silenced.push(SilencedProblem {
+                match silences.iter().find(|entry| entry.covers(problem)) {
+                    Some(entry) => silenced.push(SilencedProblem {
                         object: problem.object.clone(),
                         reason: problem.reason.clone(),
-                        silence,
+                        scope: problem.scope.clone(),
+                        key: entry.key.clone(),
+                        silence: entry.terms.silence.clone(),
                     }),
                     None => visible.push(problem),
                 }
@@ -226,7 +229,7 @@ mod tests {
             problem("Deployment", Some("shop"), "NotReady"),
         ];
         let entry = json!({"because": "planned", "until": "1970-01-02T00:00:00Z"}).to_string();
-        let key = |problem: &Problem| silence::key(&problem.object, &problem.reason);
+        let key = silence::key;
         let metadata = json!({"name": silence::NAME, "namespace": NAMESPACE});
         let silences = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,
             "data": {key(&problems[0]): entry, key(&problems[1]): entry}});

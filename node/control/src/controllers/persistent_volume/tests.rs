@@ -224,7 +224,7 @@ fn claim_on_deleted_node_is_lost_and_not_reprovisioned() {
     assert_eq!(
         unschedulable_message(&cluster, &next),
         "persistentvolumeclaim \"data\" is lost: the data was on node n1, which has been deleted; join a machine \
-         that has the data, or delete the claim and the pod to start with an empty volume"
+         that has the data, or go on from a standby or a backup; `quorate problems` names the command"
     );
     cluster.partitioned.clear();
     cluster.apply(crate::testing::node("n1"));

@@ -85,10 +85,32 @@ fn originals_stay_if_replacements_fit_only_on_their_node() {
     let originals = keys(&cluster);
     cluster.partitioned = vec!["n3".into()];
     cluster.advance(10);
-    assert_eq!(cluster.show(), ["web n3 Running", "web n3 Running", "web - Pending", "web - Pending"]);
+    assert_eq!(cluster.show(), ["web n3 Running", "web n3 Running"]);
     cluster.partitioned.clear();
     cluster.advance(1);
     assert_eq!(keys(&cluster), originals);
+}
+
+#[test]
+fn pod_that_fits_no_other_node_waits_until_that_is_declared_off() {
+    let mut cluster = Cluster::with_nodes(3);
+    let mut db = statefulset("db", 1, "db:1");
+    db["spec"]["template"]["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "n3"});
+    db["spec"]["volumeClaimTemplates"] = json!([]);
+    cluster.apply(db);
+    cluster.run();
+    let is_evicted = |cluster: &Cluster| {
+        cluster.objects.list(&PODS).all(|pod| pod.object.is_terminating() || pod.object.as_pod().node_name().is_none())
+    };
+    cluster.partitioned = vec!["n3".into()];
+    cluster.advance(10);
+    cluster.advance(3600);
+    assert!(!is_evicted(&cluster), "{:?}", cluster.show());
+
+    let taint = json!({"key": OUT_OF_SERVICE, "effect": NO_EXECUTE});
+    cluster.patch(&NODES.key(None, "n3").unwrap(), &json!({"spec": {"taints": [taint]}}));
+    cluster.advance(10);
+    assert!(is_evicted(&cluster), "{:?}", cluster.show());
 }
 
 #[test]

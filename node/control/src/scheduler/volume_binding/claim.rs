@@ -50,8 +50,8 @@ pub(super) enum ClaimProblem {
     #[error("is not bound to the volume that it names")]
     NotBoundToVolume,
     #[error(
-        "is lost: {reason}; join a machine that has the data, or delete the claim and the pod to start with an \
-         empty volume"
+        "is lost: {reason}; join a machine that has the data, or go on from a standby or a backup; `quorate problems` \
+         names the command"
     )]
     Lost { reason: String },
 }

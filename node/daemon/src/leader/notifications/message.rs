@@ -162,8 +162,12 @@ fn to_json(record: &Record) -> Value {
     let problem = &record.problem;
     let time = |second: i64| Timestamp::from_second(second).ok().map(rfc3339);
     let mut value = json!(problem);
-    let id =
+    let mut id =
         format!("{}/{}/{}/{}", problem.object.kind, qualified_name(&problem.object), problem.reason, record.opened);
+    // The problems of two ports or hosts can open together.
+    if let Some(part) = problem.scope.port.map(|port| port.to_string()).or_else(|| problem.scope.host.clone()) {
+        id = format!("{id}/{part}");
+    }
     value["id"] = json!(id);
     value["openedAt"] = json!(time(record.opened));
     if let Some(resolved) = record.resolved {
@@ -202,7 +206,11 @@ fn lines(content: Content<'_>, size: usize, escape: fn(&str) -> String) -> Strin
 
 fn describe(record: &Record) -> String {
     let problem = &record.problem;
-    let subject = format!("{} {} ({})", problem.object.kind, qualified_name(&problem.object), problem.reason);
+    let name = match problem.scope.project {
+        Some(_) => problem.scope.describe(&problem.object),
+        None => format!("{} {}", problem.object.kind, qualified_name(&problem.object)),
+    };
+    let subject = format!("{name} ({})", problem.reason);
     if !is_open(record) {
         // The receiver may have been down while the problem was open, so the cause is repeated.
         return format!("RESOLVED {subject}, was: {}", problem.cause);
@@ -255,7 +263,7 @@ fn encode_header(text: &str) -> String {
 mod tests {
     use std::collections::BTreeSet;
 
-    use quorate_proto::rpc::problem::Problem;
+    use quorate_proto::rpc::problem::{Problem, Scope};
 
     use super::*;
 
@@ -263,6 +271,7 @@ mod tests {
         let problem = Problem {
             object: Subject { kind: "Pod".to_owned(), namespace: Some("shop".to_owned()), name: "web".to_owned() },
             reason: "CrashLoop".to_owned(),
+            scope: Scope::default(),
             severity: Severity::Error,
             cause: cause.to_owned(),
             hint: Some("read its logs".to_owned()),

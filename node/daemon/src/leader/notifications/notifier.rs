@@ -10,7 +10,10 @@ use quorate_apiserver::{
     notification_settings::Receiver,
 };
 use quorate_objects::{snapshot::Snapshot, source::running_commits};
-use quorate_problems::notification_state::{State, TestResult};
+use quorate_problems::{
+    notification_state::{State, TestResult},
+    scope::Outages,
+};
 use quorate_proto::{clock::Instant, error::chain, ids::ClusterId, limits::backoff::Backoff, rpc::problem::Problem};
 
 use super::{
@@ -22,6 +25,10 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::fr
 
 /// The longest delay that a receiver can ask for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
+
+/// Time for which every receiver of problems may fail before the heartbeats stop. Their absence is the one signal that
+/// every service for heartbeats understands.
+const UNDELIVERED_LIMIT: Duration = Duration::from_mins(2);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Purpose {
@@ -57,7 +64,14 @@ struct Attempts {
     receiver: Receiver,
     backoff: Backoff,
     next_at: Instant,
-    failure: Option<String>,
+    failure: Option<Failure>,
+}
+
+/// The attempts that have failed in a row.
+struct Failure {
+    since: Instant,
+    /// The cause of the last one.
+    because: String,
 }
 
 /// Turns problems into deliveries.
@@ -68,7 +82,7 @@ pub(super) struct Notifier {
 }
 
 impl Notifier {
-    pub(super) const fn new(cluster: ClusterId, state: State) -> Self {
+    pub(super) fn new(cluster: ClusterId, state: State) -> Self {
         let sender = Sender { cluster, commits: Vec::new() };
         Self { sender, tracker: Tracker::new(cluster, state), attempts: BTreeMap::new() }
     }
@@ -76,6 +90,11 @@ impl Notifier {
     /// Makes the next messages name the commits that a snapshot's sources run.
     pub(super) fn observe_commits(&mut self, snapshot: &Snapshot) {
         self.sender.commits = running_commits(snapshot);
+    }
+
+    /// Keeps the problems of these services open.
+    pub(super) fn observe_outages(&mut self, outages: Outages) {
+        self.tracker.outages = outages;
     }
 
     pub(super) const fn state(&self) -> &State {
@@ -121,10 +140,18 @@ impl Notifier {
             return Some(delivery(Purpose::Test { id: id.clone() }, Content::Test));
         }
         if !receiver.wants_problems() {
-            return Some(delivery(Purpose::Heartbeat, Content::Report(&Report::default())));
+            let heartbeat = || delivery(Purpose::Heartbeat, Content::Report(&Report::default()));
+            return (!self.are_alerts_lost(now.monotonic)).then(heartbeat);
         }
         let report = self.tracker.due_report(name, receiver.interval(), now.wall)?;
         Some(delivery(Purpose::Report, Content::Report(&report)))
+    }
+
+    /// Returns whether there are receivers of problems, and none has been reachable for some time.
+    fn are_alerts_lost(&self, now: Instant) -> bool {
+        let mut alerted = self.attempts.values().filter(|attempts| attempts.receiver.wants_problems()).peekable();
+        let has_lasted = |failure: &Failure| now.since(failure.since) >= UNDELIVERED_LIMIT;
+        alerted.peek().is_some() && alerted.all(|attempts| attempts.failure.as_ref().is_some_and(has_lasted))
     }
 
     /// Records the outcome of a delivery, and schedules the next attempt.
@@ -157,11 +184,12 @@ impl Notifier {
             delay = delay.max(MAX_RETRY_AFTER.min(*requested));
         }
         let because = chain(&error);
-        if attempts.failure.as_ref() != Some(&because) {
+        if attempts.failure.as_ref().is_none_or(|failure| failure.because != because) {
             tracing::warn!(receiver = name, because, "failed to reach a receiver of notifications; will retry");
         }
         attempts.next_at = now.monotonic + delay;
-        attempts.failure = Some(because);
+        let since = attempts.failure.as_ref().map_or(now.monotonic, |failure| failure.since);
+        attempts.failure = Some(Failure { since, because });
     }
 
     /// Returns a phrase for each receiver whose last attempt has failed.
@@ -169,7 +197,7 @@ impl Notifier {
         let mut failures = Vec::new();
         for (name, attempts) in &self.attempts {
             if let Some(failure) = &attempts.failure {
-                failures.push(format!("receiver {name}: {failure}"));
+                failures.push(format!("receiver {name}: {}", failure.because));
             }
         }
         failures
@@ -181,7 +209,7 @@ mod tests {
     use quorate_apiserver::notification_settings::Format;
     use quorate_proto::{
         clock::Timestamp,
-        rpc::problem::{Severity, Subject},
+        rpc::problem::{Scope, Severity, Subject},
     };
 
     use super::*;
@@ -189,10 +217,19 @@ mod tests {
     /// Runs for `until` seconds with one problem and the receiver `ops`, which responds as `respond`
     /// says. Returns the notifier and the times of the requests.
     fn run(receiver: Receiver, until: u32, respond: fn(u32) -> Result<(), DeliveryError>) -> (Notifier, Vec<u32>) {
-        let receivers = BTreeMap::from([("ops".to_owned(), receiver)]);
+        run_all(&BTreeMap::from([("ops".to_owned(), receiver)]), until, respond)
+    }
+
+    /// Like [`run`]. The other receivers accept everything, and only the requests to the last one are returned.
+    fn run_all(
+        receivers: &BTreeMap<String, Receiver>,
+        until: u32,
+        respond: fn(u32) -> Result<(), DeliveryError>,
+    ) -> (Notifier, Vec<u32>) {
         let problems = [Problem {
             object: Subject { kind: "Node".to_owned(), namespace: None, name: "n1".to_owned() },
             reason: "NodeNotReady".to_owned(),
+            scope: Scope::default(),
             severity: Severity::Error,
             cause: "it is unreachable".to_owned(),
             hint: None,
@@ -203,9 +240,10 @@ mod tests {
         for second in (0..until).step_by(5) {
             let wall = Timestamp::from_second(1_800_000_000 + i64::from(second)).unwrap();
             let now = Now { monotonic: Instant(Duration::from_secs(second.into())), wall };
-            for Delivery { name, purpose, .. } in notifier.plan(&receivers, &problems, now) {
-                times.push(second);
-                notifier.finish(DeliveryOutcome { name, purpose, result: respond(second) }, now);
+            for Delivery { name, purpose, .. } in notifier.plan(receivers, &problems, now) {
+                times.extend((receivers.keys().last() == Some(&name)).then_some(second));
+                let result = if name == "ops" { respond(second) } else { Ok(()) };
+                notifier.finish(DeliveryOutcome { name, purpose, result }, now);
             }
         }
         (notifier, times)
@@ -242,6 +280,16 @@ mod tests {
         assert_eq!(early.state(), late.state());
         let (_, times) = run(receiver(Format::Heartbeat), 200, |_| Err(DeliveryError::Timeout));
         assert_eq!(times, [0, 5, 15, 35, 75, 135, 195]);
+    }
+
+    #[test]
+    fn heartbeats_pause_while_no_alert_gets_through() {
+        let recovers = |second: u32| if second < 300 { Err(DeliveryError::Timeout) } else { Ok(()) };
+        let receivers = [("ops", Format::Json), ("pulse", Format::Heartbeat)];
+        let mut receivers = BTreeMap::from(receivers.map(|(name, format)| (name.to_owned(), receiver(format))));
+        assert_eq!(run_all(&receivers, 400, recovers).1, [0, 60, 120, 330, 390]);
+        receivers.insert("chat".to_owned(), receiver(Format::Slack));
+        assert_eq!(run_all(&receivers, 400, recovers).1, [0, 60, 120, 180, 240, 300, 360]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_apiserver::notification_settings::NotificationSettings;
-use quorate_objects::kinds::NODES;
+use quorate_objects::{kinds::NODES, node_fault::NodeFault};
 use quorate_problems::{NO_QUORUM, notification_state::State};
 use quorate_proto::{
     error::ApiError,
@@ -16,7 +16,7 @@ use quorate_proto::{
     limits::backoff::Backoff,
     rpc::{
         ClusterStatus,
-        problem::{Problem, Severity, Subject},
+        problem::{Problem, Scope, Severity, Subject},
     },
 };
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
@@ -82,7 +82,7 @@ impl QuorumWatch {
         let status = member.cluster.status().await?;
         let mut problems = Vec::new();
         if self.failed_checks > TOLERATED_FAILURES && is_reporter(&status) {
-            problems.push(lost_quorum(&status.node_name));
+            problems.push(explain(member, &status.node_name).await?);
         }
 
         // Heartbeats and tests are the leader's.
@@ -109,10 +109,21 @@ fn is_reporter(status: &ClusterStatus) -> bool {
     own.voter || status.members.len() <= MAX_REPORTING_MEMBERS
 }
 
+/// Returns the reason why this member cannot read the store. Its own disk is a better one than the other members.
+async fn explain(member: &LeaderTasks, node: &str) -> Result<Problem, ApiError> {
+    let lost_quorum = lost_quorum(node);
+    let is_own_disk = |problem: &&Problem| {
+        problem.object == lost_quorum.object && problem.reason == NodeFault::DiskFailed.condition_type()
+    };
+    let disk_failure = member.cluster.problems().await?.iter().find(is_own_disk).cloned();
+    Ok(disk_failure.unwrap_or(lost_quorum))
+}
+
 fn lost_quorum(node: &str) -> Problem {
     Problem {
         object: Subject { kind: NODES.kind.to_string(), namespace: None, name: node.to_owned() },
         reason: NO_QUORUM.to_owned(),
+        scope: Scope::default(),
         severity: Severity::Error,
         cause: "it cannot reach a majority of the voters, so either it is cut off or the cluster has no leader and \
                 replaces no failed pod"

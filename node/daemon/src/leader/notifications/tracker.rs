@@ -15,12 +15,13 @@ use quorate_apiserver::notification_settings::Receiver;
 use quorate_problems::{
     CLUSTER_KIND, OBJECTS_UNCHECKED,
     notification_state::{ReceiverState, Record, State, TestResult},
+    scope::{Identity, Outages},
 };
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     ids::ClusterId,
     limits::fair_queue::in_turns,
-    rpc::problem::{Problem, Severity, Subject},
+    rpc::problem::{Problem, Scope, Severity, Subject},
 };
 
 /// A problem opens when it is seen again after this time. Problems with one cause then open together.
@@ -75,19 +76,6 @@ pub(super) struct Report {
     pub(super) dropped: usize,
 }
 
-/// The identity of a problem.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct ProblemKey {
-    object: Subject,
-    reason: String,
-}
-
-impl ProblemKey {
-    fn new(problem: &Problem) -> Self {
-        Self { object: problem.object.clone(), reason: problem.reason.clone() }
-    }
-}
-
 /// The observations of a problem that is open, or may open.
 struct Sighting {
     first_seen: Instant,
@@ -133,13 +121,15 @@ impl<'a> Quota<'a> {
 pub(super) struct Tracker {
     cluster: ClusterId,
     state: State,
-    sightings: BTreeMap<ProblemKey, Sighting>,
+    sightings: BTreeMap<Identity, Sighting>,
+    /// The services that do not work. Their problems stay open, whether or not they are listed.
+    pub(super) outages: Outages,
 }
 
 impl Tracker {
     /// Continues from the state that an earlier leader has stored.
-    pub(super) const fn new(cluster: ClusterId, state: State) -> Self {
-        Self { cluster, state, sightings: BTreeMap::new() }
+    pub(super) fn new(cluster: ClusterId, state: State) -> Self {
+        Self { cluster, state, sightings: BTreeMap::new(), outages: Outages::default() }
     }
 
     pub(super) const fn state(&self) -> &State {
@@ -190,17 +180,17 @@ impl Tracker {
 
     /// Returns the problems that fit the limits, and one that stands for the rest. An open problem
     /// keeps its place, or it would appear to resolve.
-    fn select_tracked(&self, problems: &[Problem]) -> BTreeMap<ProblemKey, Problem> {
+    fn select_tracked(&self, problems: &[Problem]) -> BTreeMap<Identity, Problem> {
         let mut quota = Quota::default();
         let mut open = BTreeSet::new();
         for record in self.open_records() {
             quota.admit(&record.problem);
-            open.insert(ProblemKey::new(&record.problem));
+            open.insert(Identity::of(&record.problem));
         }
         let mut tracked = BTreeMap::new();
         let mut excess = 0_usize;
         for problem in in_turns(problems, |problem| problem.object.namespace.clone()) {
-            let key = ProblemKey::new(problem);
+            let key = Identity::of(problem);
             if open.contains(&key) || quota.admit(problem) {
                 tracked.insert(key, problem.clone());
             } else {
@@ -211,27 +201,32 @@ impl Tracker {
             let summary = Problem {
                 object: Subject { kind: CLUSTER_KIND.to_owned(), namespace: None, name: self.cluster.to_string() },
                 reason: MORE_PROBLEMS.to_owned(),
+                scope: Scope::default(),
                 severity: Severity::Warning,
                 cause: format!("there are too many problems to report each, and {excess} are left out"),
                 hint: Some("run `quorate problems`".to_owned()),
                 since: None,
             };
-            tracked.insert(ProblemKey::new(&summary), summary);
+            tracked.insert(Identity::of(&summary), summary);
         }
         tracked
     }
 
-    fn update_sightings(&mut self, present: &BTreeMap<ProblemKey, Problem>, now: Instant) {
-        let open: BTreeSet<ProblemKey> = self.open_records().map(|record| ProblemKey::new(&record.problem)).collect();
+    fn update_sightings(&mut self, present: &BTreeMap<Identity, Problem>, now: Instant) {
+        let open: BTreeSet<Identity> = self.open_records().map(|record| Identity::of(&record.problem)).collect();
         // A short absence does not restart the wait, or a problem that flaps quickly would never open.
         self.sightings.retain(|key, sighting| open.contains(key) || sighting.absent_for(now) < RESOLVE_DELAY);
         for key in present.keys().chain(&open) {
             self.sightings.entry(key.clone()).or_insert(Sighting { first_seen: now, absent_since: None, latest: None });
         }
+        let continuing = self.open_records().filter(|record| self.outages.continues(&record.problem));
+        let continuing: BTreeSet<Identity> = continuing.map(|record| Identity::of(&record.problem)).collect();
         for (key, sighting) in &mut self.sightings {
             if let Some(problem) = present.get(key) {
                 sighting.absent_since = None;
                 sighting.latest = Some(problem.clone());
+            } else if continuing.contains(key) {
+                sighting.absent_since = None;
             } else if sighting.absent_since.is_none() {
                 sighting.absent_since = Some(now);
             }
@@ -241,8 +236,8 @@ impl Tracker {
     /// Opens a problem. One that is open is reported again only if its warning has become an error, or if another
     /// takeover has given up writes.
     fn open(&mut self, problem: Problem, audience: &BTreeSet<String>, now: i64) {
-        let is_same =
-            |record: &Record| record.problem.object == problem.object && record.problem.reason == problem.reason;
+        let identity = Identity::of(&problem);
+        let is_same = |record: &Record| Identity::of(&record.problem) == identity;
         let mut recurrences = 0;
         if let Some(index) = self.state.records.iter().position(is_same) {
             let earlier = &self.state.records[index];
@@ -266,7 +261,7 @@ impl Tracker {
         for record in self.state.records.iter_mut().filter(|record| record.resolved.is_none()) {
             let factor = RECURRENCE_FACTOR.saturating_pow(record.recurrences);
             let delay = RESOLVE_DELAY.saturating_mul(factor).min(MAX_RESOLVE_DELAY);
-            let sighting = self.sightings.get(&ProblemKey::new(&record.problem));
+            let sighting = self.sightings.get(&Identity::of(&record.problem));
             if sighting.is_some_and(|sighting| sighting.absent_for(now.monotonic) >= delay) {
                 record.resolved = Some(now.wall.as_second());
                 record.owed.clone_from(audience);
@@ -318,7 +313,7 @@ impl Tracker {
     /// Returns a record with the cause and the hint that `quorate problems` has last shown.
     fn refreshed(&self, record: &Record) -> Record {
         let mut record = record.clone();
-        let sighting = self.sightings.get(&ProblemKey::new(&record.problem));
+        let sighting = self.sightings.get(&Identity::of(&record.problem));
         if let Some(latest) = sighting.and_then(|sighting| sighting.latest.as_ref()) {
             record.problem.cause = truncate(&latest.cause, MAX_SENT_SIZE);
             record.problem.hint = latest.hint.as_deref().map(|hint| truncate(hint, MAX_SENT_SIZE));

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::DISK_INTERVAL;
-use crate::local::host_path_space::{ABSENT_NAME, RESPONSE_TIMEOUT, Shortage};
+use crate::local::host_path_space::{ABSENT_NAME, RESPONSE_TIMEOUT, Shortage, is_writable, mount_of};
 
 pub(super) struct DiskCheck {
     directory: PathBuf,
@@ -90,6 +90,10 @@ fn attempt(directory: &Path, history: Option<History>) -> io::Result<History> {
     // The kernel takes the right to write before it looks for the name. So this fails on a read-only file
     // system and waits on a frozen one, without any I/O.
     if_exists(fs::remove_dir(existing.join(ABSENT_NAME)))?;
+    let mounts = procfs::process::Process::myself().and_then(|own| own.mountinfo()).map_err(io::Error::other)?;
+    if mount_of(&existing.canonicalize()?, &mounts.0).is_some_and(|mount| !is_writable(mount)) {
+        return Err(io::ErrorKind::ReadOnlyFilesystem.into());
+    }
     let (activity, now) = (read_activity(existing), Instant::now());
     if let Some(history) = history.filter(|history| !is_write_due(history, activity, now)) {
         return Ok(History { activity, ..history });

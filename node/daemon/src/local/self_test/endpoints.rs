@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::SocketAddrV4,
+    net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
 };
 
@@ -19,24 +19,22 @@ use quorate_objects::{
 };
 use quorate_routing::{
     endpoints::{PodPort, ServiceEndpoints},
-    network_policy::selecting_policies,
+    network_policy::{Connection, PolicyTable},
 };
 use tokio::time::sleep;
 
 use super::{
     NETWORK_INTERVAL, Tester,
-    closed_ports::{ServicePort, ingress_backends},
     handshake::{self, Answer},
+    pod_ports::{ServicePort, ingress_backends},
     probe_pod::ProbePod,
+    traffic::NETWORK_FAULTS,
 };
 
 /// A port counts as blocked after this many failures in a row.
 const FAILURES: u32 = 3;
 
 const MAX_PORTS_PER_NODE: usize = 16;
-
-/// The faults that explain failed connections better.
-const CAUSES: [NodeFault; 3] = [NodeFault::HostUnfit, NodeFault::PodTrafficBlocked, NodeFault::PeersUnreachable];
 
 /// A port number on a node. One pod stands for all that have it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +45,9 @@ struct Destination {
 
 struct Sample {
     address: SocketAddrV4,
-    /// Whether this node's Ingress proxy connects to it too.
+    /// Whether its policies admit the test pod.
+    admits_test_pod: bool,
+    /// Whether this node's Ingress proxy connects to it. Policies always admit the nodes themselves.
     is_ingress_backend: bool,
 }
 
@@ -57,6 +57,7 @@ fn samples(
     services: &[Arc<ServiceEndpoints>],
     nodes: &BTreeSet<String>,
     serves_ingress: bool,
+    test_pod: Ipv4Addr,
 ) -> BTreeMap<Destination, Sample> {
     let backends = if serves_ingress { ingress_backends(snapshot) } else { BTreeSet::new() };
     let mut chosen = BTreeMap::<Destination, Sample>::new();
@@ -66,15 +67,17 @@ fn samples(
             let own = ServicePort { namespace: &service.namespace, service: &service.name, number: port.port.into() };
             let is_ingress_backend = backends.contains(&own);
             let is_tried = |end: &&PodPort| end.endpoint.ready && nodes.contains(&end.endpoint.node);
-            for PodPort { endpoint, port } in port.endpoints.iter().filter(is_tried) {
+            for end @ PodPort { endpoint, port } in port.endpoints.iter().filter(is_tried) {
                 let destination = Destination { node: endpoint.node.clone(), port: *port };
-                let sample = Sample { address: SocketAddrV4::new(endpoint.address, *port), is_ingress_backend };
                 let count = counts.entry(&endpoint.node).or_default();
                 let is_wanted = match chosen.get(&destination) {
                     Some(known) => is_ingress_backend && !known.is_ingress_backend,
                     None => *count < MAX_PORTS_PER_NODE,
                 };
-                if is_wanted && !may_be_isolated(snapshot, &service.namespace, &endpoint.pod) {
+                let admits_test_pod = is_wanted && admits(snapshot, &service.namespace, end, test_pod);
+                if admits_test_pod || (is_wanted && is_ingress_backend) {
+                    let address = SocketAddrV4::new(endpoint.address, *port);
+                    let sample = Sample { address, admits_test_pod, is_ingress_backend };
                     *count += usize::from(chosen.insert(destination, sample).is_none());
                 }
             }
@@ -83,16 +86,25 @@ fn samples(
     chosen
 }
 
-/// Returns whether a policy may mean to keep the self-test away from a pod.
-pub(super) fn may_be_isolated(snapshot: &Snapshot, namespace: &str, pod: &str) -> bool {
-    let pod = snapshot.find(&PODS, Some(namespace), pod);
-    pod.is_none_or(|pod| selecting_policies(snapshot, &pod.object.unparsed()).next().is_some())
+/// Returns whether the policies of a pod admit a client to one of its ports.
+pub(super) fn admits(snapshot: &Snapshot, namespace: &str, end: &PodPort, client: Ipv4Addr) -> bool {
+    let Some(pod) = snapshot.find(&PODS, Some(namespace), &end.endpoint.pod) else { return false };
+    // The address of cluster DNS matters only to rules for outgoing connections.
+    let policies = PolicyTable::build(snapshot, [&pod.object.unparsed()], Ipv4Addr::UNSPECIFIED);
+    let connection = Connection {
+        source: client.into(),
+        destination: end.endpoint.address.into(),
+        transport: Protocol::Tcp,
+        port: end.port,
+        is_to_host_port: false,
+    };
+    policies.blocker(connection).is_none()
 }
 
 /// A refusal has come from the pod, whose own node reports it.
 async fn is_blocked(client: &ProbePod, sample: &Sample) -> bool {
     let is_lost = |answer: Answer| matches!(answer, Answer::Silent | Answer::Unreachable);
-    client.handshake(sample.address).await.is_ok_and(is_lost)
+    (sample.admits_test_pod && client.handshake(sample.address).await.is_ok_and(is_lost))
         || (sample.is_ingress_backend && handshake::from_host(sample.address).await.is_some_and(is_lost))
 }
 
@@ -121,8 +133,7 @@ impl Tester {
     }
 
     async fn find_blocked(&self) -> Vec<Destination> {
-        let is_explained = CAUSES.into_iter().any(|cause| self.node.faults.message(cause).is_some());
-        if is_explained || self.node.upstream.borrow().is_none() {
+        if self.has_network_fault() || self.node.upstream.borrow().is_none() {
             return Vec::new();
         }
         // The check of Services reports their absence.
@@ -132,7 +143,7 @@ impl Tester {
         let mut nodes = BTreeSet::from([self.node.own.name.clone()]);
         // A worker may not know the policies of other nodes' pods.
         if own.is_some_and(|node| node_role::role(&node.object) != NodeRole::Worker) {
-            let has_cause = |node: &Object| CAUSES.into_iter().any(|cause| cause.condition(node).is_some());
+            let has_cause = |node: &Object| NETWORK_FAULTS.into_iter().any(|cause| cause.condition(node).is_some());
             let peers = self.peers().into_iter();
             let peers = peers
                 .filter(|peer| snapshot.node_by_id(peer.id).is_some_and(|node| !has_cause(&node.object.unparsed())));
@@ -140,7 +151,7 @@ impl Tester {
         }
         let serves_ingress = own.is_some_and(|node| node_role::serves_ingress(&node.object));
         let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
-        let samples = samples(&snapshot, &services, &nodes, serves_ingress);
+        let samples = samples(&snapshot, &services, &nodes, serves_ingress, pods.client.address);
         drop((snapshot, services));
         let results = join_all(samples.values().map(|sample| is_blocked(&pods.client, sample))).await;
         samples

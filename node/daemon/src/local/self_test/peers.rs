@@ -174,7 +174,7 @@ impl Tester {
             Outcome::failed(format!("it has no connection to {names}, although both are Ready"), fix)
         } else if let Some(names) = names(Path::DropsAll) {
             let fallback = "check the firewalls of those machines, and the network between them";
-            let fix = firewall_fix(&[Traffic::Forwarded(&self.node.network)], fallback).await;
+            let fix = firewall_fix(&[Traffic::BetweenPods(&self.node.network)], fallback).await;
             Outcome::failed(format!("its pods cannot reach the pods on {names}"), fix)
         } else if let Some(names) = names(Path::DropsLargePackets) {
             let fix = "give the interfaces and switches between these machines the same MTU";

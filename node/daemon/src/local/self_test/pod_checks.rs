@@ -127,7 +127,7 @@ impl Tester {
             Ok(Exchange::Complete) => self.check_host_to_pod(&pods.neighbour).await,
             Ok(_) => Outcome::failed(
                 "its pods cannot reach each other",
-                firewall_fix(&[Traffic::Forwarded(&self.node.network)], UNKNOWN_CAUSE).await,
+                firewall_fix(&[Traffic::BetweenPods(&self.node.network)], UNKNOWN_CAUSE).await,
             ),
             Err(error) => NoProbePods::Failed(error).skip(),
         }

@@ -1,4 +1,4 @@
-//! The check of the TCP ports that outside clients use: those of the Ingress proxy and of load balancers.
+//! The check of the TCP ports that outside clients use: those of the Ingress proxy, of load balancers and of pods.
 //!
 //! A port is tested only if it accepts the node's own connection, so a failure lies in the way to it. A
 //! load balancer's refusal is a fault of its pods, and that of the Ingress proxy one of the node.
@@ -12,17 +12,18 @@ use std::{
 
 use futures_util::future::join_all;
 use quorate_network::host::{Blocker, ForeignRules, Traffic};
-use quorate_objects::{kinds::NETWORKPOLICIES, node_role, ports::Protocol, snapshot::Snapshot};
+use quorate_objects::{node_role, ports::Protocol, snapshot::Snapshot};
 use quorate_proto::{error::chain, rpc::self_test::Outcome};
 use quorate_routing::{
-    endpoints::{PodPort, ServiceEndpoints},
+    endpoints::{PodPort, ServiceEndpoints, host_ports},
     ingress::{Issuer, builtin_ingresses, tls_entries},
     network_settings::NetworkSettings,
 };
+use quorate_runtime::ipam;
 
 use super::{
     Tester,
-    endpoints::may_be_isolated,
+    endpoints::admits,
     firewall_fix,
     handshake::{self, Answer},
     peers::MAX_PORTS,
@@ -52,6 +53,7 @@ fn ports_in_use(
     services: &[Arc<ServiceEndpoints>],
     own: &LocalNode,
     local: &BTreeSet<IpAddr>,
+    test_pod: Ipv4Addr,
 ) -> Ports {
     let if_held = |address: IpAddr| match address {
         IpAddr::V4(ipv4) if local.contains(&address) && !ipv4.is_loopback() => Some(ipv4),
@@ -73,6 +75,19 @@ fn ports_in_use(
         }
     }
 
+    // The author of a policy may have meant to keep the tester out. The node stands for its neighbours on the LAN.
+    let admits_testers = |namespace: &str, end: &PodPort| {
+        node_address.into_iter().chain([test_pod]).all(|tester| admits(snapshot, namespace, end, tester))
+    };
+    for mapping in host_ports(snapshot, &own.name) {
+        if let Some(address) = node_address.filter(|_| mapping.address.is_none() && mapping.protocol == Protocol::Tcp)
+            && ports.len() < MAX_PORTS
+            && mapping.endpoint.endpoint.ready
+            && admits_testers(&mapping.namespace, &mapping.endpoint)
+        {
+            ports.insert(SocketAddrV4::new(address, mapping.port), Server::LoadBalancer);
+        }
+    }
     for service in services {
         if service.routing.is_foreign {
             continue;
@@ -85,12 +100,9 @@ fn ports_in_use(
                 floating.iter().copied().find_map(if_held)
             };
             let mut ready = port.endpoints.iter().map(|end| &end.endpoint).filter(|endpoint| endpoint.ready);
-            // Their author may have meant to keep the tester out.
             let is_restricted = || {
-                let has_policies = snapshot.list_in(&NETWORKPOLICIES, &service.namespace).next().is_some();
-                let is_isolated = |end: &PodPort| may_be_isolated(snapshot, &service.namespace, &end.endpoint.pod);
                 service.load_balancer.source_ranges.is_some()
-                    || (has_policies && port.endpoints.iter().any(is_isolated))
+                    || !port.endpoints.iter().all(|end| admits_testers(&service.namespace, end))
             };
             if let Some(address) = address
                 && ports.len() < MAX_PORTS
@@ -123,7 +135,8 @@ fn add_missing_proxy(others: Outcome, without_proxy: &[SocketAddrV4]) -> Outcome
 impl Tester {
     pub(super) async fn check_published_ports(&self) -> Outcome {
         let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
-        let ports = ports_in_use(&self.snapshot(), &services, &self.node.own, &local_addresses::local());
+        let [test_pod, _] = ipam::self_test_addresses(self.node.network.node_range);
+        let ports = ports_in_use(&self.snapshot(), &services, &self.node.own, &local_addresses::local(), test_pod);
         let own_answers = join_all(ports.keys().map(|port| handshake::from_host(*port))).await;
         let mut listening = Ports::new();
         let mut without_proxy = Vec::new();
@@ -161,7 +174,7 @@ impl Tester {
         if !answers.is_empty()
             && let Ok(rules) = ForeignRules::read().await
         {
-            // Whoever has accepted a port for some clients only has meant to keep the others out.
+            // Whoever has opened a port to some clients only has meant to keep the others out.
             answers
                 .retain(|port, answer| *answer == Answer::Refused || !rules.restricts_port(Protocol::Tcp, port.port()));
         }
@@ -229,22 +242,21 @@ impl Tester {
 
     async fn describe_failure(&self, ports: &Ports, failed: &BTreeMap<SocketAddrV4, Answer>) -> Outcome {
         let mut named = Vec::new();
-        let mut ingress_ports = BTreeSet::new();
-        let mut has_load_balancer = false;
+        let mut traffic = Vec::new();
         for (port, answer) in failed {
             let is_ingress = ports.get(port) == Some(&Server::Ingress);
-            ingress_ports.extend(is_ingress.then_some(port.port()));
-            has_load_balancer |= !is_ingress;
-            let server = if is_ingress { "the Ingress proxy" } else { "a load balancer" };
+            traffic.push(match is_ingress {
+                true => Traffic::Port(Protocol::Tcp, port.port()),
+                false => Traffic::Published(&self.node.network, port.port()),
+            });
+            let server = if is_ingress { "the Ingress proxy" } else { "a published port" };
             named.push(format!("{server} at {port} ({answer})"));
         }
         if named.len() > MAX_NAMED_PORTS {
             named.truncate(MAX_NAMED_PORTS);
             named.push(format!("and {} more", failed.len() - MAX_NAMED_PORTS));
         }
-        let mut traffic: Vec<Traffic<'_>> =
-            ingress_ports.into_iter().map(|port| Traffic::Port(Protocol::Tcp, port)).collect();
-        traffic.extend(has_load_balancer.then_some(Traffic::Forwarded(&self.node.network)));
+        traffic.truncate(MAX_NAMED_PORTS);
         let fix = firewall_fix(&traffic, "allow these ports in the firewall between the machines of this LAN").await;
         Outcome::failed(format!("other machines cannot connect to {}", named.join(", ")), fix)
     }

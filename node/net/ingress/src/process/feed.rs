@@ -1,6 +1,6 @@
 //! The daemon's end of a connection to the proxy.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use quorate_proto::{clock::Timestamp, kv::txn::Revision};
 use tokio::net::UnixStream;
@@ -8,7 +8,7 @@ use tokio::net::UnixStream;
 use super::protocol::{
     Channel, FeedMessage, Greeting, Instance, ObjectChange, ProxyStatus, Report, Request, decode, encode, to_json,
 };
-use crate::{Outcomes, metrics};
+use crate::metrics;
 
 /// A connection whose purpose is not yet chosen. Each one tells the proxy that it has a daemon.
 ///
@@ -22,8 +22,6 @@ pub struct Connection {
 /// A connection over which the proxy gets its objects.
 pub struct Feed {
     channel: Channel,
-    /// The recent requests, by Ingress.
-    pub outcomes: Outcomes,
 }
 
 impl Connection {
@@ -43,7 +41,7 @@ impl Connection {
     /// Fails if the proxy exits or hangs.
     pub async fn into_feed(mut self, instance: Instance) -> io::Result<Feed> {
         self.channel.send(to_json(&Request::Feed(instance))?).await?;
-        Ok(Feed { channel: self.channel, outcomes: Outcomes::default() })
+        Ok(Feed { channel: self.channel })
     }
 }
 
@@ -63,9 +61,16 @@ impl Feed {
         }
         self.channel.send(encode(&FeedMessage::Commit { revision, wall_millis: wall.as_millisecond() })?).await?;
         let report: Report = decode(&self.channel.response().await?)?;
-        self.outcomes.add(&report.counts);
         metrics::add(report.counts);
         Ok(report.status)
+    }
+
+    /// Names the nodes that this one cannot reach while no leader judges them. It applies with the next commit.
+    ///
+    /// # Errors
+    /// Fails if the proxy exits or hangs.
+    pub async fn set_disconnected(&mut self, nodes: BTreeSet<String>) -> io::Result<()> {
+        self.channel.send(encode(&FeedMessage::Disconnected(nodes))?).await
     }
 
     /// Waits until the proxy has gone away. Cancel safe.

@@ -5,13 +5,14 @@
 //! identical programs, and may change freely.
 
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
-use quorate_objects::backstop::Notices;
+use quorate_objects::{backstop::Notices, unserved::FailingHost};
 use quorate_proto::{
     codec::{self, cap},
     kv::{
@@ -73,6 +74,8 @@ pub struct ObjectChange {
 pub(crate) enum FeedMessage {
     /// Has no effect until the next commit.
     Change(ObjectChange),
+    /// The nodes that the daemon cannot reach. Has no effect until the next commit.
+    Disconnected(BTreeSet<String>),
     /// Completes a state. Response: [`Report`], once the state is in use.
     Commit { revision: Revision, wall_millis: i64 },
 }
@@ -91,6 +94,8 @@ pub struct ProxyStatus {
     pub blocked_ports: Vec<BlockedPort>,
     /// What it leaves out because of its crashes.
     pub notices: Notices,
+    /// The hosts whose requests fail.
+    pub failing_hosts: Vec<FailingHost>,
 }
 
 /// A port that the proxy cannot bind.

@@ -19,6 +19,7 @@ use crate::{
     body::{RequestBody, client::ClientBody},
     client::Client,
     headers,
+    outcomes::Attempt,
     route::{Route, Target},
     spool,
     upstream::{Backend, Lease, UpstreamError, convert_to_http2},
@@ -53,9 +54,11 @@ impl Proxy {
         let body = spool::prepare(&self.spool, body, limit, buffer, context.facts.client).await?;
 
         let downstream = request_upgrade(context, protocol);
+        let target_line = (context.facts.method, context.host_header, &uri);
+        let attempt = route.outcomes.attempt(target_line, selected.backend, &*self.dialer.clock);
         let request = backend_request(context, options, protocol, uri, body).ok_or(StatusCode::BAD_REQUEST)?;
         let (mut response, lease) =
-            self.exchange(route, options, selected.backend, request, sent_key.as_deref()).await?;
+            self.exchange(route, options, selected.backend, request, sent_key.as_deref(), attempt).await?;
 
         if let Some(cookie) = selected.affinity
             && sent_key.as_deref() != Some(lease.affinity_key())
@@ -84,6 +87,7 @@ impl Proxy {
         backend: &Backend,
         request: Request<RequestBody>,
         affinity_key: Option<&str>,
+        attempt: Attempt<'_>,
     ) -> Result<(Response<Incoming>, Lease), StatusCode> {
         let upload = request.body().upload();
         let checks = if upload.is_some() { PROGRESS_CHECKS } else { 1 };
@@ -93,13 +97,20 @@ impl Proxy {
         let mut response = pin!(backend.send(request, affinity_key, &self.dialer));
         let (status, because) = loop {
             match timeout(interval, &mut response).await {
-                Ok(Ok(response)) => return Ok(response),
+                Ok(Ok(response)) => {
+                    attempt.respond(&response.0);
+                    return Ok(response);
+                }
                 _ if upload.as_ref().is_some_and(|upload| upload.is_too_large()) => {
                     return Err(StatusCode::PAYLOAD_TOO_LARGE);
                 }
                 _ if upload.as_ref().is_some_and(|upload| upload.is_broken()) => return Err(StatusCode::BAD_REQUEST),
-                Ok(Err(error @ UpstreamError::NoEndpoints)) => break (StatusCode::SERVICE_UNAVAILABLE, chain(&error)),
-                Ok(Err(error)) => break (StatusCode::BAD_GATEWAY, chain(&error)),
+                Ok(Err(error)) => {
+                    attempt.end(&error);
+                    let is_unserved = matches!(error, UpstreamError::NoEndpoints);
+                    let status = if is_unserved { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_GATEWAY };
+                    break (status, chain(&error));
+                }
                 Err(_) => match upload.as_ref().map(|upload| upload.received()) {
                     Some(total) if total > received => {
                         received = total;

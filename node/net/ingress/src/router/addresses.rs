@@ -62,6 +62,8 @@ pub(super) struct AddressSource<'a> {
     pub services: &'a Endpoints,
     /// The name of this node.
     pub node: &'a str,
+    /// The nodes that it cannot reach, which its Services avoid too.
+    pub disconnected: &'a BTreeSet<String>,
 }
 
 impl AddressSource<'_> {
@@ -167,7 +169,7 @@ impl AddressSource<'_> {
             return true;
         }
         let status = self.snapshot.find(&NODES, None, node).and_then(|node| node.object.as_node().ready_status());
-        status.is_none_or(|status| status == "True")
+        status.is_none_or(|status| status == "True") && !self.disconnected.contains(node)
     }
 }
 

@@ -177,8 +177,12 @@ impl Builder<'_> {
         });
         let is_fallback = rule.path_type.is_none() && rule.host.is_empty();
         let item = if is_fallback { Claimable::DefaultBackend } else { Claimable::Host(rule.host) };
+        let key = (Arc::clone(&source.name), rule.host.to_owned());
+        let known = self.previous.outcomes.get(&key).cloned();
+        let outcomes = Arc::clone(self.table.outcomes.entry(key).or_insert_with(|| known.unwrap_or_default()));
         let route = Route {
             ingress: Arc::clone(&source.name),
+            outcomes,
             namespace: Arc::from(source.namespace()),
             claim: self.owners.claim(source.object, item),
             path: rule.path.to_owned(),

@@ -25,7 +25,7 @@ use crate::{
     kernel::conntrack,
     pod_network::PodNetwork,
     ruleset::{self, Ruleset},
-    service_table::{ServiceConfig, ServiceTable},
+    service_table::{ListenAddr, ServiceConfig, ServiceTable},
     tunnel::Tunnel,
 };
 
@@ -131,6 +131,11 @@ impl KernelBackend {
         let state = Some(Arc::new(state));
         self.floating.send_if_modified(|current| std::mem::replace(current, state) != *current);
         ruleset.and(firewall).and(flows)
+    }
+
+    /// Returns the ports that stay with a host process.
+    pub(crate) fn taken_ports(&self) -> Vec<ListenAddr> {
+        self.host_listeners.last_taken()
     }
 
     /// Returns whether a host process has taken or released a port, so that a new plan is needed.

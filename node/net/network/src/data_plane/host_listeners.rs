@@ -34,6 +34,11 @@ impl HostListeners {
             let is_taken = known.get(&port).copied().unwrap_or_else(|| !is_proxied(&port) && probe(port, false));
             self.0.insert(port, is_taken);
         }
+        self.last_taken()
+    }
+
+    /// Returns the ports that a host process had when they were last probed.
+    pub(super) fn last_taken(&self) -> Vec<ListenAddr> {
         self.0.iter().filter(|(_, is_taken)| **is_taken).map(|(port, _)| *port).collect()
     }
 

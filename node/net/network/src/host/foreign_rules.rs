@@ -1,6 +1,9 @@
 //! Finds the firewall that may drop some traffic, and the command that lets the traffic pass.
 //!
 //! The rules are not simulated. They only explain a test that has failed, or warn before there is a node to test.
+//!
+//! Invariant: a command changes only what a firewall does by default. Its rule follows those that someone wrote, and
+//! there is no command for traffic about which someone has decided.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +17,9 @@ use crate::{
 
 /// The words that precede the name of another chain.
 const JUMPS: [&str; 4] = ["-j", "-g", "jump", "goto"];
+
+/// The words that precede a destination port: that of the packet, or the one before its translation.
+const PORT_KEYWORDS: [&str; 3] = ["dport", "ctorigdstport", "proto-dst"];
 
 /// The rules of other programs on this machine.
 #[derive(Debug, Default)]
@@ -31,8 +37,22 @@ pub enum Traffic<'a> {
     Port(Protocol, u16),
     /// From pods to cluster DNS and the API server, which the node serves itself.
     Services(&'a PodNetwork),
-    /// From and to pods.
-    Forwarded(&'a PodNetwork),
+    /// From pods to other pods.
+    BetweenPods(&'a PodNetwork),
+    /// From pods to servers outside the cluster.
+    Outbound(&'a PodNetwork),
+    /// From other machines to a TCP port of this one that leads to pods.
+    Published(&'a PodNetwork, u16),
+}
+
+impl Traffic<'_> {
+    /// Returns the hook of the chains that filter this traffic.
+    const fn hook(self) -> &'static str {
+        match self {
+            Self::Port(..) | Self::Services(_) => "input",
+            Self::BetweenPods(_) | Self::Outbound(_) | Self::Published(..) => "forward",
+        }
+    }
 }
 
 /// A firewall that may drop the traffic.
@@ -42,8 +62,17 @@ pub struct Blocker {
     pub firewall: &'static str,
     /// Whether it drops all that no rule accepts.
     pub drops_by_default: bool,
-    /// The shell command that lets the traffic pass.
-    pub command: String,
+    /// What its administrator can do.
+    pub remedy: Remedy,
+}
+
+/// A shell command about a firewall.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Remedy {
+    /// It lets the traffic pass.
+    Allow(String),
+    /// It lists the rules, of which one may be meant to block the traffic.
+    Review(String),
 }
 
 /// A chain of nftables or iptables.
@@ -64,12 +93,29 @@ impl Blocker {
     pub fn firewalld(traffic: Traffic<'_>) -> Self {
         let change = match traffic {
             Traffic::Port(protocol, port) => format!("--add-port={port}/{}", keyword(protocol)),
-            Traffic::Services(network) | Traffic::Forwarded(network) => {
+            Traffic::Services(network)
+            | Traffic::BetweenPods(network)
+            | Traffic::Outbound(network)
+            | Traffic::Published(network, _) => {
                 ["--zone=trusted", &format!("--add-source={}", network.range)].join(" ")
             }
         };
         let command = ["firewall-cmd", "--permanent", &change, "&&", "firewall-cmd", "--reload"].join(" ");
-        Self { firewall: Self::FIREWALLD, drops_by_default: true, command }
+        Self { firewall: Self::FIREWALLD, drops_by_default: true, remedy: Remedy::Allow(command) }
+    }
+
+    /// Returns the remedy as a phrase.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        match &self.remedy {
+            Remedy::Allow(command) if self.firewall.ends_with("tables") => {
+                format!("run `{command}`, and add that to its configuration")
+            }
+            Remedy::Allow(command) => format!("run `{command}`"),
+            Remedy::Review(command) => {
+                format!("read its rules with `{command}`, and change one only if it is a mistake")
+            }
+        }
     }
 }
 
@@ -98,12 +144,13 @@ impl ForeignRules {
     /// Returns the firewalls that may drop some traffic, the most likely first.
     #[must_use]
     pub fn blockers(&self, traffic: Traffic<'_>) -> Vec<Blocker> {
-        let mut blockers = Vec::from_iter(self.iptables_blocker(traffic));
+        let is_decided = self.has_decided(traffic);
+        let mut blockers = Vec::from_iter(self.iptables_blocker(traffic, is_decided));
         for chain in nftables_chains(&self.nftables) {
             // iptables keeps its rules in such chains, and cannot list a table that `nft` has changed.
             let is_of_iptables = matches!(chain.name, "INPUT" | "FORWARD") && !chain.table.starts_with("inet ");
             if !is_of_iptables || self.iptables.is_empty() {
-                blockers.extend(chain.blocker(traffic));
+                blockers.extend(chain.blocker(traffic, is_decided));
             }
         }
         blockers.dedup();
@@ -114,76 +161,107 @@ impl ForeignRules {
     /// Returns whether any rule for incoming packets accepts a port by its number, in a list or in a range.
     #[must_use]
     pub fn accepts_port(&self, protocol: Protocol, port: u16) -> bool {
-        self.has_accepting_rule(protocol, port, |_| true)
+        let accepts =
+            |rule: &str| is_accept(rule) && rule.contains(keyword(protocol)) && has_destination_port(rule, port);
+        self.rules("input").into_iter().any(accepts)
     }
 
-    /// Returns whether such a rule names the sources or the interface for which it accepts the port.
+    /// Returns whether a rule opens a port to some sources or interfaces only.
     #[must_use]
     pub fn restricts_port(&self, protocol: Protocol, port: u16) -> bool {
-        let is_condition = |word: &str| matches!(word, "saddr" | "iif" | "iifname" | "-s" | "-i");
-        self.has_accepting_rule(protocol, port, |rule| rule.split_whitespace().any(is_condition))
+        let restricts = |rule: &str| {
+            let spares_some = ["! -s ", "saddr != "].iter().any(|negation| rule.contains(negation));
+            let is_restriction = if is_accept(rule) { names_clients(rule) } else { spares_some };
+            is_restriction && is_for_port(rule, protocol, port)
+        };
+        ["input", "forward"].into_iter().flat_map(|hook| self.rules(hook)).any(restricts)
     }
 
-    fn has_accepting_rule(&self, protocol: Protocol, port: u16, matches: impl Fn(&str) -> bool) -> bool {
-        let mut rules = input_rules(&iptables_chains(&self.iptables));
-        rules.extend(input_rules(&nftables_chains(&self.nftables)));
-        rules.into_iter().any(|rule| {
-            let is_accept = rule.to_ascii_lowercase().contains("accept");
-            is_accept && rule.contains(keyword(protocol)) && has_destination_port(rule, port) && matches(rule)
-        })
+    /// Returns whether a rule may be meant for this traffic, or admits only chosen clients so that the default does.
+    fn has_decided(&self, traffic: Traffic<'_>) -> bool {
+        let decides = |rule: &str| {
+            let admits_chosen = is_accept(rule) && names_clients(rule);
+            match traffic {
+                Traffic::Port(protocol, port) => {
+                    is_for_port(rule, protocol, port) || (admits_chosen && !names_port(rule))
+                }
+                // Such a rule may name the pod's port instead of the published one.
+                Traffic::Published(_, port) => has_destination_port(rule, port) || admits_chosen,
+                Traffic::Outbound(_) => admits_chosen,
+                // Only the cluster's own policies know its pods.
+                Traffic::Services(_) | Traffic::BetweenPods(_) => false,
+            }
+        };
+        self.rules(traffic.hook()).into_iter().any(decides)
     }
 
-    fn iptables_blocker(&self, traffic: Traffic<'_>) -> Option<Blocker> {
+    /// Returns the rules that a packet can reach from a hook.
+    fn rules(&self, hook: &str) -> Vec<&str> {
+        let mut rules = reachable_rules(&iptables_chains(&self.iptables), hook);
+        rules.extend(reachable_rules(&nftables_chains(&self.nftables), hook));
+        rules
+    }
+
+    fn iptables_blocker(&self, traffic: Traffic<'_>, is_decided: bool) -> Option<Blocker> {
         let drops = |rule: &str| rule.contains(" -j DROP") || rule.contains(" -j REJECT");
         let rules_of =
             |chain: &'static str| self.iptables.lines().filter(move |rule| rule.split(' ').take(2).eq(["-A", chain]));
-        // The node's own exceptions override the policy, and all rules but those that were inserted later.
-        let drops_first =
-            |chain: &'static str| rules_of(chain).take_while(|rule| !rule.contains("QUORATE-")).any(drops);
-        let iptables = |command: String| Blocker { firewall: "iptables", drops_by_default: false, command };
-        match traffic {
-            Traffic::Services(PodNetwork { bridge, services, .. }) => {
-                drops_first("INPUT").then(|| iptables(format!("iptables -I INPUT -i {bridge} -d {services} -j ACCEPT")))
-            }
-            Traffic::Forwarded(PodNetwork { range, .. }) => {
-                let chain = ["FORWARD", "DOCKER-USER"].into_iter().find(|chain| drops_first(chain))?;
-                let commands = ["-s", "-d"].map(|side| format!("iptables -I {chain} {side} {range} -j ACCEPT"));
-                Some(iptables(commands.join(" && ")))
-            }
-            Traffic::Port(protocol, port) => {
-                let drops_all = |rule: &str| {
-                    ["-P INPUT DROP", "-A INPUT -j DROP", "-A INPUT -j REJECT"].iter().any(|all| rule.starts_with(all))
-                };
-                let drops_by_default = self.iptables.lines().any(drops_all);
-                let protocol = keyword(protocol);
-                let has_ufw = self.iptables.contains("ufw-user-input");
-                if has_ufw && (drops_by_default || rules_of("ufw-user-input").any(drops)) {
-                    let command = format!("ufw allow {port}/{protocol}");
-                    return Some(Blocker { firewall: "ufw", drops_by_default, command });
-                }
-                let command = ["iptables -I INPUT -p", protocol, "--dport", &port.to_string(), "-j ACCEPT"].join(" ");
-                (drops_by_default || rules_of("INPUT").any(drops)).then_some(Blocker {
-                    firewall: "iptables",
-                    drops_by_default,
-                    command,
-                })
-            }
+        let review = |chain: &str| Remedy::Review(format!("iptables -S {chain}"));
+        let Traffic::Port(protocol, port) = traffic else {
+            // The node's own exceptions override the policy, and all rules but those that someone has put before them.
+            let drops_first =
+                |chain: &&'static str| rules_of(chain).take_while(|rule| !rule.contains("QUORATE-")).any(drops);
+            let chains: &[&str] = if traffic.hook() == "input" { &["INPUT"] } else { &["FORWARD", "DOCKER-USER"] };
+            let chain = chains.iter().copied().find(drops_first)?;
+            return Some(Blocker { firewall: "iptables", drops_by_default: false, remedy: review(chain) });
+        };
+        let drops_all = |rule: &str| rule.starts_with("-A INPUT -j DROP") || rule.starts_with("-A INPUT -j REJECT");
+        let last_resort = rules_of("INPUT").position(drops_all);
+        let drops_by_default = last_resort.is_some() || self.iptables.lines().any(|line| line == "-P INPUT DROP");
+        let may_allow = drops_by_default && !is_decided;
+        let protocol = keyword(protocol);
+        let has_ufw = self.iptables.contains("ufw-user-input");
+        if has_ufw && (drops_by_default || rules_of("ufw-user-input").any(drops)) {
+            let remedy = match may_allow {
+                true => Remedy::Allow(format!("ufw allow {port}/{protocol}")),
+                false => Remedy::Review("ufw status numbered".to_owned()),
+            };
+            return Some(Blocker { firewall: "ufw", drops_by_default, remedy });
         }
+        let place = last_resort.map_or_else(|| "-A INPUT".to_owned(), |index| format!("-I INPUT {}", index + 1));
+        let remedy = match may_allow {
+            true => Remedy::Allow(format!("iptables {place} -p {protocol} --dport {port} -j ACCEPT")),
+            false => review("INPUT"),
+        };
+        (drops_by_default || rules_of("INPUT").any(drops)).then_some(Blocker {
+            firewall: "iptables",
+            drops_by_default,
+            remedy,
+        })
     }
 }
 
 impl Chain<'_> {
-    fn blocker(&self, traffic: Traffic<'_>) -> Option<Blocker> {
-        let hook = if matches!(traffic, Traffic::Forwarded(_)) { "filter hook forward" } else { "filter hook input" };
-        let header = self.lines.iter().find(|line| line.starts_with("type ") && line.contains(hook))?;
-        let ends_with_drop =
-            self.lines.last().is_some_and(|rule| rule.starts_with("drop") || rule.starts_with("reject"));
-        let drops_by_default = header.contains("policy drop") || ends_with_drop;
-        let mut words = self.lines.iter().flat_map(|rule| rule.split([' ', ',']));
+    fn blocker(&self, traffic: Traffic<'_>, is_decided: bool) -> Option<Blocker> {
+        let hook = format!("type filter hook {}", traffic.hook());
+        let header = self.lines.iter().position(|line| line.starts_with(&hook))?;
+        let rules = &self.lines[header + 1..];
+        let drops_all = |rule: &&str| {
+            let is_unconditional = ["drop", "reject", "counter", "log"].iter().any(|start| rule.starts_with(start));
+            is_unconditional && rule.split(' ').any(|word| matches!(word, "drop" | "reject"))
+        };
+        let last_resort = rules.iter().position(drops_all);
+        let drops_by_default = last_resort.is_some() || self.lines[header].contains("policy drop");
+        let mut words = rules.iter().flat_map(|rule| rule.split([' ', ',']));
         if !drops_by_default && !words.any(|word| matches!(word, "drop" | "reject" | "jump" | "goto")) {
             return None;
         }
-        if self.table == "inet firewalld" {
+        let Self { table, name, .. } = self;
+        if is_decided || !drops_by_default {
+            let remedy = Remedy::Review(format!("nft list table {table}"));
+            return Some(Blocker { firewall: "nftables", drops_by_default, remedy });
+        }
+        if *table == "inet firewalld" {
             return Some(Blocker::firewalld(traffic));
         }
         let conditions = match traffic {
@@ -191,14 +269,41 @@ impl Chain<'_> {
             Traffic::Services(PodNetwork { bridge, services, .. }) => {
                 vec![format!("iifname {bridge} ip daddr {services}")]
             }
-            Traffic::Forwarded(PodNetwork { range, .. }) => {
-                vec![format!("ip saddr {range}"), format!("ip daddr {range}")]
+            Traffic::BetweenPods(PodNetwork { range, .. }) => vec![format!("ip saddr {range} ip daddr {range}")],
+            Traffic::Outbound(PodNetwork { range, .. }) => {
+                vec![format!("ip saddr {range}"), format!("ip daddr {range} ct state established,related")]
+            }
+            Traffic::Published(_, port) => {
+                vec![format!("meta l4proto tcp ct status dnat ct original proto-dst {port}")]
             }
         };
-        let insert = |condition: &String| format!("nft insert rule {} {} {condition} accept", self.table, self.name);
-        let commands: Vec<String> = conditions.iter().map(insert).collect();
-        Some(Blocker { firewall: "nftables", drops_by_default, command: commands.join(" && ") })
+        let place = match last_resort {
+            Some(index) => format!("insert rule {table} {name} index {index}"),
+            None => format!("add rule {table} {name}"),
+        };
+        let commands: Vec<String> =
+            conditions.iter().map(|condition| format!("nft {place} {condition} accept")).collect();
+        Some(Blocker { firewall: "nftables", drops_by_default, remedy: Remedy::Allow(commands.join(" && ")) })
     }
+}
+
+fn is_accept(rule: &str) -> bool {
+    !rule.starts_with("type ") && rule.to_ascii_lowercase().contains("accept")
+}
+
+fn names_port(rule: &str) -> bool {
+    PORT_KEYWORDS.iter().any(|keyword| rule.contains(keyword))
+}
+
+/// Returns whether a rule applies only to some sources, or to an interface other than those of this machine's own clients.
+fn names_clients(rule: &str) -> bool {
+    let words: Vec<&str> = rule.split_whitespace().map(|word| word.trim_matches('"')).collect();
+    let is_local =
+        |operand: &str| operand == "lo" || ["127.", "quorate"].iter().any(|start| operand.starts_with(start));
+    let is_between_pods = words.windows(5).any(|five| five[0] == "saddr" && five[3] == "daddr" && five[1] == five[4]);
+    let is_condition =
+        |pair: &[&str]| matches!(pair[0], "saddr" | "iif" | "iifname" | "-s" | "-i") && !is_local(pair[1]);
+    !is_between_pods && words.windows(2).any(is_condition)
 }
 
 /// Returns the chains of other programs that see IPv4 packets.
@@ -229,12 +334,16 @@ fn iptables_chains(listing: &str) -> Vec<Chain<'_>> {
     rules.into_iter().map(|(name, lines)| Chain { table: "ip filter", name, lines }).collect()
 }
 
-/// Returns the rules that a packet for this machine can reach. Docker's, for one, are for forwarded packets.
-fn input_rules<'a>(chains: &[Chain<'a>]) -> Vec<&'a str> {
-    let is_input = |chain: &&Chain<'_>| {
-        chain.name == "INPUT" || chain.lines.iter().any(|line| line.starts_with("type filter hook input"))
+/// Returns the rules that a packet can reach from a hook, without those that this node or Docker has written.
+fn reachable_rules<'a>(chains: &[Chain<'a>], hook: &str) -> Vec<&'a str> {
+    let header = format!("type filter hook {hook}");
+    let is_first = |chain: &&Chain<'_>| {
+        chain.name == hook.to_ascii_uppercase() || chain.lines.iter().any(|line| line.starts_with(&header))
     };
-    let (mut reached, mut others): (Vec<_>, Vec<_>) = chains.iter().partition(is_input);
+    let is_generated =
+        |name: &str| name.starts_with("QUORATE-") || (name.starts_with("DOCKER") && name != "DOCKER-USER");
+    let written = chains.iter().filter(|chain| !is_generated(chain.name));
+    let (mut reached, mut others): (Vec<_>, Vec<_>) = written.partition(is_first);
     let mut rules = Vec::new();
     while let Some(chain) = reached.pop() {
         let words: Vec<&str> = chain.lines.iter().flat_map(|rule| rule.split([' ', ','])).collect();
@@ -245,9 +354,15 @@ fn input_rules<'a>(chains: &[Chain<'a>]) -> Vec<&'a str> {
     rules
 }
 
-/// Returns whether the operand of a rule's `dport`, `--dport` or `--dports` includes a port.
+/// Returns whether a rule names a port, and not only for the other protocol.
+fn is_for_port(rule: &str, protocol: Protocol, port: u16) -> bool {
+    let names_other_protocol = rule.contains(if protocol == Protocol::Tcp { "udp" } else { "tcp" });
+    has_destination_port(rule, port) && (rule.contains(keyword(protocol)) || !names_other_protocol)
+}
+
+/// Returns whether the operand of a rule's destination port includes a port.
 fn has_destination_port(rule: &str, port: u16) -> bool {
-    let Some((before, after)) = rule.split_once("dport") else { return false };
+    let Some((before, after)) = PORT_KEYWORDS.iter().find_map(|keyword| rule.split_once(keyword)) else { return false };
     let after = after.trim_start_matches('s').trim_start();
     let operand = match after.strip_prefix('{') {
         Some(set) => set.split('}').next(),
@@ -290,7 +405,11 @@ mod tests {
 
     fn commands(iptables: &str, nftables: &str, traffic: Traffic<'_>) -> Vec<String> {
         let rules = ForeignRules { iptables: iptables.to_owned(), nftables: nftables.to_owned() };
-        rules.blockers(traffic).into_iter().map(|blocker| blocker.command).collect()
+        rules
+            .blockers(traffic)
+            .into_iter()
+            .map(|Blocker { remedy: Remedy::Allow(command) | Remedy::Review(command), .. }| command)
+            .collect()
     }
 
     fn table(name: &str, chain: &str, hook: &str, policy: &str, rules: &str) -> String {
@@ -306,25 +425,48 @@ mod tests {
             table("ip quorate", "filter_input", "input", "accept", "ip daddr 127.0.0.0/8 drop\n"),
             table("inet open", "input", "input", "accept", "counter\n"),
             table("ip6 other", "input", "input", "drop", ""),
-            table("inet some", "in", "input", "accept", "tcp dport 80 drop\n"),
+            table("inet some", "in", "input", "accept", "ip saddr 192.0.2.7 drop\n"),
             table("inet site", "input", "input", "drop", ""),
-            table("inet site", "routed", "forward", "accept", "reject\n"),
+            table("inet site", "routed", "forward", "accept", "ip saddr 192.0.2.7 drop\nreject\n"),
             table("inet a;reboot", "input", "input", "drop", ""),
         ]
         .concat();
         assert_eq!(
             commands("", &ruleset, HTTP),
-            ["nft insert rule inet site input tcp dport 80 accept", "nft insert rule inet some in tcp dport 80 accept"]
+            ["nft add rule inet site input tcp dport 80 accept", "nft list table inet some"]
         );
         assert_eq!(
             commands("", &ruleset, Traffic::Services(&network))[0],
-            "nft insert rule inet site input iifname quorate0 ip daddr 10.213.0.0/16 accept"
+            "nft add rule inet site input iifname quorate0 ip daddr 10.213.0.0/16 accept"
         );
         assert_eq!(
-            commands("", &ruleset, Traffic::Forwarded(&network)),
-            ["nft insert rule inet site routed ip saddr 10.214.0.0/16 accept && \
-              nft insert rule inet site routed ip daddr 10.214.0.0/16 accept"]
+            commands("", &ruleset, Traffic::BetweenPods(&network)),
+            ["nft insert rule inet site routed index 1 ip saddr 10.214.0.0/16 ip daddr 10.214.0.0/16 accept"]
         );
+    }
+
+    #[test]
+    fn no_command_opens_what_someone_has_closed() {
+        let network = network();
+        let database = Traffic::Published(&network, 5432);
+        let forward = |policy, rules| table("inet site", "routed", "forward", policy, rules);
+        let input = |rules| table("inet site", "input", "input", "drop", rules);
+        for (nftables, traffic) in [
+            (forward("accept", "ct original proto-dst 5432 ip saddr != 192.0.2.7 drop\n"), database),
+            (forward("drop", "ip saddr 192.0.2.7 tcp dport 8080 accept\n"), database),
+            (forward("drop", "iifname \"lan0\" accept\n"), database),
+            (forward("drop", "ip saddr 10.214.0.0/16 ip daddr 192.0.2.7 accept\n"), Traffic::Outbound(&network)),
+            (input("tcp dport 80 drop\n"), HTTP),
+            (input("ip saddr 192.0.2.0/24 accept\n"), HTTP),
+        ] {
+            assert_eq!(commands("", &nftables, traffic), ["nft list table inet site"], "{nftables}");
+        }
+        let ufw = "-P INPUT DROP\n-A INPUT -j ufw-user-input\n-A ufw-user-input -p tcp -m tcp --dport 80 -j DROP\n";
+        assert_eq!(commands(ufw, "", HTTP), ["ufw status numbered"]);
+
+        let iptables = "-A FORWARD ! -s 192.0.2.7/32 -p tcp -m conntrack --ctorigdstport 5432 -j DROP\n".to_owned();
+        assert_eq!(commands(&iptables, "", database), ["iptables -S FORWARD"]);
+        assert!(ForeignRules { iptables, ..ForeignRules::default() }.restricts_port(Protocol::Tcp, 5432));
     }
 
     #[test]
@@ -333,7 +475,7 @@ mod tests {
         let same_rules = table("ip filter", "INPUT", "input", "drop", "");
         assert_eq!(commands(ufw, &same_rules, HTTP), ["ufw allow 80/tcp"]);
         assert_eq!(commands("-P INPUT ACCEPT\n-N ufw-user-input\n", "", HTTP), [""; 0], "ufw is disabled");
-        assert_eq!(commands("-A INPUT -j REJECT\n", "", HTTP), ["iptables -I INPUT -p tcp --dport 80 -j ACCEPT"]);
+        assert_eq!(commands("-A INPUT -j REJECT\n", "", HTTP), ["iptables -I INPUT 1 -p tcp --dport 80 -j ACCEPT"]);
         let firewalld =
             table("inet firewalld", "filter_INPUT", "input", "accept", "reject with icmpx admin-prohibited\n");
         assert_eq!(
@@ -346,11 +488,9 @@ mod tests {
     fn iptables_drops_pod_traffic_only_ahead_of_the_exceptions() {
         let network = network();
         let behind = "-P FORWARD DROP\n-A FORWARD -j QUORATE-PODS\n-A FORWARD -j DROP\n";
-        assert_eq!(commands(behind, "", Traffic::Forwarded(&network)), [""; 0]);
+        assert_eq!(commands(behind, "", Traffic::BetweenPods(&network)), [""; 0]);
         let ahead = format!("-A FORWARD -j REJECT\n{behind}");
-        assert!(
-            commands(&ahead, "", Traffic::Forwarded(&network))[0].starts_with("iptables -I FORWARD -s 10.214.0.0/16")
-        );
+        assert_eq!(commands(&ahead, "", Traffic::BetweenPods(&network)), ["iptables -S FORWARD"]);
     }
 
     #[test]

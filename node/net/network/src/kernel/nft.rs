@@ -3,8 +3,11 @@
 use std::io;
 
 use netlink_packet_netfilter::{
-    NetfilterProtoFamily,
-    nftables::{NfTablesMessage, RuleAttribute, RuleMessage},
+    NetfilterMessageInner, NetfilterProtoFamily,
+    nftables::{
+        DataAttribute, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute, SetElementList,
+        SetElementMessage,
+    },
 };
 use quorate_objects::dual_stack::Family;
 use rtnetlink::packet_core::NLM_F_DUMP;
@@ -45,6 +48,29 @@ pub(crate) fn count_inet_rules(table: &str) -> usize {
 fn count_rules(family: NetfilterProtoFamily, attributes: Vec<RuleAttribute>) -> io::Result<usize> {
     let list = NfTablesMessage::GetRule(RuleMessage { attributes });
     nfnetlink::request(&nfnetlink::connect()?, family, list, NLM_F_DUMP, drop)
+}
+
+/// Returns the keys in a set of Quorate's IPv4 table. It blocks.
+pub(crate) fn set_keys(name: &str) -> io::Result<Vec<Vec<u8>>> {
+    let attributes = vec![SetElementList::Table(TABLE.to_owned()), SetElementList::Set(name.to_owned())];
+    let list = NfTablesMessage::GetSetElement(SetElementMessage { attributes });
+    let mut keys = Vec::new();
+    nfnetlink::request(&nfnetlink::connect()?, NetfilterProtoFamily::IPv4, list, NLM_F_DUMP, |message| {
+        let NetfilterMessageInner::NfTables(NfTablesMessage::NewSetElement(message)) = message else { return };
+        for attribute in message.attributes {
+            let SetElementList::Elements(elements) = attribute else { continue };
+            keys.extend(elements.into_iter().filter_map(element_key));
+        }
+    })?;
+    Ok(keys)
+}
+
+fn element_key(element: ListAttribute<SetElementAttribute>) -> Option<Vec<u8>> {
+    let ListAttribute::Element(fields) = element else { return None };
+    fields.into_iter().find_map(|field| match field {
+        SetElementAttribute::Key(DataAttribute::Value(key)) => Some(key),
+        _ => None,
+    })
 }
 
 /// Removes a table of the family `inet`, if it has rules. Idempotent.

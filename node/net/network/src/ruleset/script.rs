@@ -136,6 +136,12 @@ impl Ruleset {
         self.chains.insert(format!("{name}_recheck"), Chain { hook: at(priority + 1), rules: recheck_rules });
     }
 
+    /// Attaches `rules` that only observe to a hook. A packet that they miss during a commit does no harm.
+    pub(super) fn add_observer(&mut self, name: &str, hook: &str, priority: i32, rules: Vec<String>) {
+        let hook = Some(format!("type filter hook {hook} priority {priority}"));
+        self.chains.insert(name.to_owned(), Chain { hook, rules });
+    }
+
     /// Returns the script that changes `installed` into this ruleset. Without `installed`, the
     /// script replaces the table, whatever it contains.
     pub(super) fn script(&self, installed: Option<&Self>) -> String {

@@ -59,6 +59,7 @@ impl Site {
 
 fn problem(namespace: Option<&str>, name: &str) -> Problem {
     Problem {
+        scope: Default::default(),
         object: Subject { kind: "Thing".to_owned(), namespace: namespace.map(str::to_owned), name: name.to_owned() },
         reason: "Broken".to_owned(),
         severity: Severity::Error,
@@ -76,6 +77,25 @@ fn during(episodes: &[Episode]) -> impl Fn(u32) -> Vec<Problem> + '_ {
         let current = episodes.iter().filter(|(_, from, until)| (*from..*until).contains(&second));
         current.map(|(name, ..)| problem(Some("shop"), name)).collect()
     }
+}
+
+#[test]
+fn outage_is_not_resolved_when_its_reason_changes() {
+    let outage = |name: &str, reason: &str| Problem {
+        reason: reason.to_owned(),
+        scope: Scope { service: Some("db".to_owned()), ..Scope::default() },
+        ..problem(Some("shop"), name)
+    };
+    let mut site = Site::new();
+    for (period, problems) in [
+        (0..100, vec![outage("lost", "NodeUnavailable")]),
+        (100..400, vec![outage("pending", "Unschedulable")]),
+        (400..500, Vec::new()),
+    ] {
+        site.tracker.outages = Outages::find(&quorate_objects::snapshot::Snapshot::default(), &problems);
+        site.run(period, |_| problems.clone());
+    }
+    assert_eq!(site.messages, ["10: +lost", "110: +pending", "430: -lost -pending"]);
 }
 
 #[test]

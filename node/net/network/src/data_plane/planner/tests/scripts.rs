@@ -114,7 +114,9 @@ fn either_chain_of_a_hook_suffices_for_a_new_connection() {
         [0, 1].map(with_random)
     };
     let chains = &node.nftables.0["ip"].chains;
-    let first_chains = chains.iter().filter(|(name, chain)| chain.hook.is_some() && !name.ends_with("_recheck"));
+    // The chain that counts handshakes decides nothing.
+    let is_first = |name: &str| !name.ends_with("_recheck") && name != "handshakes";
+    let first_chains = chains.iter().filter(|(name, chain)| chain.hook.is_some() && is_first(name));
     assert_eq!(first_chains.clone().count(), 6);
     for (name, chain) in first_chains {
         let recheck = format!("{name}_recheck");

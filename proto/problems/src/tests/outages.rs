@@ -1,0 +1,60 @@
+//! Tests of how long a problem and its silence last.
+
+use quorate_proto::rpc::problem::{Scope, Silence};
+
+use super::*;
+use crate::{
+    scope::Outages,
+    silence::{self, Entry, Terms},
+};
+
+fn crashing() -> Vec<Object> {
+    deployment(1, vec![pod("a", false, 9, &crashed(waiting("CrashLoopBackOff")))])
+}
+
+#[test]
+fn outage_continues_between_two_reasons_and_ends_with_a_ready_pod() {
+    let reported = problems(&crashing()).remove(0);
+    assert_eq!(reported.scope.service.as_deref(), Some("web"));
+    let continues = |objects: &[Object]| {
+        assert_eq!(summary(objects), "");
+        Outages::find(&snapshot(objects), &[]).continues(&reported)
+    };
+    assert!(continues(&deployment(1, vec![pod("b", false, 5, &running(5))])));
+    assert!(!continues(&deployment(1, vec![ready_pod("b")])));
+    assert!(!continues(&deployment(0, Vec::new())));
+}
+
+fn silence_of(problem: &Problem) -> Entry {
+    let silence = Silence { because: "known".to_owned(), until: None };
+    let terms = Terms { silence, scope: problem.scope.clone(), severity: Some(problem.severity) };
+    let stored = object("configmap", "silences", &json!({"data": {silence::key(problem): json!(terms).to_string()}}));
+    silence::entries(&stored).remove(0)
+}
+
+#[test]
+fn silence_follows_its_service_but_covers_no_other_port_and_no_worse_fault() {
+    let crash = problems(&crashing()).remove(0);
+    assert!(silence_of(&crash).covers(&Problem { reason: "ImageUnavailable".to_owned(), ..crash.clone() }));
+    assert!(!silence_of(&crash).covers(&Problem { reason: "OutOfMemory".to_owned(), ..crash.clone() }));
+    assert!(!silence_of(&Problem { severity: Severity::Warning, ..crash.clone() }).covers(&crash));
+
+    let closed = |pod: &str, port: u16| {
+        let mut problem = crash.clone();
+        (problem.object.kind, problem.object.name) = ("Pod".to_owned(), pod.to_owned());
+        Problem { reason: "PortNotListening".to_owned(), scope: Scope { port: Some(port), ..problem.scope }, ..problem }
+    };
+    let silence = silence_of(&closed("a", 443));
+    assert!(silence.covers(&closed("b", 443)));
+    assert!(!silence.covers(&closed("a", 80)));
+    assert!(!silence.covers(&crash));
+}
+
+#[test]
+fn silence_of_release_0_5_covers_its_object_and_reason() {
+    let stored =
+        object("configmap", "silences", &json!({"data": {"Deployment_shop_web_CrashLoop": r#"{"because":"known"}"#}}));
+    let (silence, crash) = (silence::entries(&stored).remove(0), problems(&crashing()).remove(0));
+    assert!(silence.covers(&crash));
+    assert!(!silence.covers(&Problem { reason: "NotReady".to_owned(), ..crash }));
+}
