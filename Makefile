@@ -2,10 +2,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
-.PHONY: demo quick tidy docs check test test-rest test-only ci test-all test-hosts test-benchmarks test-services test-times test-long test-apps deny test-vm test-vm-replicated test-upgrade old-binaries nextest build-tests sim mutants fuzz chaos chaos-store chaos-hosts conformance bench-api bench-store bench-control bench-fleet bench-schedule bench-deploy bench-network bench-volumes bench-replicated build hot-functions package install fmt lint lint-scripts lint-workflows client release publish cargo-deny advisories clean help
-
-help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | expand -t 16
+.DEFAULT_GOAL := help
+# No target is a file.
+.PHONY: $(shell sed -n 's/^\([a-z-]*\):.*/\1/p' Makefile)
 
 # Cargo's profile for `demo` and `test`, which share one build. `dev` takes twice as long to compile,
 # and runs faster. The other targets always use it.
@@ -13,13 +12,9 @@ PROFILE = unoptimized
 # Build scripts may watch a variable of this name, and would run again for the next target.
 unexport PROFILE
 
-demo: ## Run the shop on three hosts on this machine, then cut the power of the one with its data; needs root; takes RUNTIME=native
-	@tools/install demo
-	QUORATE_PROFILE=$(PROFILE) tools/demo
-
 # Only `test-all` and the benchmarks' own targets build the benchmarks.
-CRATES := --workspace --exclude quorate-bench
-NEXTEST := cargo nextest run $(CRATES)
+ALL_CRATES := --workspace --exclude quorate-bench
+NEXTEST := cargo nextest run $(ALL_CRATES)
 BENCH_FEATURES := --features quorate-bench/daemons
 CLIPPY_FLAGS := -- -D warnings
 
@@ -27,87 +22,106 @@ CLIPPY_FLAGS := -- -D warnings
 MAIN_TESTS := $(shell sed 1d .config/main-tests.txt)
 MAIN_BINARIES := --lib --test repo --test contracts --test sim --test e2e
 
-quick: nextest ## Clippy and the unit tests of one crate, such as P=control
-	@package=$$(tools/crate "$(P)")
+# Build scripts compile these, so cargo does not know them.
+PROGRAMS := node/runtime/docker/pause/main.rs node/runtime/monitor/program/main.rs
+
+##@ Start here
+
+demo: ## Run the shop on three hosts on this machine, then cut the power of the one with its data; needs root; takes RUNTIME=native
+	@tools/install demo
+	QUORATE_PROFILE=$(PROFILE) tools/demo
+
+check: $(if $(CRATE),,lint) nextest ## Lint, and run the tests that need neither root nor Docker; CRATE=control checks one crate
+ifdef CRATE
+	@package=$$(tools/crate "$(CRATE)")
 	tools/install build
 	. tools/env
 	cargo clippy --package "$$package" --all-targets $(CLIPPY_FLAGS)
 	cargo nextest run --package "$$package" --lib --profile check $(ARGS)
-
-tidy: ## Check the docs and the layout, without building the product
-	@CARGO_TARGET_DIR=$$(tools/target) cargo test --quiet --package quorate-repo --test repo $(ARGS)
-
-check: lint nextest ## Formatting, clippy, unit tests and scenarios; needs neither root nor Docker
+else
 	@. tools/env
 	$(NEXTEST) --lib --test repo --test contracts --test sim --profile check $(ARGS)
+endif
 
-test: ## Unit tests, scenarios and host tests of the main paths; needs root
+test: ## Run the unit tests, the scenarios, and host tests of the main paths; needs root
 	@tools/install test
 	tools/kubectl
 	$(MAKE) --no-print-directory nextest
 	export QUORATE_PROFILE=$(PROFILE)
 	. tools/env
-	cargo build --profile $(PROFILE) $(CRATES) --bin quorate --bin quorate-remote $(MAIN_BINARIES)
+	cargo build --profile $(PROFILE) $(ALL_CRATES) --bin quorate --bin quorate-remote $(MAIN_BINARIES)
 	tools/engine
 	# Unoptimised, the properties' full numbers of cases would take a third of the run.
 	[ $(PROFILE) = dev ] || export PROPTEST_CASES=16
 	$(NEXTEST) --cargo-profile $(PROFILE) $(MAIN_BINARIES) -E '$(MAIN_TESTS)' $(ARGS)
 
-test-rest: test-services build-tests ## What CI adds to `test`: simulations, real processes, packaging and a host test of every feature; needs root
-	@tools/test-apt
-	tools/test-install
-	. tools/env
-	$(NEXTEST) -E 'not ($(MAIN_TESTS))'
+fmt: ## Format the code
+	@cargo fmt --all
+	rustfmt --edition 2024 $(PROGRAMS)
+
+build: prerequisites ## Build the release binary
+	@. tools/env
+	cargo build --release -p quorate --bin quorate
+	echo "$$CARGO_TARGET_DIR/release/quorate"
+
+docs: ## Build the manual as a website with search
+	@tools/docs
+
+help: ## List the targets
+	@sed -n -e 's/^##@ \(.*\)/\n\1/p' -e 's/^\([a-z-]*\):.*## /  \1\t/p' Makefile | sed 1d | expand -t 22
+
+##@ Before a merge or a release
+
+check-docs: ## Check the docs and the layout, without building the product
+	@CARGO_TARGET_DIR=$$(tools/target) cargo test --quiet --package quorate-repo --test repo $(ARGS)
 
 test-only: test-services build-tests ## Run the tests that ARGS selects, such as ARGS=rollout; needs root
 	@. tools/env
 	$(NEXTEST) $(ARGS)
 
-ci: ## Everything that CI runs: `test`, `test-rest` and the linters; needs root
+ci: ## Run what CI runs: `test`, the simulations, real processes, a host test of every feature, and the linters; needs root
 	@.ci/run
 
-test-all: old-binaries ci ## `ci`, plus all host tests on both runtimes, upgrades from OLD="a b", the benchmarks' tests and `deny`; needs root
-	@$(MAKE) --no-print-directory --keep-going test-hosts test-benchmarks test-upgrade deny
+test-all: old-binaries ci ## Run `ci`, all host tests on both runtimes, `test-upgrade` from OLD="a b", `deny` and `test-long`; needs root
+	@$(MAKE) --no-print-directory --keep-going test-hosts test-benchmarks test-upgrade deny test-long
 
-test-hosts: test-services build-tests
+##@ Special test suites
+
+SEEDS ?= 1..200
+sim: prerequisites nextest ## Run the randomised simulations for SEEDS=1..200
 	@. tools/env
-	hosts='binary(e2e) - test(/::long_/)'
-	$(NEXTEST) --test e2e --ignore-default-filter -E "$$hosts - default()"
-	QUORATE_TEST_RUNTIME=docker $(NEXTEST) --test e2e --ignore-default-filter -E "$$hosts - test(/^native::/)"
+	export SEEDS="$(SEEDS)"
+	$(NEXTEST) --test sim -E 'test(random_faults)' --no-capture
 
-test-benchmarks: nextest
+mutants: prerequisites ## Check that the store simulation detects each injected bug
 	@. tools/env
-	cargo nextest run --workspace $(BENCH_FEATURES) -E 'package(quorate-bench)'
+	cargo test -p quorate-tests --features mutants --test mutants -- --nocapture
 
-test-services:
-	@tools/install ci
-	tools/kubectl
-	tools/unpack-debian-13 compose docker-compose >/dev/null
-	tools/unpack-debian-13 prometheus prometheus promtool >/dev/null
-	tools/engine
+SECONDS ?= 60
+fuzz: prerequisites ## Fuzz all parsers, or TARGETS="frames backups", for SECONDS=60 each
+	@tools/fuzz $(SECONDS) $(TARGETS)
 
-test-long: test-services build-tests ## The slow tests, mutants, fuzzing, chaos, conformance and the VM tests; needs root
-	@. tools/env
-	tools/unpack-debian-13 restic restic >/dev/null
-	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
-	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
-	$(MAKE) --no-print-directory --keep-going mutants fuzz chaos conformance test-vm test-vm-replicated
+MINUTES ?= 5
+SEED ?= 1
+FAULTS ?= 10
+ON ?= $(if $(ONLY)$(ETCD),store,store hosts)
+chaos: $(addprefix chaos-,$(ON)) ## Inject faults ON="store hosts" for MINUTES=5 each, and FAULTS=10 lasting ones, chosen by SEED=1; needs root
+
+conformance: prerequisites ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root; takes RUNTIME=native
+	@tools/conformance/test "$${FOCUS:-}"
 
 test-apps: ## Run Patroni, etcd, Spark and other real programs through a fault each, or ONLY=etcd,valkey; needs root
 	@tools/install apps
 	tests/apps/run $(ONLY)
 
-test-times: ## List the slowest tests of the last run
-	@tools/test-times
-
-cargo-deny:
-	@cargo deny --version >/dev/null 2>&1 || cargo install --locked --debug cargo-deny --version 0.19.0
-
-deny: cargo-deny ## Check the dependencies for banned crates and licences
-	@cargo deny check --hide-inclusion-graph bans licenses
-
-advisories: cargo-deny ## Check the dependencies against the RustSec database; needs the internet
-	@cargo deny check advisories
+test-upgrade: old-binaries prerequisites build-tests ## Test the upgrade from each binary in OLD="a b"; needs root
+	@. tools/env
+	last=$$(ls tests/golden | grep '^[0-9]' | sort --version-sort | tail -n 1)
+	for binary in $(OLD); do
+	  # A running cluster upgrades from the last release, and is refused from an earlier one.
+	  other=$$([[ $$("$$binary" --version) == "quorate $$last."* ]] && echo refusal || echo rolling)
+	  OLD="$$(realpath "$$binary")" $(NEXTEST) --test e2e --profile upgrade --run-ignored only -E "not test(::$$other::)"
+	done
 
 test-vm: ## Install the x86-64 .deb, or DEB=path, in Debian VMs and reboot them; needs root; ONLY=native runs one group; KEEP_GOING=1
 	@deb="$(DEB)"
@@ -119,106 +133,73 @@ test-vm-replicated: ## Test a database on a replicated volume in two VMs, with R
 	if [ -z "$$deb" ]; then deb=$$(echo "$$(tools/package x86_64-unknown-linux-gnu)"/quorate_*_amd64.deb); fi
 	SEED=$(SEED) tools/vm/cluster test "$$deb" $(ONLY)
 
-test-upgrade: old-binaries install build-tests ## Test the upgrade from each binary in OLD="a b"; needs root
+test-long: test-services build-tests ## Run the slow tests, mutants, fuzzing, chaos, conformance and the VM tests; needs root
 	@. tools/env
-	last=$$(ls tests/golden | grep '^[0-9]' | sort --version-sort | tail -n 1)
-	for binary in $(OLD); do
-	  # A running cluster upgrades from the last release, and is refused from an earlier one.
-	  other=$$([[ $$("$$binary" --version) == "quorate $$last."* ]] && echo refusal || echo rolling)
-	  OLD="$$(realpath "$$binary")" $(NEXTEST) --test e2e --profile upgrade --run-ignored only -E "not test(::$$other::)"
-	done
+	tools/unpack-debian-13 restic restic >/dev/null
+	PATH=$$(tools/rclone):$$PATH $(NEXTEST) --profile long
+	DRBD_SEEDS=60000 $(NEXTEST) --lib --run-ignored all -E 'package(quorate-drbd)'
+	$(MAKE) --no-print-directory --keep-going mutants fuzz chaos conformance test-vm test-vm-replicated
 
-old-binaries:
-	@for binary in $(or $(OLD),''); do
-	  [ ! -f "$$binary" ] || [ ! -x "$$binary" ] || continue
-	  echo "error: failed to prepare the upgrade test" >&2
-	  echo "  because: '$$binary' in OLD is not an executable file" >&2
-	  echo "  hint: name the binaries of earlier releases, as in OLD=\"0.4.0/quorate 0.5.0/quorate\"" >&2
-	  exit 2
-	done
+##@ Linters
 
-nextest:
-	@cargo nextest --version >/dev/null 2>&1 || CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-	  cargo install --locked --debug cargo-nextest --version 0.9.143 --no-default-features --features default-no-update
-
-build-tests: nextest
-	@. tools/env
-	cargo build $(CRATES) --bin quorate --bin quorate-remote --tests
-
-SEEDS ?= 1..200
-sim: install nextest ## Run the randomised simulations for SEEDS=1..200
-	@. tools/env
-	export SEEDS="$(SEEDS)"
-	$(NEXTEST) --test sim -E 'test(random_faults)' --no-capture
-
-mutants: install ## Check that the store simulation detects each injected bug
-	@. tools/env
-	cargo test -p quorate-tests --features mutants --test mutants -- --nocapture
-
-SECONDS ?= 60
-fuzz: install ## Fuzz all parsers, or TARGETS="frames backups", for SECONDS=60 each
-	@tools/fuzz $(SECONDS) $(TARGETS)
-
-MINUTES ?= 5
-SEED ?= 1
-FAULTS ?= 10
-ON ?= $(if $(ONLY)$(ETCD),store,store hosts)
-chaos: $(addprefix chaos-,$(ON)) ## Inject faults ON="store hosts" for MINUTES=5 each, and FAULTS=10 lasting ones, chosen by SEED=1; needs root
-
-chaos-store:
-	@tools/install ci
-	$(if $(ETCD),tools/install etcd)
-	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
-
-chaos-hosts: install build-tests
-	@tools/install ci
+lint: ## Check formatting and run clippy
+	@tools/install build
+	cargo clippy --version >/dev/null && cargo fmt --version >/dev/null || rustup component add clippy rustfmt
 	. tools/env
-	MINUTES=$(MINUTES) SEED=$(SEED) FAULTS=$(FAULTS) $(NEXTEST) --test e2e --profile chaos --run-ignored only --no-capture
+	cargo fmt --all --check
+	rustfmt --edition 2024 --check $(PROGRAMS)
+	cargo clippy --workspace --all-targets --all-features $(CLIPPY_FLAGS)
 
-conformance: install ## Run the Kubernetes conformance suite on three hosts, or the tests that match FOCUS=regex; needs root; takes RUNTIME=native
-	@tools/conformance/test "$${FOCUS:-}"
+lint-scripts: ## Run shellcheck and ruff, and check the third-party notices
+	@tools/lint-scripts
+	tools/third-party check
 
-bench-api: install ## Benchmark the API against kube-apiserver: 10 minutes
+lint-workflows: ## Check the workflows for GitHub; needs actionlint
+	@actionlint
+
+deny: cargo-deny ## Check the dependencies for banned crates and licences
+	@cargo deny check --hide-inclusion-graph bans licenses
+
+advisories: cargo-deny ## Check the dependencies against the RustSec database; needs the internet
+	@cargo deny check advisories
+
+##@ Benchmarks
+
+bench-api: prerequisites ## Benchmark the API against kube-apiserver: 10 minutes
 	@tools/bench-api
 
-bench-store: install ## Benchmark the store against etcd: 45 minutes, or a few with QUICK=1
+bench-store: prerequisites ## Benchmark the store against etcd: 45 minutes, or a few with QUICK=1
 	@tools/install etcd
 	tools/bench-store $(if $(QUICK),--quick)
 
-bench-control: install ## Benchmark the controllers at up to 30,000 pods, or 3,000 with QUICK=1
+bench-control: prerequisites ## Benchmark the controllers at up to 30,000 pods, or 3,000 with QUICK=1
 	@. tools/env
 	cargo build --release $(BENCH_FEATURES) --bin quorate --bin bench-control
 	"$$CARGO_TARGET_DIR/release/bench-control" $(if $(QUICK),--quick)
 
-bench-fleet: install ## Benchmark 3 members with 100 and 1,000 workers, or only 100 with QUICK=1; needs root
+bench-fleet: prerequisites ## Benchmark 3 members with 100 and 1,000 workers, or only 100 with QUICK=1; needs root
 	@. tools/env
 	cargo build --release $(BENCH_FEATURES) --bin quorate --bin bench-fleet
 	"$$CARGO_TARGET_DIR/release/bench-fleet" $(if $(QUICK),--workers 100) $(ARGS)
 
-bench-schedule: install ## Benchmark the scheduler on 100, 1,000 and 5,000 simulated nodes
+bench-schedule: prerequisites ## Benchmark the scheduler on 100, 1,000 and 5,000 simulated nodes
 	@. tools/env
 	cargo run --release -p quorate-bench --bin bench-schedule
 
-bench-deploy: install ## Benchmark deployments with both runtimes against Docker Swarm and crun, or less with QUICK=1, ONLY=one,many or SUBJECTS=native; needs root
+bench-deploy: prerequisites ## Benchmark deployments with both runtimes against Docker Swarm and crun, or less with QUICK=1, ONLY=one,many or SUBJECTS=native; needs root
 	@tools/bench-deploy $(if $(QUICK),--quick) $(if $(ONLY),--only $(ONLY)) $(if $(SUBJECTS),--subjects $(SUBJECTS)) $(ARGS)
 
-bench-network: install ## Benchmark the pod network, Services, Ingress and DNS, or ONLY=local,dns: 6 minutes; needs root
+bench-network: prerequisites ## Benchmark the pod network, Services, Ingress and DNS, or ONLY=local,dns: 6 minutes; needs root
 	@tools/install network
 	tools/bench-network
 
-bench-volumes: install ## Benchmark volume moves, backups and standbys against rsync and restic by hand: 30 minutes; needs root
+bench-volumes: prerequisites ## Benchmark volume moves, backups and standbys against rsync and restic by hand: 30 minutes; needs root
 	@tools/bench-volumes $(ARGS)
 
 bench-replicated: ## Benchmark pgbench on a replicated volume against DRBD by hand, in two VMs; needs root; takes DEB=path
 	@$(MAKE) --no-print-directory test-vm-replicated ONLY=benchmark
 
-build: install ## Build the release binary
-	@. tools/env
-	cargo build --release -p quorate --bin quorate
-	echo "$$CARGO_TARGET_DIR/release/quorate"
-
-hot-functions: install ## Record which functions a node runs, for the layout of the release binary; needs root
-	@tools/hot-functions/record
+##@ Packages and releases
 
 TARGETS_OF_ARCH = $(addsuffix -unknown-linux-gnu,$(ARCH))
 # A trial has a directory of its own, so that nobody takes it for the real thing.
@@ -236,34 +217,70 @@ release: ## Write the packages, the clients, an SBOM, install.sh and checksums t
 publish: ## Upload the release in OUT=directory to GitHub, as a draft for TAG=v1.2.3; needs gh
 	@gh release create "$${TAG:?}" --draft --verify-tag --title "Quorate $${TAG#v}" --notes "See CHANGELOG.md." "$${OUT:?}"/*
 
-docs: ## Build the manual as a website with search
-	@tools/docs
+hot-functions: prerequisites ## Record which functions a node runs, for the layout of the release binary; needs root
+	@tools/hot-functions/record
 
-install: ## Install missing packages
+##@ This machine
+
+prerequisites: ## Install the Debian packages that the build, the unit tests and the benchmarks need
 	@tools/install
-
-# Build scripts compile these, so cargo does not know them.
-PROGRAMS := node/runtime/docker/pause/main.rs node/runtime/monitor/program/main.rs
-
-fmt: ## Format the code
-	@cargo fmt --all
-	rustfmt --edition 2024 $(PROGRAMS)
-
-lint-scripts: ## Run shellcheck and ruff, and check the third-party notices
-	@tools/lint-scripts
-	tools/third-party check
-
-lint-workflows: ## Check the workflows for GitHub; needs actionlint
-	@actionlint
-
-lint: ## Check formatting and run clippy
-	@tools/install build
-	cargo clippy --version >/dev/null && cargo fmt --version >/dev/null || rustup component add clippy rustfmt
-	. tools/env
-	cargo fmt --all --check
-	rustfmt --edition 2024 --check $(PROGRAMS)
-	cargo clippy --workspace --all-targets --all-features $(CLIPPY_FLAGS)
 
 clean: ## Remove build output, except the compiled RocksDB
 	@. tools/env
 	cargo clean
+
+# The steps of the targets above. `make help` omits them.
+
+# What `.ci/run` adds to `test`.
+ci-remaining-tests: test-services build-tests
+	@tools/test-apt
+	tools/test-install
+	. tools/env
+	$(NEXTEST) -E 'not ($(MAIN_TESTS))'
+
+test-hosts: test-services build-tests
+	@. tools/env
+	hosts='binary(e2e) - test(/::long_/)'
+	$(NEXTEST) --test e2e --ignore-default-filter -E "$$hosts - default()"
+	QUORATE_TEST_RUNTIME=docker $(NEXTEST) --test e2e --ignore-default-filter -E "$$hosts - test(/^native::/)"
+
+test-benchmarks: nextest
+	@. tools/env
+	cargo nextest run --workspace $(BENCH_FEATURES) -E 'package(quorate-bench)'
+
+chaos-store:
+	@tools/install ci
+	$(if $(ETCD),tools/install etcd)
+	tools/chaos --minutes $(MINUTES) --seed $(SEED) $(if $(ONLY),--only $(ONLY)) $(if $(ETCD),--etcd)
+
+chaos-hosts: prerequisites build-tests
+	@tools/install ci
+	. tools/env
+	MINUTES=$(MINUTES) SEED=$(SEED) FAULTS=$(FAULTS) $(NEXTEST) --test e2e --profile chaos --run-ignored only --no-capture
+
+test-services:
+	@tools/install ci
+	tools/kubectl
+	tools/unpack-debian-13 compose docker-compose >/dev/null
+	tools/unpack-debian-13 prometheus prometheus promtool >/dev/null
+	tools/engine
+
+build-tests: nextest
+	@. tools/env
+	cargo build $(ALL_CRATES) --bin quorate --bin quorate-remote --tests
+
+old-binaries:
+	@for binary in $(or $(OLD),''); do
+	  [ ! -f "$$binary" ] || [ ! -x "$$binary" ] || continue
+	  echo "error: failed to prepare the upgrade test" >&2
+	  echo "  because: '$$binary' in OLD is not an executable file" >&2
+	  echo "  hint: name the binaries of earlier releases, as in OLD=\"0.4.0/quorate 0.5.0/quorate\"" >&2
+	  exit 2
+	done
+
+nextest:
+	@cargo nextest --version >/dev/null 2>&1 || CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+	  cargo install --locked --debug cargo-nextest --version 0.9.143 --no-default-features --features default-no-update
+
+cargo-deny:
+	@cargo deny --version >/dev/null 2>&1 || cargo install --locked --debug cargo-deny --version 0.19.0

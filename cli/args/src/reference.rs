@@ -15,7 +15,7 @@ use crate::{
 const INTRODUCTION: &str = "\
 # CLI reference
 
-<!-- Generated from cli/args/. To update: UPDATE=1 make quick P=args -->
+<!-- Generated from cli/args/. To update: UPDATE=1 make check CRATE=args -->
 
 Every command prints the same information with `--help`.
 ";
