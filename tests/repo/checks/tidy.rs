@@ -398,7 +398,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 
 /// The crate that unifies the features of third-party crates. It uses none of its dependencies.
-const FEATURES_CRATE: &str = "tests/features";
+const FEATURES_CRATE: &str = "tests/cargo-features";
 
 /// The crate of these checks. It must build in seconds, so it does not depend on [`FEATURES_CRATE`].
 const REPO_CRATE: &str = "tests/repo";

@@ -6,7 +6,7 @@
 //! [`WIRE_FILES`] move on with each release. A mismatch means that this build would misread stored
 //! data or a node of the last release. Add a variant at the end of the enum, or a new version, instead.
 //!
-//! `UPDATE=1` never changes a line. It adds those of new values to `golden-next` beside that directory.
+//! `UPDATE=1` never changes a line. It adds those of new values to `tests/golden-unreleased/`.
 //!
 //! Invariant: every variant of every enum that is sent or stored has a line.
 
@@ -98,7 +98,7 @@ impl Golden {
                 .collect()
         };
         let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-        let path = root.join("golden-next").join(name);
+        let path = root.join("golden-unreleased").join(name);
         let mut lines = read(&path);
         let released: BTreeMap<_, _> =
             release_directories().iter().flat_map(|directory| read(&directory.join(name))).collect();
