@@ -150,7 +150,7 @@ lint: ## Check formatting and run clippy
 	rustfmt --edition 2024 --check $(PROGRAMS)
 	cargo clippy --workspace --all-targets --all-features $(CLIPPY_FLAGS)
 
-lint-scripts: ## Run shellcheck and ruff, and check the third-party notices
+lint-scripts: ## Run shellcheck, ruff and mypy, and check the third-party notices
 	@tools/lint-scripts
 	tools/third-party check
 
