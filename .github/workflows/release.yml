@@ -20,9 +20,9 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.100"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: make client TARGET=${{ matrix.target }} OUT=clients
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: client-${{ matrix.target }}
           path: clients
@@ -38,10 +38,10 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           pattern: client-*
           merge-multiple: true
@@ -51,7 +51,7 @@ jobs:
         env:
           KEY_TEXT: ${{ secrets.RELEASE_KEY }}
           URL: ${{ github.server_url }}/${{ github.repository }}/releases/download
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: release
@@ -62,8 +62,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: release
