@@ -70,7 +70,7 @@ impl<'a> Download<'a> {
                     return Ok(chunk);
                 }
                 Err(error) => {
-                    let delay = retry::delay(self.retries, self.session.timeouts.retry, error.retry_after());
+                    let delay = retry::delay(self.retries, self.session.timeouts.retry, &error);
                     let Some(delay) = delay.filter(|_| self.prepare_retry(&error)) else { return Err(error) };
                     self.retries += 1;
                     self.session.sleep(delay)?;

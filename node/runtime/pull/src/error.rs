@@ -191,10 +191,10 @@ impl RequestError {
         }
     }
 
-    /// Returns whether a server has answered, and is likely to answer better soon. A rate limit that
-    /// names no time lasts for hours.
+    /// Returns whether a server has answered, and is likely to answer better soon. A rate limit that names no
+    /// time may be one for each second, as that of ECR Public is.
     pub(crate) const fn is_temporary(&self) -> bool {
-        matches!(self, Self::Server(_) | Self::TokenServer(_)) || self.retry_after().is_some()
+        matches!(self, Self::Server(_) | Self::TokenServer(_) | Self::RateLimited(_))
     }
 
     /// Returns whether the request lacked valid authorization.

@@ -212,7 +212,7 @@ impl Session {
                 Err(error) if error.is_temporary() && !self.is_mirror => error,
                 result => return result,
             };
-            let Some(delay) = retry::delay(retries, self.timeouts.retry, error.retry_after()) else {
+            let Some(delay) = retry::delay(retries, self.timeouts.retry, &error) else {
                 return Err(error);
             };
             self.sleep(delay)?;

@@ -5,17 +5,32 @@ use std::time::Duration;
 use jiff::fmt::rfc2822::DateTimeParser;
 use quorate_proto::limits::backoff::Backoff;
 
+use crate::error::RequestError;
+
 /// Number of retries in a row that bring no new bytes, after which a pull fails.
 const MAX_RETRIES: u32 = 3;
+
+/// The same for a rate limit. With a first delay of a second, the five add up to half a minute.
+const MAX_RATE_LIMITED_RETRIES: u32 = 5;
 
 /// The longest `Retry-After` that a pull waits for. The pod's own backoff reaches the same.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// Returns the delay before the next request, or `None` if there is to be none. `retries` have been
 /// made, the first after `initial`.
-pub(crate) fn delay(retries: u32, initial: Duration, retry_after: Option<Duration>) -> Option<Duration> {
+pub(crate) fn delay(retries: u32, initial: Duration, error: &RequestError) -> Option<Duration> {
+    let is_open_limit = matches!(error, RequestError::RateLimited(_)) && error.retry_after().is_none();
+    delay_within(
+        if is_open_limit { MAX_RATE_LIMITED_RETRIES } else { MAX_RETRIES },
+        retries,
+        initial,
+        error.retry_after(),
+    )
+}
+
+fn delay_within(max_retries: u32, retries: u32, initial: Duration, retry_after: Option<Duration>) -> Option<Duration> {
     let requested = retry_after.unwrap_or(Duration::ZERO);
-    if retries >= MAX_RETRIES || requested > MAX_RETRY_AFTER {
+    if retries >= max_retries || requested > MAX_RETRY_AFTER {
         return None;
     }
     Some(Backoff::new(initial, MAX_RETRY_AFTER).delay_after(retries).max(requested))
@@ -38,7 +53,8 @@ mod tests {
     #[test]
     fn delay_doubles_and_is_at_least_what_the_server_asks_for() {
         let seconds = |retries, asked: Option<u64>| {
-            delay(retries, Duration::from_secs(1), asked.map(Duration::from_secs)).map(|delay| delay.as_secs())
+            delay_within(MAX_RETRIES, retries, Duration::from_secs(1), asked.map(Duration::from_secs))
+                .map(|delay| delay.as_secs())
         };
         assert_eq!([0, 1, 2, 3].map(|retries| seconds(retries, None)), [Some(1), Some(2), Some(4), None]);
         assert_eq!([0, 300, 301].map(|asked| seconds(0, Some(asked))), [Some(1), Some(300), None]);

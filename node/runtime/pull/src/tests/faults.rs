@@ -242,6 +242,12 @@ async fn temporary_failure_of_a_manifest_is_retried() {
     });
     node.pull(&busy.image_name()).await.unwrap();
 
+    let limited = Server::registry(&Image::with_files(&["b"]), |call, reply| match call.repeats {
+        0..5 if call.path.contains("/manifests/") => Reply::error(429, "TOOMANYREQUESTS"),
+        _ => reply,
+    });
+    node.pull(&limited.image_name()).await.unwrap();
+
     let closed = faulty_manifest(|| Reply::new(503, "").header("Retry-After", "3600"));
     node.fails(&closed.image_name(), Cause::Other, "it asks for a pause of 3600 s").await;
     assert_eq!(closed.calls("/manifests/").len(), 1);
