@@ -4,7 +4,7 @@
 
 pub mod keys;
 
-use std::{process::Stdio, time::Duration};
+use std::{future, io::Write, process::Stdio, time::Duration};
 
 use quorate_args::ssh_host::SshHost;
 use quorate_process::{Program, ProgramError, one_line};
@@ -12,7 +12,7 @@ use quorate_proto::error::{ApiError, Reason};
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStdin, ChildStdout},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 /// The line that separates a command's output from that of the shell's start-up files.
@@ -33,6 +33,9 @@ const MAX_TEXT: u64 = 64 << 10;
 
 /// The time that a command gets to end after its input has.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The time in which a login that needs nothing from the user is done.
+const QUIET_LOGIN: Duration = Duration::from_secs(2);
 
 /// A command on a machine.
 pub struct RemoteCommand<'a> {
@@ -78,6 +81,23 @@ impl RemoteCommand<'_> {
 
     /// Starts a command that prints one line and then runs until its input ends. Returns that line.
     pub async fn start(&self, input: &str) -> Result<(Conversation, String), ApiError> {
+        self.converse(input, |_| {}).await
+    }
+
+    /// Like [`Self::start`], for a user's first command on a machine. If the login takes a while, this prints what the
+    /// server says, which may be a link that it waits for.
+    pub async fn log_in(mut self, messages: &mut dyn Write) -> Result<(Conversation, String), ApiError> {
+        // A lower level hides the server's banner.
+        self.options.push("LogLevel=INFO".to_owned());
+        // The login may succeed without a terminal.
+        self.converse("", |line| _ = writeln!(messages, "{}: {line}", self.host)).await
+    }
+
+    async fn converse(
+        &self,
+        input: &str,
+        mut on_message: impl FnMut(&str),
+    ) -> Result<(Conversation, String), ApiError> {
         let program = self.program().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = program.spawn().map_err(|error| self.cannot_start(&format!("failed to run ssh: {error}")))?;
         let (Some(mut stdin), Some(stdout), Some(stderr)) =
@@ -92,12 +112,26 @@ impl RemoteCommand<'_> {
             while lines.next_line().await.ok()?? != MARKER {}
             lines.next_line().await.ok()?
         };
-        if let Some(line) = first_line.await {
+        let (mut stderr, mut printed) = (BufReader::new(stderr.take(MAX_TEXT)), Vec::new());
+        let forward = async {
+            sleep(QUIET_LOGIN).await;
+            let mut start = 0;
+            while let Ok(1..) = stderr.read_until(b'\n', &mut printed).await {
+                on_message(String::from_utf8_lossy(&printed[start..]).trim_end());
+                start = printed.len();
+            }
+            future::pending().await
+        };
+        let first_line = tokio::select! {
+            biased;
+            line = first_line => line,
+            never = forward => never,
+        };
+        if let Some(line) = first_line {
             return Ok((Conversation { child, stdin, stdout }, line));
         }
         // The cause of a broken stream is what `ssh` has printed.
-        let mut printed = Vec::new();
-        _ = timeout(END_TIMEOUT, stderr.take(MAX_TEXT).read_to_end(&mut printed)).await;
+        _ = timeout(END_TIMEOUT, stderr.read_to_end(&mut printed)).await;
         Err(self.failure(&String::from_utf8_lossy(&printed), "the command has ended without an answer"))
     }
 

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Until all machines have passed their checks, they get only a temporary directory.
 //! - The cluster is that of the first machine. No node of another one is changed.
-//! - A join token travels only on standard streams, and is revoked when its connection ends.
+//! - A join token travels only through pipes, and is revoked when its connection ends.
 
 mod flags;
 mod machine;
@@ -14,14 +14,23 @@ mod plan;
 mod release;
 pub mod steps;
 
-use std::{cell::RefCell, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    io::{self, IsTerminal as _},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
-use quorate_args::{Global, Init, ssh_host::SshEndpoint};
+use quorate_args::{
+    Global, Init,
+    ssh_host::{SshEndpoint, SshHost},
+};
 use quorate_client::{
     administration,
     config::{Config, Context},
-    discovery,
+    confirmation, discovery,
     error::CliError,
     exported_context::ExportedContext,
     follower::{self, Follower, Step},
@@ -67,6 +76,20 @@ impl Log<'_, '_> {
     fn line(&self, machine: &Machine, text: &str) -> io::Result<()> {
         writeln!(self.0.borrow_mut().err, "{}: {text}", machine.host)
     }
+
+    /// Asks whether new machines should join the current context's cluster. If so, returns one of its members.
+    fn ask_for_member(&self, name: &str, context: &Context, first: &Machine) -> Result<Option<SshHost>, CliError> {
+        let question =
+            format!("You have the cluster \"{name}\". Add {} to it, instead of creating a second one?", first.host);
+        if !confirmation::ask(&question, &mut io::stdin().lock(), &mut self.0.borrow_mut())? {
+            return Ok(None);
+        }
+        let member = context.endpoints.iter().find_map(|endpoint| SshEndpoint::parse(endpoint));
+        let hint = format!("name one of its machines first, as in `quorate init USER@MEMBER {}`", first.host);
+        let unknown =
+            || CliError::usage(FAILED, format!("context \"{name}\" has no SSH login; no machine was changed"), hint);
+        member.map(|member| Some(member.host)).ok_or_else(unknown)
+    }
 }
 
 /// Runs `quorate init` with hosts. `contexts` is the user's config file.
@@ -79,19 +102,32 @@ pub(crate) async fn run(
     let flags = Flags::new(&arguments)?;
     let site = arguments.site.as_deref().map(SiteFile::read).transpose()?;
     let address = AddressChange::new(arguments.cluster_address.as_deref(), None)?;
-    Config::read(contexts).map_err(|error| error.to_api_error(FAILED))?;
+    let config = Config::read(contexts).map_err(|error| error.to_api_error(FAILED))?;
     let release = Release::locate(arguments.from.as_deref(), contexts)?;
     let _note = InterruptNote::set("run the same command again to continue".to_owned());
 
-    let log = Log(RefCell::new(&mut *console));
     let (mut results, mut password) = (Vec::new(), None);
     // One at a time, because `ssh` and sudo may prompt.
     for host in arguments.hosts.iter().chain(&arguments.witness) {
         let is_witness = Some(host) == arguments.witness.as_ref();
-        results.push(Box::pin(Machine::connect(host, is_witness, &mut password)).await);
+        results.push(Box::pin(Machine::connect(host, is_witness, &mut password, console.err)).await);
     }
     let mut machines = all(results)?;
-    let result = Box::pin(set_up(global, contexts, &mut machines, &flags, &release, &log)).await;
+    let current = config.current.as_ref().and_then(|name| config.contexts.get_key_value(name));
+    let current =
+        current.filter(|_| global.context().is_none() && console.err.is_terminal() && io::stdin().is_terminal());
+    let log = Log(RefCell::new(&mut *console));
+    let result = Box::pin(async {
+        let mut checked = check_all(&mut machines, &flags, &release, &log).await?;
+        if let Some((name, context)) = current.filter(|_| checked.iter().all(|machine| machine.report.node.is_none()))
+            && let Some(member) = log.ask_for_member(name, context, &machines[0])?
+        {
+            machines.insert(0, Machine::connect(&member, false, &mut password, &mut output::console::stderr()).await?);
+            checked = check_all(&mut machines, &flags, &release, &log).await?;
+        }
+        set_up(global, contexts, &mut machines, &checked, &flags, &log).await
+    })
+    .await;
     let count = machines.len();
     join_all(machines.into_iter().map(Machine::disconnect)).await;
     let (name, context) = result?;
@@ -140,25 +176,30 @@ fn all<T>(results: Vec<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
     CliError::if_any(errors).map(|()| values)
 }
 
-/// Checks and changes the machines. Returns the saved context and its name.
-async fn set_up(
-    global: &Global,
-    contexts: &Path,
+async fn check_all(
     machines: &mut [Machine],
     flags: &Flags,
     release: &Release,
     log: &Log<'_, '_>,
-) -> Result<(String, Context), CliError> {
-    let checked = match Box::pin(check(machines, flags, release, log)).await {
-        Ok(checked) => checked,
-        Err(error) => {
-            writeln!(log.0.borrow_mut().err, "No machine was changed.")?;
-            return Err(error);
-        }
-    };
+) -> Result<Vec<Checked>, CliError> {
+    let checked = Box::pin(check(machines, flags, release, log)).await;
+    if checked.is_err() {
+        writeln!(log.0.borrow_mut().err, "No machine was changed.")?;
+    }
+    checked
+}
 
+/// Changes the machines. Returns the saved context and its name.
+async fn set_up(
+    global: &Global,
+    contexts: &Path,
+    machines: &mut [Machine],
+    checked: &[Checked],
+    flags: &Flags,
+    log: &Log<'_, '_>,
+) -> Result<(String, Context), CliError> {
     let progress = Progress::spinner("Installing");
-    let installations = machines.iter_mut().zip(&checked).map(async |(machine, checked)| {
+    let installations = machines.iter_mut().zip(checked).map(async |(machine, checked)| {
         // A node changes its version only through `quorate upgrade`.
         let may_install = checked.report.node.is_none() || !machine.has_program;
         if let Some(package) = machine.package.clone().filter(|_| may_install) {
@@ -171,9 +212,9 @@ async fn set_up(
     drop(progress);
 
     let mut saved = None;
-    for (machine, own) in machines.iter().zip(&checked) {
+    for (machine, own) in machines.iter().zip(checked) {
         let _progress = Progress::spinner(&format!("Starting {}", machine.host));
-        let advertised = plan::addresses_to_advertise(own, &checked);
+        let advertised = plan::addresses_to_advertise(own, checked);
         let outcome = match &own.report.node {
             Some(node) if node.is_running => "is already running",
             Some(_) => {
@@ -196,7 +237,7 @@ async fn set_up(
         };
         log.line(machine, &format!("node {} {outcome}", own.report.name))?;
         if saved.is_none() {
-            saved = Some(Box::pin(save_context(global, contexts, machine, &checked)).await?);
+            saved = Some(Box::pin(save_context(global, contexts, machine, checked)).await?);
         }
     }
     saved.ok_or_else(|| CliError::usage(FAILED, "no machine is named", "name one"))
@@ -210,7 +251,7 @@ async fn check(
 ) -> Result<Vec<Checked>, CliError> {
     let _progress = Progress::spinner("Checking the machines");
     let checks = machines.iter_mut().map(async |machine| {
-        if !machine.has_this_version {
+        if !machine.has_this_version && machine.package.is_none() {
             log.line(machine, "copying the package")?;
             Box::pin(machine.stage(release)).await?;
         }

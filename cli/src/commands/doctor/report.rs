@@ -48,7 +48,9 @@ pub(crate) async fn print(
         findings.push(Finding::failure("service", "it does not run systemd", fix));
     }
     let no_runtime = Unmet::NoOciRuntime { reasons: Vec::new() }.to_string();
-    findings.retain(|finding| !(is_before_package && finding.message.starts_with(&no_runtime)));
+    let is_in_package =
+        |message: &str| message.starts_with(&no_runtime) || message.ends_with("the package `ca-certificates`");
+    findings.retain(|finding| !(is_before_package && is_in_package(&finding.message)));
     let awaits_programs = is_before_package && !["nft", "modprobe"].into_iter().all(quorate_process::is_installed);
     findings.retain(|finding| !(awaits_programs && finding.check == trial::NETWORK));
     findings.retain(|finding| !(is_witness && POD_CHECKS.contains(&finding.check)));

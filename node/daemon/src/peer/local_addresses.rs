@@ -94,11 +94,21 @@ pub(crate) fn local() -> BTreeSet<IpAddr> {
     addresses
 }
 
-/// Returns the lowercase host name for use as a node name, or an empty string if there is none.
+/// Returns the host name in the form of a node name, or an empty string if there is none.
 #[must_use]
 pub(crate) fn host_name() -> String {
     let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
-    name.map(|name| name.trim_end_matches('.').to_ascii_lowercase()).unwrap_or_default()
+    name.as_deref().map(to_node_name).unwrap_or_default()
+}
+
+/// Replaces what a node's name cannot have, such as the underscore in `web_02`.
+fn to_node_name(host_name: &str) -> String {
+    const MAX_LENGTH: usize = 63;
+    let replace =
+        |letter: char| if letter.is_ascii_alphanumeric() || letter == '.' { letter.to_ascii_lowercase() } else { '-' };
+    let name: String = host_name.chars().map(replace).take(MAX_LENGTH).collect();
+    let parts = name.split('.').map(|part| part.trim_matches('-')).filter(|part| !part.is_empty());
+    parts.collect::<Vec<_>>().join(".")
 }
 
 /// Returns whether an interface leads to other machines, judging by its name.
@@ -190,6 +200,16 @@ pub(crate) fn resolvers(resolv_conf: &str) -> Vec<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_host_name_becomes_a_node_name() {
+        for (host, node) in
+            [("web_02", "web-02"), ("Shop.Example.", "shop.example"), ("_a_..b-", "a.b"), ("(none)", "none")]
+        {
+            assert_eq!(to_node_name(host), node);
+        }
+        assert_eq!(to_node_name(&"a".repeat(64)).len(), 63);
+    }
 
     #[test]
     fn resolv_conf_is_parsed_like_the_system_resolver() {

@@ -1,6 +1,6 @@
 //! The connection to one machine, and the commands that run there.
 
-use std::{net::SocketAddr, path::Path};
+use std::{future, io::Write, net::SocketAddr, path::Path};
 
 use quorate_args::ssh_host::SshHost;
 use quorate_client::{
@@ -38,8 +38,8 @@ const INSTALLED: &str = r#"p=$(command -v quorate) || exit 0; echo "$p"; "$p" --
 /// Holds a command's output back until it has failed. A lost connection then does not end it halfway with `SIGPIPE`.
 const DETACHED: &str = r#"output=$("$@" 2>&1) || { echo "$output" >&2; exit 1; }"#;
 
-/// Passes the first line of the input to a command as its join token.
-const WITH_TOKEN: &str = r#"read -r QUORATE_TOKEN; export QUORATE_TOKEN; exec "$@""#;
+/// Passes the line in a named pipe to a command as its join token.
+const WITH_TOKEN: &str = r#"read -r QUORATE_TOKEN <"$1"; shift; export QUORATE_TOKEN; exec "$@""#;
 
 /// The way in which the user becomes root.
 enum Privilege {
@@ -74,11 +74,13 @@ impl Machine {
         host: &SshHost,
         is_witness: bool,
         password: &mut Option<String>,
+        messages: &mut dyn Write,
     ) -> Result<Self, CliError> {
         // The path of a socket must be short, which that of macOS's temporary directory is not.
         let control = tempfile::tempdir_in("/tmp")?;
         let options = [control_options(control.path(), "yes"), vec!["ConnectTimeout=30".to_owned()]].concat();
-        let (session, line) = RemoteCommand { host, options, words: vec!["sh", "-c", SESSION] }.start("").await?;
+        let (session, line) =
+            RemoteCommand { host, options, words: vec!["sh", "-c", SESSION] }.log_in(messages).await?;
         let (user, directory) = line.split_once(' ').ok_or_else(|| unexpected(host, &line))?;
         let mut machine = Self {
             host: host.clone(),
@@ -195,9 +197,19 @@ impl Machine {
 
     /// Joins the cluster of `member`. Returns whether the token is known to be gone.
     pub(super) async fn join(&self, member: &Self, arguments: &[String]) -> Result<bool, ApiError> {
+        // Some releases of sudo-rs discard the input that follows the password.
+        let pipe = self.path("token");
+        self.command(&["mkfifo", "-m", "600", &pipe]).run("").await?;
         let (holder, token) = member.start_as_root(&[&member.current, "setup-step", "token"]).await?;
-        let words = [&["sh", "-c", WITH_TOKEN, "sh", &self.installed], &as_words(arguments)[..]].concat();
-        let joined = self.run_as_root(&words, &format!("{token}\n")).await;
+        let words = [&["sh", "-c", WITH_TOKEN, "sh", &pipe, &self.installed], &as_words(arguments)[..]].concat();
+        let send = async {
+            self.write_command(&pipe).run(&format!("{token}\n")).await?;
+            future::pending().await
+        };
+        let joined = tokio::select! {
+            joined = self.run_as_root(&words, "") => joined,
+            failed = send => failed,
+        };
         let is_revoked = holder.end().await;
         joined.map(|_| is_revoked)
     }

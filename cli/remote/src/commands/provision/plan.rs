@@ -77,6 +77,12 @@ pub(super) fn obstacles(machines: &[Checked]) -> Vec<ApiError> {
     for (position, machine @ Checked { host, report, .. }) in machines.iter().enumerate() {
         let mut findings = report.failures.clone();
         findings.extend(membership_obstacle(machine, &machines[0]));
+        if report.name.is_empty() {
+            findings.push(Finding {
+                message: "its host name has no letter or digit for the name of a node".to_owned(),
+                fix: "rename it with `hostnamectl set-hostname NAME`".to_owned(),
+            });
+        }
         if let Some(other) = machines[..position].iter().find(|other| other.report.name == report.name) {
             findings.push(Finding {
                 message: format!("it has the same name as {}, `{}`", other.host, report.name),
