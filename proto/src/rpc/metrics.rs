@@ -189,6 +189,41 @@ fn usage_between<'a>(
     })
 }
 
+/// The seconds that a [`TrafficPoint`] covers.
+pub const TRAFFIC_STEP: i64 = 600;
+
+/// Some requests of an Ingress.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// Their number.
+    pub requests: u64,
+    /// The number of those with a status of 500 or more.
+    pub errors: u64,
+    /// The sum of the times until their responses began.
+    pub seconds: f64,
+}
+
+impl Traffic {
+    /// Adds other requests.
+    pub fn add(&mut self, other: Self) {
+        self.requests = self.requests.saturating_add(other.requests);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.seconds += other.seconds;
+    }
+}
+
+/// The requests of one Ingress in one interval.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TrafficPoint {
+    /// The name of the Ingress.
+    pub ingress: String,
+    /// The start of the interval, as a Unix timestamp.
+    pub time: i64,
+    /// The requests.
+    #[serde(flatten)]
+    pub traffic: Traffic,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

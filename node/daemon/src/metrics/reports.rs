@@ -127,6 +127,7 @@ impl NodeReports {
             | NodeReport::Probes
             | NodeReport::History { .. }
             | NodeReport::VolumeUsage { .. }
+            | NodeReport::Traffic { .. }
             | NodeReport::Standbys => Vec::new(),
         };
         let used_bytes = match report {
@@ -179,6 +180,9 @@ impl NodeReports {
                     report.to_string()
                 }
                 NodeReport::VolumeUsage { .. } => json!(used_bytes).to_string(),
+                NodeReport::Traffic { namespace } => {
+                    json!(quorate_ingress::traffic_history(namespace, now)).to_string()
+                }
                 NodeReport::Standbys => json!(self.reader.standbys.copies(now)).to_string(),
             };
             Ok(text.into())

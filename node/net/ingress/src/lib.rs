@@ -48,5 +48,5 @@ mod tls;
 mod upstream;
 
 pub use controller::{Config, serve};
-pub use metrics::register_metrics;
+pub use metrics::{register_metrics, traffic_history};
 pub use tls::{Certificate, ClientVerifier, Io, PeerCertificate, SelectCertificate, ServerTls, Tls, TlsSession};

@@ -3,6 +3,8 @@
 //! The proxy counts requests, and hands the counts to the daemon with each report. The daemon adds
 //! them up and serves them, so they survive the replacement of a proxy.
 
+mod history;
+
 use std::{
     collections::BTreeMap,
     fmt::{self, Write as _},
@@ -18,7 +20,13 @@ use prometheus_client::{
     metrics::{MetricType, counter::Counter, family::Family, histogram::exponential_buckets},
     registry::Registry,
 };
+use quorate_proto::{
+    clock::Timestamp,
+    rpc::metrics::{Traffic, TrafficPoint},
+};
 use serde::{Deserialize, Serialize};
+
+use self::history::History;
 
 /// Maximum number of series. At this number, all are reset, which drops those of deleted Ingresses.
 const MAX_SERIES: usize = 10_000;
@@ -65,7 +73,7 @@ impl EncodeMetric for Durations {
 /// The requests of some period.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Counts {
-    requests: BTreeMap<Labels, u64>,
+    requests: BTreeMap<Labels, Traffic>,
     durations: Durations,
 }
 
@@ -76,15 +84,16 @@ impl Counts {
     }
 
     fn record(&mut self, ingress: Option<Arc<str>>, status: StatusCode, elapsed: Duration) {
-        self.add_requests(Labels { ingress: IngressName(ingress), code: status.as_u16() }, 1);
+        let traffic = Traffic { requests: 1, errors: status.is_server_error().into(), seconds: elapsed.as_secs_f64() };
+        self.add_requests(Labels { ingress: IngressName(ingress), code: status.as_u16() }, traffic);
         let bucket = (0..BOUNDED_BUCKETS).take_while(|index| elapsed > FIRST_BOUND * (1_u32 << *index)).count();
         self.durations.buckets[bucket] += 1;
         self.durations.seconds += elapsed.as_secs_f64();
     }
 
     fn add(&mut self, other: Self) {
-        for (labels, count) in other.requests {
-            self.add_requests(labels, count);
+        for (labels, traffic) in other.requests {
+            self.add_requests(labels, traffic);
         }
         for (bucket, count) in self.durations.buckets.iter_mut().zip(other.durations.buckets) {
             *bucket += count;
@@ -92,17 +101,17 @@ impl Counts {
         self.durations.seconds += other.durations.seconds;
     }
 
-    fn add_requests(&mut self, labels: Labels, count: u64) {
+    fn add_requests(&mut self, labels: Labels, traffic: Traffic) {
         if self.requests.len() >= MAX_SERIES {
             self.requests.clear();
         }
-        *self.requests.entry(labels).or_default() += count;
+        self.requests.entry(labels).or_default().add(traffic);
     }
 
     fn register(self, registry: &mut Registry) {
         let requests = Family::<Labels, Counter>::default();
-        for (labels, count) in &self.requests {
-            requests.get_or_create(labels).inc_by(*count);
+        for (labels, traffic) in &self.requests {
+            requests.get_or_create(labels).inc_by(traffic.requests);
         }
         registry.register("quorate_ingress_requests", "Requests by Ingress and status code", requests);
         registry.register("quorate_ingress_request_duration_seconds", "Time until the response's head", self.durations);
@@ -110,6 +119,7 @@ impl Counts {
 }
 
 static COUNTS: Mutex<Counts> = Mutex::new(Counts::new());
+static HISTORY: Mutex<History> = Mutex::new(History::new());
 
 /// Counts a request whose response head is ready after `elapsed`.
 pub(crate) fn record(ingress: Option<Arc<str>>, status: StatusCode, elapsed: Duration) {
@@ -122,8 +132,19 @@ pub(crate) fn take() -> Counts {
 }
 
 /// Adds a proxy's counts to the daemon's.
-pub(crate) fn add(reported: Counts) {
+pub(crate) fn add(reported: Counts, now: Timestamp) {
+    for (labels, traffic) in &reported.requests {
+        if let Some(ingress) = &labels.ingress.0 {
+            HISTORY.lock().add(Arc::clone(ingress), *traffic, now);
+        }
+    }
     COUNTS.lock().add(reported);
+}
+
+/// Returns the requests that this node has served for a namespace in the last day.
+#[must_use]
+pub fn traffic_history(namespace: &str, now: Timestamp) -> Vec<TrafficPoint> {
+    HISTORY.lock().points(namespace, now)
 }
 
 /// Adds the current values of the Ingress controller's metrics to the `registry` of one scrape.

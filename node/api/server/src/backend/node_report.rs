@@ -27,6 +27,11 @@ pub enum NodeReport {
     },
     /// The whole copies that the node keeps as a standby, by the name of their record.
     Standbys,
+    /// The requests of the last 24 hours to the Ingresses of a namespace.
+    Traffic {
+        /// The namespace.
+        namespace: String,
+    },
 }
 
 impl NodeReport {
@@ -48,7 +53,9 @@ impl NodeReport {
         match self {
             Self::Cadvisor | Self::Resource | Self::Probes => Some("metrics"),
             Self::Summary => Some("stats"),
-            Self::Metrics | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys => None,
+            Self::Metrics | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys | Self::Traffic { .. } => {
+                None
+            }
         }
     }
 
@@ -57,7 +64,9 @@ impl NodeReport {
             Self::Metrics | Self::Cadvisor | Self::Resource | Self::Probes => {
                 "text/plain; version=0.0.4; charset=utf-8"
             }
-            Self::Summary | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys => "application/json",
+            Self::Summary | Self::History { .. } | Self::VolumeUsage { .. } | Self::Standbys | Self::Traffic { .. } => {
+                "application/json"
+            }
         }
     }
 }

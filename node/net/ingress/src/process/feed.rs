@@ -61,7 +61,7 @@ impl Feed {
         }
         self.channel.send(encode(&FeedMessage::Commit { revision, wall_millis: wall.as_millisecond() })?).await?;
         let report: Report = decode(&self.channel.response().await?)?;
-        metrics::add(report.counts);
+        metrics::add(report.counts, wall);
         Ok(report.status)
     }
 

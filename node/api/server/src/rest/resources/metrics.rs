@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::join_all, stream};
 use hyper::StatusCode;
 use quorate_objects::kinds::{Kind, NODES};
 use quorate_proto::{
@@ -14,7 +14,7 @@ use quorate_proto::{
     kv::query::ReadConsistency,
     rpc::{
         OutputFormat, Request, Response,
-        metrics::{ContainerUsage, Meter, MetricsSample, NodeUsage, node_usage},
+        metrics::{ContainerUsage, Meter, MetricsSample, NodeUsage, TRAFFIC_STEP, Traffic, TrafficPoint, node_usage},
     },
 };
 use serde_json::{Value, json};
@@ -35,6 +35,9 @@ const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 /// Time between the two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Maximum number of nodes that are asked for their traffic. A fleet of workers has metered links.
+const MAX_TRAFFIC_NODES: usize = 64;
+
 /// The current resource usage of containers.
 struct Measurement {
     used: Vec<ContainerUsage>,
@@ -51,6 +54,9 @@ impl RestHandler {
         }
         if query.flag("history") {
             return Box::pin(self.history(target)).await;
+        }
+        if let Some(namespace) = target.namespace.as_ref().filter(|_| query.flag("traffic") && target.name.is_none()) {
+            return Box::pin(self.traffic(namespace)).await;
         }
         let mut selection = selection(target, query, OutputFormat::Objects, ReadConsistency::Linearizable);
         if let Some(name) = &target.name {
@@ -93,6 +99,26 @@ impl RestHandler {
         // No node has a history of a pod that is not bound, so this one answers with an empty one.
         let (node, uid) = (pod.object.as_pod().node_name(), pod.object.uid());
         self.node_report(node, NodeReport::History { pod: Some(uid.to_owned()) }).await
+    }
+
+    /// Returns the requests of the last day to a namespace's Ingresses, summed over the nodes that respond.
+    async fn traffic(&self, namespace: &str) -> Result<Reply, HttpError> {
+        let (api, report) = (self.backend.api(), NodeReport::Traffic { namespace: namespace.to_owned() });
+        let snapshot = api.snapshot(ReadConsistency::Stale).await?;
+        let nodes = snapshot.nodes().filter(|node| node.object.as_node().is_ready()).take(MAX_TRAFFIC_NODES);
+        let reports = join_all(nodes.map(|node| api.node_report(Some(node.object.name()), report.clone()))).await;
+        let mut sums = BTreeMap::<(i64, String), Traffic>::new();
+        for body in reports.into_iter().flatten() {
+            let points: Vec<TrafficPoint> = serde_json::from_slice(&body).map_err(|_| HttpError::unexpected())?;
+            for TrafficPoint { ingress, time, traffic } in points {
+                sums.entry((time, ingress)).or_default().add(traffic);
+            }
+        }
+        let points: Vec<_> =
+            sums.into_iter().map(|((time, ingress), traffic)| TrafficPoint { ingress, time, traffic }).collect();
+        let history =
+            json!({"kind": "TrafficHistory", "apiVersion": "quorate.dev/v1", "step": TRAFFIC_STEP, "points": points});
+        Ok(response::json(StatusCode::OK, &history))
     }
 
     async fn measure(&self) -> Result<Measurement, HttpError> {
