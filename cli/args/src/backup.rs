@@ -161,7 +161,7 @@ pub struct BackupSchedule {
     pub schedule: ScheduleArgs,
     /// Encrypt scheduled files to this age recipient; may be repeated
     #[arg(long, value_name = "RECIPIENT")]
-    #[arg(conflicts_with_all = ["claim", "cluster", "inherit", "off", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"])]
+    #[arg(conflicts_with_all = ["claim", "cluster", "inherit", "off", "at", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"])]
     pub recipient: Vec<Recipient>,
 }
 

@@ -18,7 +18,7 @@ use clap::{Args, Subcommand, ValueEnum};
 pub(crate) use self::inspect::spell_out_tail;
 pub use self::{
     containers::{ComposeCopy, ComposeExec, ComposeRun, ProcessFlags},
-    data::{ComposeBackup, ComposeFailover, ComposeMove, ComposeRestore},
+    data::{BackupFiles, ComposeBackup, ComposeFailover, ComposeMove, ComposeRestore},
     inspect::{
         ComposeConfig, ComposeConvert, ComposeList, ComposeLogs, ComposePort, ComposePs, ComposeVersion, ConfigFormat,
         ContainerState, ListFormat, Since, Tail,
@@ -47,6 +47,9 @@ pub struct ComposeArgs {
     /// Print what the command would change, and change nothing
     #[arg(long, global = true)]
     pub dry_run: bool,
+    /// Also print the Kubernetes objects that the command changes
+    #[arg(long, global = true)]
+    pub verbose: bool,
     /// Set the style of progress output; plain and quiet draw no bars
     #[arg(long, value_name = "STYLE")]
     progress: Option<ProgressStyle>,
@@ -154,7 +157,7 @@ pub enum ComposeCommand {
     Pause(ComposePause),
     /// Let paused services continue
     Unpause(ComposePause),
-    /// Back up the project's volumes, bind mounts and files at one point in time
+    /// Back up the project's volumes, bind mounts and files at one point in time, or read files of a backup
     Backup(ComposeBackup),
     /// Bring the project back from its backup, also on another node
     Restore(ComposeRestore),

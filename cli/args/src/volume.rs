@@ -17,7 +17,7 @@ pub(crate) const TARGET_HELP: &str = "`quorate backup setup` generates a passwor
     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_DEFAULT_REGION.";
 
 /// The IDs of the [`ScheduleFlags`].
-const SCHEDULE_FLAGS: [&str; 6] = ["every", "keep", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"];
+const SCHEDULE_FLAGS: [&str; 7] = ["every", "at", "keep", "keep_daily", "keep_weekly", "keep_monthly", "verify_share"];
 
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
@@ -335,10 +335,13 @@ pub struct ScheduleFlags {
     /// Interval between backups [default: unchanged, or 24h]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub every: Option<Duration>,
+    /// Back up at this time of day, as 03:00 in UTC or "03:00 Europe/Berlin"; `any` removes it [default: unchanged]
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<String>,
     /// Keep a scheduled backup of each of this many intervals [default: unchanged, or 7]
     #[arg(long, value_name = "COUNT")]
     pub keep: Option<u32>,
-    /// Also keep one of each of this many days [default: unchanged]
+    /// Also keep one of each of this many days [default: unchanged, or the days that a longer interval has covered]
     #[arg(long, value_name = "COUNT")]
     pub keep_daily: Option<u32>,
     /// Also keep one of each of this many weeks [default: unchanged]

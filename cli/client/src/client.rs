@@ -109,7 +109,8 @@ impl Client {
     }
 
     /// Returns a client whose requests may take at least `timeout`.
-    pub(crate) fn with_minimum_timeout(&self, timeout: Duration) -> Self {
+    #[must_use]
+    pub fn with_minimum_timeout(&self, timeout: Duration) -> Self {
         Self { request_timeout: self.request_timeout.max(timeout), ..self.clone() }
     }
 

@@ -15,13 +15,14 @@ use crate::client::{Client, VERSION_SKEW_HINT, unexpected};
 
 /// Minimum timeout of a request for which a member opens a backup repository, which may be far away. The member
 /// fails such a request when it makes no progress, and the connection fails with the member.
-const REPOSITORY_TIMEOUT: Duration = Duration::from_hours(24);
+pub const REPOSITORY_TIMEOUT: Duration = Duration::from_hours(24);
 
 /// Returns whether a member runs restic before it responds.
 pub(crate) const fn opens_repository(request: &VolumeRequest) -> bool {
     matches!(
         request,
         VolumeRequest::Snapshots { .. }
+            | VolumeRequest::ReadBackup(_)
             | VolumeRequest::SetTarget { target: Some(_), .. }
             | VolumeRequest::ResetTarget { .. }
             | VolumeRequest::RestoreObjects { .. }

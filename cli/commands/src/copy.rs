@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use futures_util::{StreamExt as _, future::LocalBoxFuture};
+use futures_util::{Stream, StreamExt as _, future::LocalBoxFuture};
 use quorate_objects::{accessors::Container, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -27,7 +27,10 @@ use self::{
     pack::Owner,
     unpack::{EntryKind, Unpacked},
 };
-pub(crate) use self::{pack::with_path, unpack::plain_path};
+pub(crate) use self::{
+    pack::with_path,
+    unpack::{plain_path, unpack_entries},
+};
 use quorate_args::Copy;
 use quorate_client::{
     client::unexpected,
@@ -262,7 +265,17 @@ async fn receive<T: Send + 'static>(
     let undone = connect.failure_summary();
     let request = Request::Connect(connect.clone());
     // Keep the sending half open, because closing it signals a disconnect.
-    let (_input_sender, mut responses) = session.client.connect(connect).await?;
+    let (_input_sender, responses) = session.client.connect(connect).await?;
+    read_responses(&request, responses, &undone, read).await
+}
+
+/// Streams the data of a request's responses to `read`, which runs on a blocking thread. `what` names its failure.
+pub(crate) async fn read_responses<T: Send + 'static>(
+    request: &Request,
+    mut responses: impl Stream<Item = Result<Response, ApiError>> + Unpin,
+    what: &str,
+    read: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
+) -> Result<T, ApiError> {
     let (sender, receiver) = blocking_io::chunk_channel();
     let reading = tokio::task::spawn_blocking(move || read(ChannelReader::new(receiver)));
     let mut lost = None;
@@ -274,7 +287,7 @@ async fn receive<T: Send + 'static>(
                 Err(_) => None,
             },
             Ok(Response::End) => None,
-            Ok(response) => Some(unexpected(&request, &response)),
+            Ok(response) => Some(unexpected(request, &response)),
             Err(api_error) => Some(api_error),
         };
         break;
@@ -283,7 +296,7 @@ async fn receive<T: Send + 'static>(
     let read = reading.await.map_err(io::Error::other).flatten();
     match lost {
         Some(api_error) => Err(api_error),
-        None => read.map_err(|error| ApiError::new(Reason::Invalid, undone, error.to_string())),
+        None => read.map_err(|error| ApiError::new(Reason::Invalid, what, error.to_string())),
     }
 }
 

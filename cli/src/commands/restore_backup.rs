@@ -22,6 +22,12 @@ const RESTORE_FAILED: &str = "failed to restore the backup";
 
 pub(crate) fn run(global: &Global, arguments: &Restore, console: &mut Console<'_>) -> Result<(), CliError> {
     let Restore { file, dry_run, fresh, data_dir, listen, advertise, name, key } = arguments;
+    // A directory, or a location such as `sftp://nas/backups`.
+    if file.is_dir() || !file.exists() && file.to_string_lossy().contains(':') {
+        let because = format!("{} is no backup file, but may be a backup target", file.display());
+        let hint = "`quorate restore site` rebuilds a site from its target, and `quorate compose restore` one project";
+        return Err(ApiError::new(Reason::Invalid, RESTORE_FAILED, because).hint(hint).into());
+    }
     let (contexts, context) = unused_context(global)?;
     let key = keys::decryption_key(file, key)?;
     let source = RestoreSource { file, key: key.as_ref() };

@@ -184,7 +184,7 @@ fn check_claim(
         let provisioned = volume.creation_time().map_or(target.configured, Timestamp::as_second);
         let adherence = Adherence {
             every_seconds: schedule.every_seconds,
-            history: History::of_claim(claim, target, now),
+            history: History::of_claim(snapshot, claim, target, now),
             possible_since: provisioned.max(target.configured),
             running,
         };
@@ -270,7 +270,7 @@ fn failed(reason: &'static str, failure: &Failure) -> Finding {
 /// Returns a finding that is due once the next backup is late by more than its grace period.
 fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Option<Finding> {
     let Adherence { every_seconds, history, possible_since, running } = adherence;
-    let mut due = history.last_backup.map_or(*possible_since, |last| last.saturating_add_unsigned(*every_seconds));
+    let mut due = history.next_regular(*every_seconds).unwrap_or(*possible_since);
     // The schedule may have been added or shortened just now, so a first attempt gets the full grace period.
     if let Some(running) = running.filter(|_| history.failure.is_none()) {
         due = due.max(running.created);

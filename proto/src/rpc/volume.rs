@@ -7,7 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup::{
-    BackedUpRelease, BackedUpVolume, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES,
+    BackedUpRelease, BackedUpVolume, BackupPath, BackupSnapshot, BasicSchedule, ClaimMetadata, DEFAULT_VERIFY_BYTES,
     RestoredObjects, Schedule, SecretDocument, TargetCredentials, TargetSettings, TargetStatus, UnprotectedData,
 };
 pub use self::standby::{StandbyCopy, StandbyStatus};
@@ -166,6 +166,15 @@ pub enum VolumeRequest {
         /// `None` selects all namespaces.
         namespace: Option<String>,
     },
+    /// Sets the time of day of the site's schedule. Response: a [`TargetStatus`].
+    SetTimeOfDay {
+        /// The idempotency key.
+        request: RequestId,
+        /// A time such as `03:00 Europe/Berlin`. With `None`, each interval counts from the last backup.
+        time: Option<String>,
+    },
+    /// Reads a path of a volume in a backup. Responses: `Data`, and then `End`.
+    ReadBackup(BackupPath),
 }
 
 impl VolumeRequest {
@@ -179,6 +188,7 @@ impl VolumeRequest {
             | Self::SetSchedule { request, .. }
             | Self::Promote { request, .. }
             | Self::SetFullSchedule { request, .. }
+            | Self::SetTimeOfDay { request, .. }
             | Self::ResetTarget { request }
             | Self::Verify { request, .. }
             | Self::DeleteBackup { request, .. }
@@ -191,6 +201,7 @@ impl VolumeRequest {
             | Self::Target
             | Self::Nodes
             | Self::Writers { .. }
+            | Self::ReadBackup(_)
             | Self::Standbys { .. } => None,
         }
     }

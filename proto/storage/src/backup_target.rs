@@ -46,6 +46,9 @@ pub struct BackupTarget {
     pub location: Location,
     /// The schedule of the site, which also applies to claims without another one.
     pub schedule: Option<Schedule>,
+    /// The time of day of that schedule, as the text of a `TimeOfDay`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_of_day: Option<String>,
     /// The time of the last backup of the site, as a Unix timestamp.
     pub last_site_backup: Option<i64>,
     /// The reason why the last backup of the site has failed.
@@ -92,6 +95,7 @@ impl BackupTarget {
             created: now,
             location,
             schedule: None,
+            time_of_day: None,
             last_site_backup: None,
             site_backup_error: None,
             site_backup_failed: None,
@@ -169,6 +173,7 @@ impl BackupTarget {
         TargetStatus {
             location: self.location.to_string(),
             schedule: self.schedule,
+            time_of_day: self.time_of_day.clone(),
             last_site_backup: self.last_site_backup,
             site_backup_error: self.site_backup_error.clone(),
             last_site_verified: site.passed,

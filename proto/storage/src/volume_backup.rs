@@ -11,6 +11,7 @@ pub mod restores;
 mod retention;
 mod schedule;
 pub mod selection;
+pub mod time_of_day;
 
 pub use self::{
     annotation::{AnnotationError, LOCAL_COPIES, check_copies, parse_local_copies},

@@ -1,6 +1,8 @@
 //! Arguments of the Compose commands that back up, restore, move and fail over a project's data.
 
-use clap::Args;
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
 
 use super::ComposeFiles;
 use crate::volume::{FailoverOptions, OperationWaitArgs};
@@ -11,6 +13,31 @@ pub struct ComposeBackup {
     pub(super) files: ComposeFiles,
     #[command(flatten)]
     pub wait: OperationWaitArgs,
+    #[command(subcommand)]
+    pub command: Option<BackupFiles>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum BackupFiles {
+    /// List the files of a backup, or without a path the project's backups
+    Ls {
+        /// A volume or a mounted path as in the Compose file: data, data/orders, ./uploads or web:/srv/uploads
+        path: Option<String>,
+        /// Read the backup whose ID starts with this [default: the last manual or scheduled one]
+        #[arg(long, value_name = "ID", requires = "path")]
+        snapshot: Option<String>,
+    },
+    /// Copy a file or a directory of a backup to this machine
+    Get {
+        /// A path as for `ls`
+        path: String,
+        /// Local file or directory to create, or a directory to create it in; nothing is overwritten
+        #[arg(default_value = ".")]
+        destination: PathBuf,
+        /// Read the backup whose ID starts with this [default: the last manual or scheduled one]
+        #[arg(long, value_name = "ID")]
+        snapshot: Option<String>,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -84,11 +84,14 @@ pub(super) fn unpack(archive: impl Read, to: &Path, name: Option<&OsStr>) -> io:
     fs::create_dir_all(to).map_err(|error| with_path(to, &error))?;
     // An existing directory keeps its permissions.
     let directories = if is_new { vec![(to.to_owned(), mode(&first))] } else { Vec::new() };
-    let mut tree = Extractor { root: to, directories, links: Vec::new(), skipped: Vec::new() };
-    while let Some(entry) = reader.next_entry()? {
-        tree.extract_entry(&entry, &mut reader, &prefix)?;
-    }
-    tree.finish().map(|skipped| Unpacked::All { skipped })
+    let tree = Extractor { root: to, directories, links: Vec::new(), skipped: Vec::new() };
+    tree.extract_all(reader, &prefix).map(|skipped| Unpacked::All { skipped })
+}
+
+/// Extracts an archive of the entries below `prefix` into the directory `to`. Returns a message for each skipped entry.
+pub(crate) fn unpack_entries(archive: impl Read, prefix: &Path, to: &Path) -> io::Result<Vec<String>> {
+    let tree = Extractor { root: to, directories: Vec::new(), links: Vec::new(), skipped: Vec::new() };
+    tree.extract_all(Reader::new(archive, Dialect::Gnu), prefix)
 }
 
 /// The state of a directory extraction.
@@ -102,6 +105,13 @@ struct Extractor<'a> {
 }
 
 impl Extractor<'_> {
+    fn extract_all(mut self, mut reader: Reader<impl Read>, prefix: &Path) -> io::Result<Vec<String>> {
+        while let Some(entry) = reader.next_entry()? {
+            self.extract_entry(&entry, &mut reader, prefix)?;
+        }
+        self.finish()
+    }
+
     fn extract_entry(&mut self, entry: &Entry, reader: &mut Reader<impl Read>, prefix: &Path) -> io::Result<()> {
         let path = relative_path(prefix, as_path(&entry.path))?;
         let mode = mode(entry);

@@ -124,7 +124,7 @@ impl<'a> Origins<'a> {
             );
             row
         });
-        let mut headings = vec!["ID", "TIME", "AGE", "TRIGGER", "CLAIMS", "SIZE", "ORIGIN"];
+        let mut headings = vec!["ID", "TIME", "AGE", "TRIGGER", "VOLUMES", "SIZE", "ORIGIN"];
         headings.extend(has_releases.then_some("RELEASE"));
         output::table(&headings, rows, out)
     }

@@ -5,7 +5,7 @@ use quorate_client::output::short_backup_id;
 use quorate_objects::meta::{age::human_duration, duration};
 use quorate_proto::{
     clock::Timestamp,
-    rpc::volume::{DEFAULT_VERIFY_BYTES, OperationStatus, Progress, Schedule, UnprotectedData},
+    rpc::volume::{DEFAULT_VERIFY_BYTES, OperationStatus, Progress, Schedule, TargetStatus, UnprotectedData},
 };
 
 /// The cell of a value that does not exist.
@@ -64,10 +64,13 @@ pub(super) fn schedule(schedule: Option<Schedule>) -> String {
     parts.join(", ")
 }
 
-/// Like [`schedule`], with the verification unless it is the default.
-pub(super) fn cluster_schedule(cluster: Option<Schedule>) -> String {
-    let text = schedule(cluster);
-    match cluster.map(|cluster| cluster.verify_bytes) {
+/// Like [`schedule`], with the time of day, and the verification unless it is the default.
+pub(super) fn cluster_schedule(target: &TargetStatus) -> String {
+    let mut text = schedule(target.schedule);
+    if let Some(time) = target.time_of_day.as_ref().filter(|_| target.schedule.is_some()) {
+        text = format!("{text}, at {time}");
+    }
+    match target.schedule.map(|cluster| cluster.verify_bytes) {
         None | Some(DEFAULT_VERIFY_BYTES) => text,
         Some(0) => format!("{text}, no verification"),
         Some(bytes) => format!("{text}, verify {} a day", size(bytes)),

@@ -3,6 +3,7 @@
 //! They read the project from the cluster, so they need none of its files.
 
 mod backup;
+mod backup_files;
 pub mod release_copy;
 mod relocation;
 mod restoration;

@@ -22,12 +22,16 @@ use quorate_proto::{
 use quorate_storage::volume_backup::{
     DEFAULT_KEEP, EVERY, Interval, KEEP, KEEP_DAILY, KEEP_MONTHLY, KEEP_WEEKLY, MAX_KEEP, MIN_INTERVAL_SECONDS, NEVER,
     SCHEDULE_ANNOTATIONS, ScheduleSettings, resolve_schedule,
+    time_of_day::{AT, TimeOfDay},
 };
 use serde_json::{Value, json};
 
 use super::{claims, format, target};
 
 const SET_FAILED: &str = "failed to set the backup schedule";
+
+/// The value of `--at` that removes the time of day.
+const ANY_TIME: &str = "any";
 
 /// The interval of a new schedule, unless the user names one.
 const DEFAULT_EVERY_SECONDS: u64 = 24 * 3600;
@@ -60,7 +64,8 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> 
     };
     let current = resolve_schedule(&object, inherited.namespace.as_ref(), inherited.site);
     let is_running = current.is_some() || (inherited.is_partial && object.annotation(EVERY) != Some(NEVER));
-    let change = annotation_change(arguments, is_running);
+    let change = annotation_change(arguments, current, is_running);
+    warn_of_shorter_history(session, current, &arguments.flags)?;
     if let Some(annotations) = &change {
         let patch = json!({"metadata": {"annotations": annotations}});
         let written = session.patch(kind, object.name(), &patch, false).await?;
@@ -83,6 +88,13 @@ pub(super) async fn run(session: &mut Session<'_>, arguments: &ScheduleArgs) -> 
 }
 
 pub(super) fn check_limits(flags: &ScheduleFlags) -> Result<(), CliError> {
+    if let Some(Err(error)) = flags.at.as_ref().filter(|text| *text != ANY_TIME).map(|text| text.parse::<TimeOfDay>()) {
+        return Err(CliError::usage(
+            SET_FAILED,
+            format!("--at {}", error.requirement),
+            "put a time and its zone in quotes",
+        ));
+    }
     let stop_hint = "--off stops the scheduled backups of a claim, and --cluster --off those of the cluster";
     if flags.every.is_some_and(|every| every.as_secs() < MIN_INTERVAL_SECONDS || every.subsec_nanos() != 0) {
         let because = format!("--every must be whole seconds, and at least {}", duration::format(MIN_INTERVAL_SECONDS));
@@ -99,34 +111,71 @@ pub(super) fn check_limits(flags: &ScheduleFlags) -> Result<(), CliError> {
 }
 
 async fn cluster(session: &mut Session<'_>, arguments: &ScheduleArgs) -> Result<(), CliError> {
-    let mut schedule = target::current(session).await?.and_then(|target| target.schedule);
+    let mut status = target::current(session).await?;
     if arguments.off {
-        schedule = remove(session).await?.schedule;
+        status = Some(remove(session).await?);
     } else if arguments.flags != ScheduleFlags::default() {
-        let wanted = with_flags(schedule.unwrap_or(DEFAULT), &arguments.flags);
-        schedule = set(session, wanted).await?.schedule;
+        let current = status.and_then(|status| status.schedule);
+        status = Some(set(session, current, DEFAULT, &arguments.flags).await?);
     }
-    let text = format::cluster_schedule(schedule);
+    let text = status.as_ref().map_or_else(|| format::schedule(None), format::cluster_schedule);
     let rows = [vec!["SCOPE", "SCHEDULE"], vec!["cluster", text.as_str()]];
     Ok(TableWriter::default().print(&rows, session.console.out)?)
 }
 
 /// Returns `base` with the settings that the flags name.
-pub(super) fn with_flags(base: Schedule, flags: &ScheduleFlags) -> Schedule {
+fn with_flags(base: Schedule, flags: &ScheduleFlags) -> Schedule {
     Schedule {
         every_seconds: flags.every.map_or(base.every_seconds, |every| every.as_secs()),
         keep: flags.keep.unwrap_or(base.keep),
-        keep_daily: flags.keep_daily.unwrap_or(base.keep_daily),
+        keep_daily: daily_backups(Some(base), flags).unwrap_or(base.keep_daily),
         keep_weekly: flags.keep_weekly.unwrap_or(base.keep_weekly),
         keep_monthly: flags.keep_monthly.unwrap_or(base.keep_monthly),
         verify_bytes: flags.verify_share.unwrap_or(base.verify_bytes),
     }
 }
 
-/// Replaces the cluster's schedule.
-pub(super) async fn set(session: &Session<'_>, schedule: Schedule) -> Result<TargetStatus, ApiError> {
+/// Returns the new number of daily backups, if it changes. A shorter interval keeps the days that `current` covers, unless
+/// the flags say how much to keep.
+fn daily_backups(current: Option<Schedule>, flags: &ScheduleFlags) -> Option<u32> {
+    let covered = || {
+        let (current, every) = current.zip(flags.every).filter(|_| flags.keep.is_none())?;
+        Some(current.daily_backups_for(every.as_secs()).min(MAX_KEEP)).filter(|days| *days != current.keep_daily)
+    };
+    flags.keep_daily.or_else(covered)
+}
+
+/// Warns if `--keep` keeps fewer days than before only because of a shorter interval.
+fn warn_of_shorter_history(
+    session: &mut Session<'_>,
+    current: Option<Schedule>,
+    flags: &ScheduleFlags,
+) -> Result<(), CliError> {
+    let Some((current, every)) = current.zip(flags.every).filter(|_| flags.keep_daily.is_none()) else { return Ok(()) };
+    let days = current.daily_backups_for(every.as_secs());
+    // Any shorter interval yields the days that a schedule covers.
+    if with_flags(current, flags).daily_backups_for(0) >= days.min(MAX_KEEP) {
+        return Ok(());
+    }
+    Ok(session.warn(&[format!("the backups no longer reach back {days} days; `--keep-daily {days}` keeps those")])?)
+}
+
+/// Changes the cluster's schedule, or creates it from `new` if it has none.
+pub(super) async fn set(
+    session: &mut Session<'_>,
+    current: Option<Schedule>,
+    new: Schedule,
+    flags: &ScheduleFlags,
+) -> Result<TargetStatus, CliError> {
+    warn_of_shorter_history(session, current, flags)?;
+    if let Some(text) = &flags.at {
+        let time = Some(text.clone()).filter(|text| text != ANY_TIME);
+        let request = VolumeRequest::SetTimeOfDay { request: session.client.request_id(), time };
+        volumes::request::<TargetStatus>(&session.client, request, SET_FAILED).await?;
+    }
+    let schedule = with_flags(current.unwrap_or(new), flags);
     let request = VolumeRequest::SetFullSchedule { request: session.client.request_id(), schedule };
-    volumes::request(&session.client, request, SET_FAILED).await
+    Ok(volumes::request(&session.client, request, SET_FAILED).await?)
 }
 
 /// Ends the cluster's schedule.
@@ -155,7 +204,7 @@ async fn read_inherited(session: &Session<'_>, is_claim: bool) -> Result<Inherit
 
 /// Returns the merge patch of the annotations, if the flags change any. `is_running` tells whether a
 /// schedule applies now.
-fn annotation_change(arguments: &ScheduleArgs, is_running: bool) -> Option<Value> {
+fn annotation_change(arguments: &ScheduleArgs, current: Option<Schedule>, is_running: bool) -> Option<Value> {
     if arguments.inherit {
         return Some(Value::Object(
             SCHEDULE_ANNOTATIONS.into_iter().map(|key| (key.to_owned(), Value::Null)).collect(),
@@ -174,9 +223,12 @@ fn annotation_change(arguments: &ScheduleArgs, is_running: bool) -> Option<Value
     if let Some(seconds) = every.or_else(|| (!is_running).then_some(DEFAULT_EVERY_SECONDS)) {
         annotations[EVERY] = duration::format(seconds).into();
     }
+    if let Some(text) = &flags.at {
+        annotations[AT] = json!(Some(text).filter(|text| *text != ANY_TIME));
+    }
     let counts = [
         (KEEP, flags.keep),
-        (KEEP_DAILY, flags.keep_daily),
+        (KEEP_DAILY, daily_backups(current, flags)),
         (KEEP_WEEKLY, flags.keep_weekly),
         (KEEP_MONTHLY, flags.keep_monthly),
     ];
@@ -190,13 +242,16 @@ fn annotation_change(arguments: &ScheduleArgs, is_running: bool) -> Option<Value
 
 fn row(scope: &str, object: &Object, effective: Option<Schedule>, is_partial: bool) -> Vec<String> {
     let own = ScheduleSettings::read(object);
-    let schedule = match own.every {
+    let mut schedule = match own.every {
         Some(Interval::Seconds(seconds)) if is_partial && own.keep.is_none() => {
             format!("every {}", duration::format(seconds))
         }
         None if is_partial => "see `quorate volume list`".to_owned(),
         _ => format::schedule(effective),
     };
+    if let Some(time) = object.annotation(AT).filter(|_| effective.is_some()) {
+        schedule = format!("{schedule}, at {time}");
+    }
     let source = match (own.every.is_some(), own.has_retention()) {
         (true, _) => "own",
         (false, true) => "own retention",
@@ -224,7 +279,8 @@ mod tests {
 
     #[test]
     fn flags_change_only_the_annotations_that_they_name() {
-        let removal = json!({EVERY: null, KEEP: null, KEEP_DAILY: null, KEEP_WEEKLY: null, KEEP_MONTHLY: null});
+        let removal =
+            json!({EVERY: null, AT: null, KEEP: null, KEEP_DAILY: null, KEEP_WEEKLY: null, KEEP_MONTHLY: null});
         for (flags, is_running, expected) in [
             ("", false, None),
             ("--every 90m", false, Some(json!({EVERY: "90m"}))),
@@ -238,7 +294,7 @@ mod tests {
             let Verb::Volume(VolumeCommand::Schedule(arguments)) = quorate_args::parse(words).unwrap().verb else {
                 panic!("unexpected verb")
             };
-            assert_eq!(annotation_change(&arguments, is_running), expected, "{flags}");
+            assert_eq!(annotation_change(&arguments, None, is_running), expected, "{flags}");
         }
     }
 }

@@ -40,8 +40,7 @@ pub async fn run_with_recovery(session: &mut Session<'_>, text: &str) -> Result<
 }
 
 async fn set_schedule(session: &mut Session<'_>, status: TargetStatus, flags: &ScheduleFlags) -> Result<(), CliError> {
-    let wanted = schedule::with_flags(status.schedule.unwrap_or(NEW_SCHEDULE), flags);
-    let status = schedule::set(session, wanted).await?;
+    let status = schedule::set(session, status.schedule, NEW_SCHEDULE, flags).await?;
     target::print(session, &status)?;
 
     let list = claims::list(session, true).await?;

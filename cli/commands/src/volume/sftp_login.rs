@@ -16,11 +16,13 @@ use quorate_proto::rpc::volume::TargetCredentials;
 use quorate_storage::backup_target::location::Location;
 use tokio::net::lookup_host;
 
-/// Appends its argument to the account's keys, unless it is there. The file's last line may lack its end.
-const INSTALL: &str = r#"umask 077; mkdir -p ~/.ssh && cd ~/.ssh || exit; grep -qsxF "$1" authorized_keys || { echo; echo "$1"; } >>authorized_keys"#;
+/// Installs the key in its first argument for the directory in its second, and prints whether it is confined to that.
+const INSTALL: &str = include_str!("install-sftp-key.sh");
 
-/// Every node has the key, so it must not open a shell.
-const RESTRICTIONS: &str = r#"restrict,command="internal-sftp""#;
+const CONFINED: &str = "The key is installed. It opens no shell, and reaches only the directory of the backups.";
+
+const UNCONFINED: &str = "the key is installed and opens no shell, but this server cannot confine it: every node can read and \
+    change all files of that account, including ~/.ssh; give the backups an account of their own";
 
 /// Completes the credentials of an SFTP target, and returns whether its key is not known to work yet.
 /// `is_unconfirmed` says the same of a key that they have.
@@ -49,7 +51,8 @@ pub(super) async fn complete(
     }
     if needs_key {
         let key = KeyPair::obtain(credentials.ssh_key.take(), "backup").await?;
-        offer_installation(session, &server, &key.public, arguments.yes, stdin).await?;
+        let directory = location.as_ref().and_then(Location::sftp_directory).unwrap_or_default();
+        offer_installation(session, &server, [&key.public, directory], arguments.yes, stdin).await?;
         credentials.ssh_key = Some(key.private);
     }
     // This comes second, because the user's `ssh` has then confirmed the host.
@@ -63,23 +66,23 @@ pub(super) async fn complete(
 async fn offer_installation(
     session: &mut Session<'_>,
     server: &SshHost,
-    key: &str,
+    [key, directory]: [&str; 2],
     is_confirmed: bool,
     stdin: &mut dyn Read,
 ) -> Result<(), CliError> {
     let question = format!("The cluster gets an SFTP key of its own. Install it on {server} with your `ssh`?");
     if is_confirmed || ask(&question, &mut BufReader::new(stdin), &mut session.console)? {
-        let line = format!("{RESTRICTIONS} {key}");
         let command =
-            RemoteCommand { host: server, options: Vec::new(), words: vec!["sh", "-c", INSTALL, "sh", &line] };
-        match command.run("").await {
-            Ok(_) => return Ok(writeln!(session.console.err, "The key is installed, and is limited to SFTP.")?),
+            RemoteCommand { host: server, options: Vec::new(), words: vec!["sh", "-c", INSTALL, "sh", key, directory] };
+        match command.log_in(session.console.err).await {
+            Ok((_, result)) if result == "confined" => return Ok(writeln!(session.console.err, "{CONFINED}")?),
+            Ok(_) => return Ok(session.warn(&[UNCONFINED.to_owned()])?),
             Err(error) => session.warn(&[format!("the key is not installed: {}", error.because)])?,
         }
     }
     writeln!(
         session.console.err,
-        "Allow this key to log in as {server}. If that is not done yet, repeat this command then:"
+        "Allow this key to log in as {server}, which should be an account of its own. If that is not done yet, repeat this command then:"
     )?;
     Ok(writeln!(session.console.err, "{key}")?)
 }

@@ -89,7 +89,7 @@ pub(super) fn print(session: &mut Session<'_>, target: &TargetStatus) -> io::Res
     let row = |label: &str, value: &str| vec![label.to_owned(), value.to_owned()];
     let mut rows = vec![
         row("Location:", &target.location),
-        row("Schedule:", &format::cluster_schedule(target.schedule)),
+        row("Schedule:", &format::cluster_schedule(target)),
         row("Last site backup:", &format::ago(target.last_site_backup, now)),
     ];
     rows.extend(target.site_backup_error.as_deref().map(|error| row("Site backup error:", error)));

@@ -52,6 +52,7 @@ use quorate_proto::{
     rpc::{
         ListPage, Logs, Reference, Request, Response, Selection, StatusUpdate,
         streaming::Connect,
+        volume::VolumeRequest,
         write::{DeleteOptions, Patch, PatchType, WriteOperation, WriteRequest},
     },
 };
@@ -406,6 +407,9 @@ impl Shared {
                     Ok(single_response(Box::pin(self.renew_certificate(&caller, &signing_request)).await?))
                 }
                 Request::Cluster(request) => Ok(single_response(self.cluster.administer(request).await?)),
+                Request::Volume(VolumeRequest::ReadBackup(wanted)) => {
+                    Ok(logs::responses(Box::pin(self.read_backup(&caller, &wanted)).await?).boxed())
+                }
                 Request::Volume(request) => Ok(single_response(Box::pin(self.serve_volumes(&caller, request)).await?)),
                 Request::User(request) => Ok(single_response(Box::pin(self.manage_users(&caller, request)).await?)),
                 Request::Project(request) => Ok(single_response(Box::pin(self.serve_project(&caller, request)).await?)),

@@ -608,6 +608,14 @@ impl VolumeBackend for StubBackend {
         Ok(BackupRepository { target: target.id.clone(), ..BackupRepository::default() })
     }
 
+    async fn read_backup(
+        &self,
+        _snapshot: &Snapshot,
+        wanted: quorate_proto::rpc::volume::BackupPath,
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
+        Ok(futures_util::stream::iter([Ok(wanted.path.into())]).boxed())
+    }
+
     async fn snapshots(&self, _snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError> {
         let volume = |claim: &str| BackedUpVolume {
             claim: claim.to_owned(),

@@ -58,7 +58,7 @@ pub(crate) fn reconcile_namespace(
         if !context.is_wall_confirmed {
             return decision.wait_for_confirmed_time(&namespace.key, context);
         }
-        let history = History::of_claim(&claim.object, &target, now);
+        let history = History::of_claim(objects, &claim.object, &target, now);
         if is_due(history.next_due(schedule.every_seconds, now), context, decision) {
             due_claims.push((history.last_backup.unwrap_or(i64::MIN), claim.as_ref()));
         }

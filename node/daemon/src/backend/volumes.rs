@@ -6,6 +6,8 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use quorate_apiserver::{SiteObjects, VolumeBackend};
 use quorate_objects::snapshot::Snapshot;
 use quorate_operations::{
@@ -15,7 +17,7 @@ use quorate_operations::{
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
-    rpc::volume::{BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
+    rpc::volume::{BackupPath, BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
 };
 use quorate_storage::backup_target::{BackupTarget, location::Location, repository::BackupRepository};
 
@@ -98,6 +100,14 @@ impl VolumeBackend for NodeVolumeBackend {
             return Ok(model.backups(namespace));
         }
         queries::snapshots(snapshot, self.data_dir()?, namespace).await
+    }
+
+    async fn read_backup(
+        &self,
+        snapshot: &Snapshot,
+        wanted: BackupPath,
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
+        Box::pin(queries::read_backup(snapshot, self.data_dir()?, wanted)).await
     }
 
     async fn site_objects(

@@ -13,7 +13,7 @@ use quorate_apiserver::{BudgetExceeded, BudgetPermit, LARGE_MESSAGE_SIZE, Resour
 use quorate_proto::{
     error::{ApiError, Reason},
     limits::fair_share::{FairShareLimiter, Permit},
-    rpc::{Request, kv::KvRequest},
+    rpc::{Request, kv::KvRequest, volume::VolumeRequest},
 };
 
 /// Maximum number of watches per QUIC connection. It has 256 streams, and a client with a watch on
@@ -65,7 +65,10 @@ impl RequestPermits {
     ) -> Result<Self, ApiError> {
         let resource = match request {
             Request::Watch(_) | Request::WatchFrom { .. } | Request::Store(KvRequest::Watch(_)) => Resource::Watches,
-            Request::Logs(_) | Request::LogsSince { .. } | Request::Backup { .. } => Resource::Streams,
+            Request::Logs(_)
+            | Request::LogsSince { .. }
+            | Request::Backup { .. }
+            | Request::Volume(VolumeRequest::ReadBackup(_)) => Resource::Streams,
             _ => return Ok(self),
         };
         let Some(budgets) = self.budgets.clone() else { return Ok(self) };

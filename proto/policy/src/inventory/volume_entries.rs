@@ -45,6 +45,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "The number of months of which each claim also keeps a scheduled backup.",
     },
     Entry {
+        key: "quorate.dev/backup-at",
+        kinds: &[&PERSISTENTVOLUMECLAIMS, &NAMESPACES],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The time of day of scheduled backups, such as `03:00 Europe/Berlin`.",
+    },
+    Entry {
         key: "quorate.dev/backup-command",
         kinds: &[&PODS],
         location: Location::Annotation,

@@ -81,6 +81,21 @@ pub struct BackedUpVolume {
     pub is_separate: bool,
 }
 
+/// A file or a directory in a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupPath {
+    /// The namespace of the backup.
+    pub namespace: String,
+    /// The ID of the backup, or its start.
+    pub snapshot: String,
+    /// The claim whose volume has the path.
+    pub claim: String,
+    /// The path in that volume.
+    pub path: String,
+    /// Selects the lines of `restic ls --json`, instead of a file's contents or a directory's tar archive.
+    pub is_listing: bool,
+}
+
 /// A release of a Compose project.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackedUpRelease {
@@ -189,6 +204,15 @@ impl Schedule {
     pub const fn new(every_seconds: u64, keep: u32) -> Self {
         Self { every_seconds, keep, keep_daily: 0, keep_weekly: 0, keep_monthly: 0, verify_bytes: DEFAULT_VERIFY_BYTES }
     }
+
+    /// Returns the number of daily backups with which a schedule of another interval reaches as far back as this one.
+    #[must_use]
+    pub fn daily_backups_for(&self, every_seconds: u64) -> u32 {
+        const DAY_SECONDS: u64 = 24 * 3600;
+        let covered_days = self.every_seconds.saturating_mul(self.keep.into()) / DAY_SECONDS;
+        let lost_days = if every_seconds < self.every_seconds { covered_days } else { 0 };
+        self.keep_daily.max(u32::try_from(lost_days).unwrap_or(u32::MAX))
+    }
 }
 
 /// The interval and the count of a [`Schedule`].
@@ -268,6 +292,9 @@ pub struct TargetStatus {
     pub location: String,
     /// The schedule of the site.
     pub schedule: Option<Schedule>,
+    /// The time of day of that schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time_of_day: Option<String>,
     /// The time of the last backup of the site, as a Unix timestamp.
     pub last_site_backup: Option<i64>,
     /// The reason why the last backup of the site has failed.

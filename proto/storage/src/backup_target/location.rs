@@ -100,9 +100,18 @@ impl Location {
     /// Returns the `USER@HOST[:PORT]` of an SFTP location.
     #[must_use]
     pub fn sftp_server(&self) -> Option<&str> {
+        self.sftp_parts().map(|(server, _)| server)
+    }
+
+    /// Returns the directory on an SFTP server. A relative one is in the account's home.
+    #[must_use]
+    pub fn sftp_directory(&self) -> Option<&str> {
+        self.sftp_parts().map(|(_, directory)| directory)
+    }
+
+    fn sftp_parts(&self) -> Option<(&str, &str)> {
         let rest = self.text.strip_prefix("sftp:")?;
-        let parts = rest.strip_prefix("//").map_or_else(|| rest.split_once(':'), |url| url.split_once('/'));
-        parts.map(|(server, _)| server)
+        rest.strip_prefix("//").map_or_else(|| rest.split_once(':'), |url| url.split_once('/'))
     }
 
     /// Returns the repository of a namespace in this target.

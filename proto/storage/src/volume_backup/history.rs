@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_objects::object::Object;
+use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::{
     clock::{MAX_CLOCK_SKEW, Timestamp, rfc3339},
     limits::backoff::Backoff,
@@ -12,6 +12,7 @@ use quorate_proto::{
 use serde::Deserialize;
 use serde_json::json;
 
+use super::time_of_day::TimeOfDay;
 use crate::backup_target::{BackupTarget, verification::MAX_ERROR_LEN};
 
 /// The annotation of a claim with the time of its last backup, in RFC 3339.
@@ -90,15 +91,17 @@ pub struct History {
     pub last_backup: Option<i64>,
     /// The failures since then.
     pub failure: Option<Failure>,
+    time_of_day: Option<TimeOfDay>,
 }
 
 impl History {
     /// Reads the results of a claim. `now` is a Unix timestamp.
     #[must_use]
-    pub fn of_claim(claim: &Object, target: &BackupTarget, now: i64) -> Self {
+    pub fn of_claim(snapshot: &Snapshot, claim: &Object, target: &BackupTarget, now: i64) -> Self {
         Self {
             last_backup: last_backup(claim).filter(|time| is_current(*time, target, now)),
             failure: last_failure(claim).filter(|failure| is_current(failure.time, target, now)),
+            time_of_day: TimeOfDay::of_claim(snapshot, claim, target),
         }
     }
 
@@ -114,13 +117,21 @@ impl History {
             let count = (lasted / RETRY_BACKOFF.delay().as_secs() + 1).ilog2() + 1;
             Failure { time, count, error: target.site_backup_error.clone().unwrap_or_default() }
         });
-        Self { last_backup, failure }
+        Self { last_backup, failure, time_of_day: TimeOfDay::of_site(target) }
+    }
+
+    /// Returns the Unix time of the backup that follows the last successful one.
+    #[must_use]
+    pub fn next_regular(&self, every_seconds: u64) -> Option<i64> {
+        let last = self.last_backup?;
+        let aligned = self.time_of_day.as_ref().and_then(|time| time.next_backup(last, every_seconds));
+        Some(aligned.unwrap_or(last.saturating_add_unsigned(every_seconds)))
     }
 
     /// Returns the Unix time at which the next scheduled backup is due, which is `now` for the first one.
     #[must_use]
     pub fn next_due(&self, every_seconds: u64, now: i64) -> i64 {
-        let regular = self.last_backup.map_or(now, |time| time.saturating_add_unsigned(every_seconds));
+        let regular = self.next_regular(every_seconds).unwrap_or(now);
         let Some(failure) = &self.failure else { return regular };
         let delay = RETRY_BACKOFF.delay_after(failure.count.saturating_sub(1)).as_secs().min(every_seconds);
         regular.max(failure.time.saturating_add_unsigned(delay))

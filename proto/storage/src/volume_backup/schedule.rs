@@ -10,7 +10,10 @@ use quorate_objects::{
 };
 use quorate_proto::rpc::volume::Schedule;
 
-use super::annotation::{AnnotationError, parse_duration};
+use super::{
+    annotation::{AnnotationError, parse_duration},
+    time_of_day::{AT, TimeOfDay},
+};
 use crate::{backup_target::BackupTarget, persistent_volume};
 
 /// The annotation of a claim or a namespace with the interval of backups, or [`NEVER`].
@@ -24,7 +27,7 @@ pub const KEEP_WEEKLY: &str = "quorate.dev/backup-keep-weekly";
 /// Like [`KEEP`], for months.
 pub const KEEP_MONTHLY: &str = "quorate.dev/backup-keep-monthly";
 /// All annotations of a schedule.
-pub const SCHEDULE_ANNOTATIONS: [&str; 5] = [EVERY, KEEP, KEEP_DAILY, KEEP_WEEKLY, KEEP_MONTHLY];
+pub const SCHEDULE_ANNOTATIONS: [&str; 6] = [EVERY, AT, KEEP, KEEP_DAILY, KEEP_WEEKLY, KEEP_MONTHLY];
 /// The value of [`EVERY`] that turns an inherited schedule off.
 pub const NEVER: &str = "never";
 
@@ -89,6 +92,7 @@ impl ScheduleSettings {
         let keep_daily = count(KEEP_DAILY, 0);
         let keep_weekly = count(KEEP_WEEKLY, 0);
         let keep_monthly = count(KEEP_MONTHLY, 0);
+        errors.extend(annotation(AT).and_then(|text| text.parse::<TimeOfDay>().err()));
         Self { every, keep, keep_daily, keep_weekly, keep_monthly, errors }
     }
 
@@ -140,10 +144,13 @@ pub fn resolve_schedule(claim: &Object, namespace: Option<&Object>, site: Option
     let Some(Interval::Seconds(every_seconds)) = every else { return None };
     let fallback = site.unwrap_or(Schedule::new(every_seconds, DEFAULT_KEEP));
     let count = |field: fn(&ScheduleSettings) -> Option<u32>| field(&own).or_else(|| field(inherited.as_ref()?));
+    let keep = count(|settings| settings.keep);
+    // A shorter interval alone must not shorten the history.
+    let inherited_days = if keep.is_none() { fallback.daily_backups_for(every_seconds) } else { fallback.keep_daily };
     Some(Schedule {
         every_seconds,
-        keep: count(|settings| settings.keep).unwrap_or(fallback.keep),
-        keep_daily: count(|settings| settings.keep_daily).unwrap_or(fallback.keep_daily),
+        keep: keep.unwrap_or(fallback.keep),
+        keep_daily: count(|settings| settings.keep_daily).unwrap_or(inherited_days.min(MAX_KEEP)),
         keep_weekly: count(|settings| settings.keep_weekly).unwrap_or(fallback.keep_weekly),
         keep_monthly: count(|settings| settings.keep_monthly).unwrap_or(fallback.keep_monthly),
         // The link is the site's, so a tenant does not decide how much of it verification takes.

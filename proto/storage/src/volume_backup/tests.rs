@@ -41,13 +41,14 @@ fn target(configured: i64) -> BackupTarget {
 fn interval_and_retention_are_inherited_separately() {
     let schedule = |every_seconds, keep| Some(Schedule::new(every_seconds, keep));
     let site = schedule(86_400, 30);
+    let with_history = Some(Schedule { keep_daily: 30, ..Schedule::new(60, 30) });
     for (of_claim, of_namespace, site, expected) in [
         (json!({}), json!({}), None, None),
         (json!({}), json!({}), site, site),
         (json!({KEEP: "2"}), json!({}), None, None),
         (json!({EVERY: "1h\r\n"}), json!({}), None, schedule(3600, DEFAULT_KEEP)),
         (json!({KEEP: "2"}), json!({EVERY: "1h", KEEP: "5"}), site, schedule(3600, 2)),
-        (json!({EVERY: "1m"}), json!({EVERY: "never"}), site, schedule(60, 30)),
+        (json!({EVERY: "1m"}), json!({EVERY: "never"}), site, with_history),
         (json!({}), json!({EVERY: "never"}), site, None),
         (json!({EVERY: "never"}), json!({EVERY: "1h"}), site, None),
         (json!({EVERY: "59s", KEEP: "O"}), json!({}), site, schedule(86_400, MAX_KEEP)),
@@ -83,7 +84,9 @@ fn ephemeral_claim_inherits_no_schedule() {
 #[test]
 fn failures_back_off_until_a_backup_succeeds() {
     let mut claim = claim("a", &json!({}));
-    let delay = |claim: &Object, every| History::of_claim(claim, &target(0), NOW).next_due(every, NOW) - NOW;
+    let delay = |claim: &Object, every| {
+        History::of_claim(&Snapshot::default(), claim, &target(0), NOW).next_due(every, NOW) - NOW
+    };
     assert_eq!(delay(&claim, 86_400), 0);
     for expected in [60, 120, 240, 480, 960, 1920, 3600, 3600] {
         record_failure(&mut claim, NOW, &"é".repeat(2000));
@@ -113,7 +116,10 @@ fn backup_in_the_future_or_on_an_earlier_target_does_not_count() {
     {
         let mut claim = claim("a", &json!({}));
         record_success(&mut claim, time);
-        assert_eq!(History::of_claim(&claim, &target(configured), NOW).last_backup.is_some(), counts);
+        assert_eq!(
+            History::of_claim(&Snapshot::default(), &claim, &target(configured), NOW).last_backup.is_some(),
+            counts
+        );
     }
 }
 

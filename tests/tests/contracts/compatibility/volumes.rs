@@ -3,7 +3,7 @@
 use quorate_proto::{
     ids::RequestId,
     kv::txn::Document,
-    rpc::volume::{BasicSchedule, Intent, Schedule, SecretDocument, TargetSettings, VolumeRequest},
+    rpc::volume::{BackupPath, BasicSchedule, Intent, Schedule, SecretDocument, TargetSettings, VolumeRequest},
 };
 
 use super::Golden;
@@ -36,6 +36,13 @@ fn volume_request_encoding_is_stable() {
         snapshot: Some(text("0f")),
         dry_run: true,
     };
+    let backup_path = BackupPath {
+        namespace: text("shop"),
+        snapshot: text("0f"),
+        claim: text("db"),
+        path: text("a"),
+        is_listing: true,
+    };
     golden.variants(
         "volume-request",
         &[
@@ -58,6 +65,8 @@ fn volume_request_encoding_is_stable() {
             ("nodes", VolumeRequest::Nodes),
             ("writers", VolumeRequest::Writers { namespace: text("shop") }),
             ("standbys", VolumeRequest::Standbys { namespace: Some(text("shop")) }),
+            ("set-time-of-day", VolumeRequest::SetTimeOfDay { request, time: Some(text("03:00")) }),
+            ("read-backup", VolumeRequest::ReadBackup(backup_path)),
         ],
     );
     golden.variants(

@@ -354,7 +354,7 @@ async fn repeat_settings(sim: &Sim) {
     };
     let is_covered = |name: &str| {
         user::find_claim(&before, name)
-            .is_some_and(|claim| is_recent(volume_backup::History::of_claim(claim, &target, now)))
+            .is_some_and(|claim| is_recent(volume_backup::History::of_claim(&before, claim, &target, now)))
     };
     for (stored, operation) in Operation::readable(&sim.snapshot()) {
         if stored.created <= before.revision() || !operation.action.is_scheduled() {

@@ -32,6 +32,9 @@ const LEFT_OUT_HINT: &str = "if such data needs no backup, set its path to `host
 /// # Errors
 /// Fails if the project does not exist, if a backup fails, or if the project has data that no backup covers.
 pub async fn back_up(session: &mut Session<'_>, name: &str, arguments: &ComposeBackup) -> Result<(), CliError> {
+    if let Some(command) = &arguments.command {
+        return Box::pin(super::backup_files::run(session, name, command)).await;
+    }
     let what = format!("failed to back up project {name}");
     let project = Box::pin(Project::load_existing(session, name, &what)).await?;
     let namespace = session.namespace().to_owned();

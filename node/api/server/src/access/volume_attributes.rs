@@ -19,6 +19,7 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         VolumeRequest::Start { namespace, .. }
         | VolumeRequest::Cancel { namespace: Some(namespace), .. }
         | VolumeRequest::Verify { namespace: Some(namespace), .. } => on_claims("update", namespace),
+        VolumeRequest::ReadBackup(wanted) => on_claims("update", &wanted.namespace),
         VolumeRequest::Promote { .. } | VolumeRequest::Nodes => volume_administration(),
         VolumeRequest::BackUpSite { .. }
         | VolumeRequest::Cancel { namespace: None, .. }
@@ -31,6 +32,7 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         VolumeRequest::SetTarget { .. }
         | VolumeRequest::SetSchedule { .. }
         | VolumeRequest::SetFullSchedule { .. }
+        | VolumeRequest::SetTimeOfDay { .. }
         | VolumeRequest::ResetTarget { .. } => Attributes::new("update", GROUP, "backuptargets"),
     }
 }
@@ -82,6 +84,10 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
         let hint = "only an administrator may choose the node of a volume";
         permissions.push((volume_administration(), hint));
     }
+    if let VolumeRequest::ReadBackup(wanted) = request {
+        let hint = "the files of a backup are those that a command in the namespace's pods can read";
+        permissions.push((Attributes::new("create", "", "pods").on(&wanted.namespace, ""), hint));
+    }
     if let VolumeRequest::SetTarget { .. } | VolumeRequest::ResetTarget { .. } = request {
         let hint = "the target receives all volumes and Secrets, so only a cluster administrator may set it";
         permissions.push((Attributes::new("*", "*", "*"), hint));
@@ -117,7 +123,10 @@ pub(crate) fn audit_uri(request: &VolumeRequest) -> String {
         VolumeRequest::SetTarget { target: Some(_), .. } => "target/set".to_owned(),
         VolumeRequest::SetTarget { target: None, .. } => "target/remove".to_owned(),
         VolumeRequest::ResetTarget { .. } => "target/reset".to_owned(),
-        VolumeRequest::SetSchedule { .. } | VolumeRequest::SetFullSchedule { .. } => "schedule".to_owned(),
+        VolumeRequest::SetSchedule { .. }
+        | VolumeRequest::SetFullSchedule { .. }
+        | VolumeRequest::SetTimeOfDay { .. } => "schedule".to_owned(),
+        VolumeRequest::ReadBackup(wanted) => format!("read-backup/{}/{}", wanted.snapshot, wanted.claim),
         VolumeRequest::Verify { .. } => "verify".to_owned(),
         VolumeRequest::DeleteBackup { namespace: Some(namespace), id, .. } => format!("delete-backup/{namespace}/{id}"),
         VolumeRequest::DeleteBackup { namespace: None, id, .. } => format!("delete-site-backup/{id}"),

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{
     error::ApiError,
-    rpc::volume::{BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
+    rpc::volume::{BackupPath, BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
 };
 use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 
@@ -56,6 +58,16 @@ pub trait VolumeBackend: Send + Sync + 'static {
     /// # Errors
     /// Fails if the target cannot be read. A tenant reads the error, so it has no credentials.
     async fn snapshots(&self, snapshot: &Snapshot, namespace: &str) -> Result<Vec<BackupSnapshot>, ApiError>;
+
+    /// Streams a path of a backup. `wanted` has the whole ID, and a path that starts with the volume's directory.
+    ///
+    /// # Errors
+    /// Fails if the target cannot be read.
+    async fn read_backup(
+        &self,
+        snapshot: &Snapshot,
+        wanted: BackupPath,
+    ) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError>;
 
     /// Reads the site backup whose ID starts with `id`, or else this cluster's latest one that has the namespace.
     /// `now` is a Unix timestamp.

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use quorate_objects::kinds::Registry;
 use quorate_proto::{
     error::ApiError,
-    rpc::{Request, Response, kv::KvRequest},
+    rpc::{Request, Response, kv::KvRequest, volume::VolumeRequest},
 };
 
 use crate::{
@@ -93,7 +93,10 @@ impl Shared {
 const fn long_running_verb(request: &Request) -> Option<&'static str> {
     match request {
         Request::Watch(_) | Request::WatchFrom { .. } | Request::Store(KvRequest::Watch(_)) => Some("WATCH"),
-        Request::Logs(_) | Request::LogsSince { .. } | Request::Backup { .. } => Some("CONNECT"),
+        Request::Logs(_)
+        | Request::LogsSince { .. }
+        | Request::Backup { .. }
+        | Request::Volume(VolumeRequest::ReadBackup(_)) => Some("CONNECT"),
         _ => None,
     }
 }

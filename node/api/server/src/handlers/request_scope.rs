@@ -84,6 +84,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             | VolumeRequest::SetSchedule { request, .. }
             | VolumeRequest::Promote { request, .. }
             | VolumeRequest::SetFullSchedule { request, .. }
+            | VolumeRequest::SetTimeOfDay { request, .. }
             | VolumeRequest::ResetTarget { request }
             | VolumeRequest::Verify { request, .. }
             | VolumeRequest::DeleteBackup { request, .. }
@@ -153,6 +154,7 @@ fn request_id(request: &mut Request) -> Option<&mut RequestId> {
             VolumeRequest::List { .. }
             | VolumeRequest::Operations { .. }
             | VolumeRequest::Snapshots { .. }
+            | VolumeRequest::ReadBackup(_)
             | VolumeRequest::Target
             | VolumeRequest::Nodes
             | VolumeRequest::Standbys { .. }

@@ -6,6 +6,7 @@
 //! another.
 
 mod batch;
+mod files;
 mod namespace;
 mod promote;
 mod restore;
@@ -153,6 +154,8 @@ impl Shared {
             VolumeRequest::SetFullSchedule { request, schedule } => {
                 respond(&self.set_schedule(request, |_| Some(schedule)).await?)
             }
+            VolumeRequest::SetTimeOfDay { request, time } => respond(&self.set_time_of_day(request, time).await?),
+            VolumeRequest::ReadBackup(_) => Err(ApiError::new(Reason::Internal, files::NOT_READ, "it needs a stream")),
             VolumeRequest::Verify { request, namespace } => {
                 let namespace = namespace.as_deref();
                 namespace.map(check_namespace).transpose()?;

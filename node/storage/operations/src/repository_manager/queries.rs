@@ -2,17 +2,23 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::{self, BoxFuture},
+    stream::{self, BoxStream},
+};
 use quorate_apiserver::SiteObjects;
 use quorate_objects::{kinds::NAMESPACES, snapshot::Snapshot};
 use quorate_offload::offload;
 use quorate_proto::{
     clock::{Timestamp, rfc3339},
     error::{ApiError, Reason},
-    rpc::volume::{BackupSnapshot, TargetCredentials},
+    rpc::volume::{BackupPath, BackupSnapshot, TargetCredentials},
 };
 use quorate_storage::backup_target::{BackupTarget, repository::BackupRepository};
 use quorate_volume::repository::{RepositoryError, SnapshotId};
+use tokio_util::io::ReaderStream;
 use zeroize::Zeroizing;
 
 use crate::{
@@ -25,6 +31,9 @@ const MAX_SEARCHED: usize = 24;
 
 /// Maximum number of other clusters that an error names.
 const MAX_NAMED_CLUSTERS: usize = 10;
+
+/// The bytes of a file that are read ahead of its client.
+const READ_AHEAD: usize = 256 << 10;
 
 const NOT_READ: &str = "failed to read the site backup";
 const LIST_HINT: &str = "`quorate site snapshots` lists the backups of the site";
@@ -85,6 +94,32 @@ pub fn snapshots<'a>(
         let list = async { Target::read(snapshot, data_dir)?.backups(namespace).await };
         Box::pin(list).await.map_err(|error| error.into_api_error(what))
     })
+}
+
+/// Streams a path of a backup, from the root of its snapshot. Dropping the stream ends restic.
+///
+/// # Errors
+/// Fails if the repository cannot be opened.
+pub async fn read_backup(
+    snapshot: &Snapshot,
+    data_dir: &Path,
+    wanted: BackupPath,
+) -> Result<BoxStream<'static, Result<Bytes, ApiError>>, ApiError> {
+    let failed = |error: TargetError| error.into_api_error("failed to read the backup");
+    let opened =
+        Target::read(snapshot, data_dir).map_err(failed)?.open(Some(&wanted.namespace)).await.map_err(failed)?;
+    let missing = || failed(RepositoryError::NoSnapshot { detail: wanted.snapshot.clone() }.into());
+    let (opened, id) = opened.zip(SnapshotId::parse(&wanted.snapshot)).ok_or_else(missing)?;
+    let (writer, reader) = tokio::io::duplex(READ_AHEAD);
+    let run = async move {
+        match wanted.is_listing {
+            true => opened.repository.list(&id, &wanted.path, writer).await,
+            false => opened.repository.dump(&id, &wanted.path, writer).await,
+        }
+    };
+    let failure = stream::once(run).filter_map(|result| future::ready(result.err().map(Err)));
+    let chunks = ReaderStream::with_capacity(reader, READ_AHEAD).map_err(RepositoryError::from);
+    Ok(stream::select(chunks, failure).map_err(move |error| failed(error.into())).boxed())
 }
 
 /// Reads the objects of a site backup in which a namespace exists and is not terminating. They stay in memory, because

@@ -111,7 +111,7 @@ async fn check(
             let Some(volume) = volume_backup::local_volume(&snapshot, &claim.object) else { continue };
             if saved.contains(volume.name()) {
                 volumes.insert(volume.name().to_owned());
-            } else if History::of_claim(&claim.object, &target.settings, step.now()).last_backup.is_some() {
+            } else if History::of_claim(&snapshot, &claim.object, &target.settings, step.now()).last_backup.is_some() {
                 return Err(lacks(format!("claim {}", claim.object.name())));
             }
         }

@@ -193,7 +193,21 @@ impl Repository {
         Ok(())
     }
 
-    /// Writes the file `name` of a snapshot to `output`. After an error, `output` is incomplete.
+    /// Writes a line of JSON for a path of a snapshot, and for each entry if it is a directory.
+    ///
+    /// # Errors
+    /// Fails if the snapshot cannot be read, or `output` fails.
+    pub async fn list(
+        &self,
+        id: &SnapshotId,
+        name: &str,
+        output: impl AsyncWrite + Unpin + Send,
+    ) -> Result<(), RepositoryError> {
+        self.print(["ls", "--json"], id, name, output).await
+    }
+
+    /// Writes the file `name` of a snapshot to `output`, or a tar archive if it is a directory. After an error, `output`
+    /// is incomplete.
     ///
     /// # Errors
     /// Fails if the snapshot cannot be read, lacks the file, or `output` fails.
@@ -201,11 +215,22 @@ impl Repository {
         &self,
         id: &SnapshotId,
         name: &str,
+        output: impl AsyncWrite + Unpin + Send,
+    ) -> Result<(), RepositoryError> {
+        self.print(["dump", "--quiet"], id, name, output).await
+    }
+
+    /// Copies what a command of restic prints about a path.
+    async fn print(
+        &self,
+        [command, flag]: [&str; 2],
+        id: &SnapshotId,
+        name: &str,
         mut output: impl AsyncWrite + Unpin + Send,
     ) -> Result<(), RepositoryError> {
         let (sender, mut receiver) = pipe::pipe()?;
-        let path = format!("/{}", name.trim_start_matches('/'));
-        let mut call = self.call(&["dump", "--no-lock", "--quiet", id.as_str(), &path]).await?;
+        let path = format!("/{}", name.trim_matches('/'));
+        let mut call = self.call(&[command, "--no-lock", flag, id.as_str(), &path]).await?;
         call.program = call.program.stdout(sender.into_blocking_fd()?);
         let copy = async {
             tokio::io::copy(&mut receiver, &mut output).await?;

@@ -12,7 +12,10 @@ use quorate_proto::{
 };
 use quorate_storage::{
     backup_target::{self, BackupTarget, credentials, location::Location, repository::BackupRepository},
-    volume_backup::{MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, namespace_identity},
+    volume_backup::{
+        AnnotationError, MAX_INTERVAL_SECONDS, MAX_KEEP, MIN_INTERVAL_SECONDS, namespace_identity,
+        time_of_day::TimeOfDay,
+    },
     volume_operation::Operation,
 };
 use serde_json::{Map, Value};
@@ -68,8 +71,8 @@ impl Shared {
             }
             check_unused(NOT_RESET, snapshot)?;
             let fresh = BackupTarget::new(short_id(request), old.location, now);
-            let BackupTarget { schedule, is_suspended, restored_from, allows_same_file_system, .. } = old;
-            Ok(BackupTarget { schedule, is_suspended, restored_from, allows_same_file_system, ..fresh })
+            let BackupTarget { schedule, time_of_day, is_suspended, restored_from, allows_same_file_system, .. } = old;
+            Ok(BackupTarget { schedule, time_of_day, is_suspended, restored_from, allows_same_file_system, ..fresh })
         };
         self.store_target(NOT_RESET, request, &credentials, next).await
     }
@@ -137,6 +140,24 @@ impl Shared {
             if old.is_suspended || interval(&target) != interval(&old) {
                 target.configured = self.clock.wall().as_second();
             }
+            let txn = target.write(snapshot, Txn::new()).map_err(|error| internal(NOT_SCHEDULED, &error))?;
+            Ok((txn, status(snapshot, &target)?))
+        };
+        self.commit_planned(NOT_SCHEDULED, request, plan).await
+    }
+
+    pub(super) async fn set_time_of_day(
+        &self,
+        request: RequestId,
+        time: Option<String>,
+    ) -> Result<TargetStatus, ApiError> {
+        let invalid = |error: AnnotationError| {
+            ApiError::new(Reason::Invalid, NOT_SCHEDULED, format!("the time of day {}", error.requirement))
+        };
+        let time = time.map(|text| text.parse::<TimeOfDay>()).transpose().map_err(invalid)?;
+        let plan = |snapshot: &Snapshot| {
+            let time_of_day = time.as_ref().map(TimeOfDay::to_string);
+            let target = BackupTarget { time_of_day, ..require(NOT_SCHEDULED, snapshot)? };
             let txn = target.write(snapshot, Txn::new()).map_err(|error| internal(NOT_SCHEDULED, &error))?;
             Ok((txn, status(snapshot, &target)?))
         };
@@ -244,7 +265,7 @@ fn next_target(
     let has_same_password = old_credentials.as_ref().is_none_or(|old| old.password == credentials.password);
     if old.location != fresh.location || !has_same_password {
         check_unused(NOT_SET, snapshot)?;
-        return Ok(BackupTarget { schedule: old.schedule, ..fresh });
+        return Ok(BackupTarget { schedule: old.schedule, time_of_day: old.time_of_day, ..fresh });
     }
     if old_credentials.as_ref() == Some(credentials) && !old.is_suspended {
         return Ok(old);
