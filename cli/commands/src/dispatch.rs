@@ -50,7 +50,7 @@ async fn route(session: &mut Session<'_>, verb: Verb, stdin: &mut dyn Read) -> R
         Verb::Top(arguments) => top::run(session, arguments).await,
         Verb::Cordon(nodes) => cordon::cordon(session, nodes).await,
         Verb::Uncordon(nodes) => cordon::uncordon(session, nodes).await,
-        Verb::Drain(arguments) => Box::pin(drain::run(session, arguments)).await,
+        Verb::Drain(arguments) => Box::pin(drain::run(session, arguments, stdin)).await,
         Verb::Label(arguments) => label::run(session, label::MetadataMap::Labels, arguments).await,
         Verb::Annotate(arguments) => label::run(session, label::MetadataMap::Annotations, arguments).await,
         Verb::Taint(arguments) => taint::run(session, arguments).await,

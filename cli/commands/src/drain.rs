@@ -12,17 +12,20 @@ mod replicated_data;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::{BufReader, Read},
     time::Duration,
 };
 
 use quorate_args::Drain;
 use quorate_client::{
+    confirmation::ask,
     error::CliError,
     follower,
     output::{namespaced_name, progress::Progress, qualified_name},
     session::{Filter, Session, reference_to},
 };
 use quorate_objects::{
+    compose::SERVICE_LABEL,
     kinds::{NODES, PODS},
     object::Object,
 };
@@ -38,7 +41,7 @@ use tokio::time::{Instant, sleep};
 
 use self::filter::filter_pods;
 use crate::{
-    cordon,
+    cordon, scale,
     volume::{
         bind_mounts,
         evacuate::{self, Evacuation, retained},
@@ -48,7 +51,7 @@ use crate::{
 /// Interval between listing the remaining pods and retrying evictions that a budget blocked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(), CliError> {
+pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain, stdin: &mut dyn Read) -> Result<(), CliError> {
     let nodes = match &arguments.selector {
         None => arguments.names.clone(),
         Some(labels) => {
@@ -58,6 +61,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(
     };
     if nodes.is_empty() {
         session.print_no_resources(false)?;
+    }
+    if scale::is_interactive(session) && !(arguments.move_volumes || arguments.force || arguments.dry_run) {
+        Box::pin(confirm_stopped_projects(session, &nodes, &arguments, stdin)).await?;
     }
     CliError::if_any(cordon::cordon_nodes(session, &nodes, arguments.dry_run).await?)?;
     let mut errors = Vec::new();
@@ -78,6 +84,44 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Drain) -> Result<(
     CliError::if_any(errors)
 }
 
+/// Asks before a drain stops Compose projects whose data is only on these nodes.
+async fn confirm_stopped_projects(
+    session: &mut Session<'_>,
+    nodes: &[String],
+    arguments: &Drain,
+    stdin: &mut dyn Read,
+) -> Result<(), CliError> {
+    let mut projects = BTreeSet::new();
+    for node in nodes {
+        let pods = session.list(&PODS, &pods_on(node, arguments)).await?;
+        let with_data: Vec<&Object> = pods.iter().filter(|pod| pinned_data::has_claims(pod)).collect();
+        let pinned = pinned_data::find(session, node, &with_data, false).await?;
+        projects.extend(pinned.iter().filter_map(|pinned| pinned.project.clone()));
+    }
+    if projects.is_empty() {
+        return Ok(());
+    }
+    let names = Vec::from_iter(projects).join(", ");
+    if ask(
+        &format!("This stops {names} until `quorate uncordon`, because the data is only there. Go on?"),
+        &mut BufReader::new(stdin),
+        &mut session.console,
+    )? {
+        return Ok(());
+    }
+    let error = ApiError::new(Reason::BadRequest, "failed to drain", "it was not confirmed; nothing was changed");
+    Err(error.hint("`--move-volumes` moves the projects to other nodes").into())
+}
+
+fn pods_on(node: &str, arguments: &Drain) -> Filter {
+    Filter { labels: arguments.pod_selector.clone(), fields: format!("spec.nodeName={node}"), ..Filter::everywhere() }
+}
+
+/// Names the Compose service that a pod runs.
+fn service_name(pod: &Object) -> Option<String> {
+    Some(format!("service/{} in {}", pod.label(SERVICE_LABEL)?, pod.namespace()?))
+}
+
 /// Lists the pods to evict from a node, and prints each new warning once.
 async fn pods_to_evict(
     session: &mut Session<'_>,
@@ -85,13 +129,7 @@ async fn pods_to_evict(
     arguments: &Drain,
     reported: &mut BTreeSet<String>,
 ) -> Result<Vec<Object>, CliError> {
-    let filter = Filter {
-        all_namespaces: true,
-        labels: arguments.pod_selector.clone(),
-        fields: format!("spec.nodeName={node}"),
-        ..Filter::default()
-    };
-    let pods = session.list(&PODS, &filter).await?;
+    let pods = session.list(&PODS, &pods_on(node, arguments)).await?;
     let filtered = filter_pods(pods, arguments).map_err(|blocked| {
         let what = format!("failed to drain {}", qualified_name(&NODES, node));
         ApiError::new(Reason::Conflict, what, blocked.to_string())
@@ -103,9 +141,9 @@ async fn pods_to_evict(
         .iter()
         .filter(|pod| pinned_data::has_claims(pod) && reported.insert(format!("claims of {}", pod.uid())))
         .collect();
-    let pinned = pinned_data::warnings(session, node, &unchecked, arguments.move_volumes).await?;
+    let pinned = pinned_data::find(session, node, &unchecked, arguments.move_volumes).await?;
     Box::pin(replicated_data::check(session, node, &unchecked, arguments)).await?;
-    for warning in pinned.into_iter().chain(filtered.warnings) {
+    for warning in pinned.into_iter().map(|pinned| pinned.warning).chain(filtered.warnings) {
         if reported.insert(warning.clone()) {
             writeln!(session.console.err, "warning: {warning}")?;
         }
@@ -130,7 +168,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
     loop {
         let mut pods = pods_to_evict(session, node, arguments, &mut reported).await?;
         for (_, name) in evicted.extract_if(.., |uid, _| pods.iter().all(|pod| pod.uid() != uid)) {
-            writeln!(session.console.out, "pod/{name} evicted")?;
+            writeln!(session.console.out, "{name} evicted")?;
         }
         let now = session.clock.wall();
         for pod in pods.extract_if(.., |pod| is_overdue(pod, arguments, now)) {
@@ -161,7 +199,7 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
                     Err(error) => return Err(error.into()),
                 }
             }
-            evicted.insert(pod.uid().to_owned(), pod.name().to_owned());
+            evicted.insert(pod.uid().to_owned(), service_name(pod).unwrap_or_else(|| format!("pod/{}", pod.name())));
         }
         progress.set_message(blocked.as_deref().unwrap_or_default());
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {

@@ -148,7 +148,11 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
         print_lines("Free space:", &summary.free_space, out)?;
         print_lines("Node loss:", loss.as_slice(), out)?;
     }
-    writeln!(out, "Cluster:    {}", overview.cluster)?;
+    // Revisions, elections and IDs are for `cluster status`.
+    let has_internals = summary.is_none();
+    if has_internals {
+        writeln!(out, "Cluster:    {}", overview.cluster)?;
+    }
     let standing = match overview.standing {
         MemberState::Member => "",
         MemberState::Leaving => ", which is leaving",
@@ -157,7 +161,9 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
     };
     writeln!(out, "Answered:   {}{standing}", overview.answered)?;
     writeln!(out, "Leader:     {}", overview.leader.as_deref().unwrap_or("none"))?;
-    writeln!(out, "Revision:   {}", overview.revision)?;
+    if has_internals {
+        writeln!(out, "Revision:   {}", overview.revision)?;
+    }
     if overview.simulated {
         writeln!(out, "Pods:       (simulated)")?;
     }
@@ -167,7 +173,7 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
     if summary.is_none() {
         print_lines("Node loss:", loss.as_slice(), out)?;
     }
-    if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections {
+    if let Some(ElectionTiming { heartbeat, shortest, longest }) = overview.elections.filter(|_| has_internals) {
         writeln!(out, "Elections:  timeout {shortest} to {longest} ms, heartbeat every {heartbeat} ms")?;
     }
     if let Some(WorkerCounts { total, ready }) = overview.workers {
@@ -205,7 +211,9 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
     }
     writeln!(out)?;
     let headings = ["NAME", "ROLE", "READY", "LAG", "HEARD", "DISK", "ZONE", "VERSION", "ID"];
-    output::table(&headings, overview.members.iter().map(row), out)?;
+    let is_shown = headings.map(|heading| has_internals || !["LAG", "HEARD", "DISK", "ID"].contains(&heading));
+    let rows = overview.members.iter().map(|member| shown(row(member), &is_shown));
+    output::table(&shown(headings, &is_shown), rows, out)?;
     if overview.standing == MemberState::Removed {
         let because = "the node was deleted, or a copy of its disk has replaced it, and its peers now reject it";
         let api_error =
@@ -215,6 +223,10 @@ fn print(session: &mut Session<'_>, parts: &StatusParts, summary: Option<&Summar
         return Err(api_error.hint(hint).into());
     }
     Ok(())
+}
+
+fn shown<T>(cells: impl IntoIterator<Item = T>, is_shown: &[bool]) -> Vec<T> {
+    cells.into_iter().zip(is_shown).filter(|(_, is_shown)| **is_shown).map(|(cell, _)| cell).collect()
 }
 
 fn late() -> ApiError {

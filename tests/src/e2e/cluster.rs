@@ -281,7 +281,7 @@ impl DevCluster {
     /// If `quorate status` does not report it.
     #[must_use]
     pub fn revision(&self) -> u64 {
-        let output = self.run_ok("status");
+        let output = self.run_ok("cluster status");
         output.lines().find_map(|line| line.strip_prefix("Revision:")).unwrap().trim().parse().unwrap()
     }
 

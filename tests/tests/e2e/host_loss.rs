@@ -99,7 +99,7 @@ fn host_loss_preserves_writes_and_reschedules_pods() {
 /// purpose while their disks are slow. It takes two timeouts: the leader's lease, and the election's own.
 fn failover_slowdown(cluster: &DevCluster, hosts: &[&str]) -> Duration {
     let longest_timeout = |host: &&str| {
-        let status = cluster.run_ok(&format!("status --endpoint 10.99.0.{}:7443", &host[1..]));
+        let status = cluster.run_ok(&format!("cluster status --endpoint 10.99.0.{}:7443", &host[1..]));
         let line = status.lines().find(|line| line.starts_with("Elections:")).unwrap();
         let (_, rest) = line.split_once(" to ").unwrap();
         Duration::from_millis(rest.split(' ').next().unwrap().parse().unwrap())

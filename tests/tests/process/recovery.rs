@@ -182,7 +182,7 @@ fn follower_backup_restores_as_a_separate_cluster() {
     machines.wait_for_output("m2", "get deployments", all_replicas_ready);
     let cluster = |node: &str| {
         machines
-            .run_on(node, "status")
+            .run_on(node, "cluster status")
             .expect_success()
             .lines()
             .find(|line| line.starts_with("Cluster:"))

@@ -5,28 +5,36 @@ use quorate_client::{
     session::{Filter, Session},
 };
 use quorate_objects::{
+    compose::PROJECT_LABEL,
     kinds::{NODES, PERSISTENTVOLUMES},
     object::Object,
 };
 use quorate_proto::error::{ApiError, Reason};
 use quorate_storage::{persistent_volume, replicated_volume::Slot};
 
+/// A pod that a drain stops for good.
+pub(super) struct Pinned {
+    pub(super) warning: String,
+    /// Its Compose project.
+    pub(super) project: Option<String>,
+}
+
 /// Returns whether a pod is running with data that its replacement will need.
 pub(super) fn has_claims(pod: &Object) -> bool {
     !pod.as_pod().is_finished() && pod.as_pod().named_claims().next().is_some()
 }
 
-/// Returns a warning for each of the pods that cannot leave `node`. With `move_volumes`, volumes of the
+/// Finds the pods that cannot leave `node`. With `move_volumes`, volumes of the
 /// built-in classes hold no pod back. A replicated volume never does.
 ///
 /// # Errors
 /// Fails if the volumes or nodes cannot be listed, except for lack of permission.
-pub(super) async fn warnings(
+pub(super) async fn find(
     session: &Session<'_>,
     node: &str,
     pods: &[&Object],
     move_volumes: bool,
-) -> Result<Vec<String>, ApiError> {
+) -> Result<Vec<Pinned>, ApiError> {
     if pods.is_empty() {
         return Ok(Vec::new());
     }
@@ -38,11 +46,18 @@ pub(super) async fn warnings(
             volumes.retain(|volume| !(move_volumes && persistent_volume::is_provisioned(volume)));
             volumes.retain(|volume| Slot::of(volume).is_none());
             others.retain(|other| other.name() != node);
-            Ok(pods.iter().filter_map(|pod| warning(pod, &volumes, &others)).collect())
+            let describe = |pod: &&Object| {
+                Some(Pinned {
+                    warning: warning(pod, &volumes, &others)?,
+                    project: pod.label(PROJECT_LABEL).map(str::to_owned),
+                })
+            };
+            Ok(pods.iter().filter_map(describe).collect())
         }
         // A drain itself does not need these permissions.
         (Err(error), _) | (_, Err(error)) if error.reason == Reason::Forbidden => {
-            Ok(vec![format!("cannot check whether other nodes can mount the pods' volumes: {}", error.because)])
+            let warning = format!("cannot check whether other nodes can mount the pods' volumes: {}", error.because);
+            Ok(vec![Pinned { warning, project: None }])
         }
         (Err(error), _) | (_, Err(error)) => Err(error),
     }
@@ -64,9 +79,9 @@ fn warning(pod: &Object, volumes: &[Object], other_nodes: &[Object]) -> Option<S
     let remedy =
         if own.all(persistent_volume::is_provisioned) { "; --move-volumes moves the data with it" } else { "" };
     Some(format!(
-        "pod {} cannot run on another node, because this node holds the only copy of its data ({}): it stays down \
+        "{} cannot run on another node, because this node holds the only copy of its data ({}): it stays down \
          until the node is uncordoned{remedy}",
-        namespaced_name(pod),
+        super::service_name(pod).unwrap_or_else(|| format!("pod {}", namespaced_name(pod))),
         claims.join(", ")
     ))
 }
