@@ -43,6 +43,8 @@ pub struct LogSource {
     pub pod: String,
     /// `None` only if the pod has no containers.
     pub container: Option<String>,
+    /// Replaces the prefix of `kubectl`.
+    pub prefix: Option<String>,
 }
 
 pub(crate) async fn run(session: &mut Session<'_>, mut arguments: Logs) -> Result<(), CliError> {
@@ -108,7 +110,9 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogS
             let name = target.name.clone().unwrap_or_default();
             match (target.kind == &PODS, &arguments.container) {
                 // The container is named, so the pod need not be fetched.
-                (true, Some(named)) => return Ok(vec![LogSource { pod: name, container: Some(named.clone()) }]),
+                (true, Some(named)) => {
+                    return Ok(vec![LogSource { pod: name, container: Some(named.clone()), prefix: None }]);
+                }
                 (true, None) => vec![pod_selection::get_pod(session, &name).await?],
                 (false, _) => {
                     let summary = |what: &str| format!("failed to read the logs of {what}");
@@ -129,7 +133,11 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogS
         } else {
             vec![pod_selection::select_container(session, pod, arguments.container.clone())?]
         };
-        sources.extend(containers.into_iter().map(|container| LogSource { pod: pod.name().to_owned(), container }));
+        sources.extend(containers.into_iter().map(|container| LogSource {
+            pod: pod.name().to_owned(),
+            container,
+            prefix: None,
+        }));
     }
     Ok(sources)
 }
@@ -178,10 +186,14 @@ async fn open_unlimited(session: &Session<'_>, arguments: &Logs, source: &LogSou
     Ok(data.boxed())
 }
 
-/// Returns the `kubectl`-style prefix `[pod/web-1/app] `, or an empty string without `--prefix`.
+/// Returns the source's own prefix or `[pod/web-1/app] `, or an empty string without `--prefix`.
 fn prefix(arguments: &Logs, source: &LogSource) -> String {
     let container = source.container.as_ref().map(|name| format!("/{name}")).unwrap_or_default();
-    if arguments.prefix { format!("[pod/{}{container}] ", source.pod) } else { String::new() }
+    match &source.prefix {
+        _ if !arguments.prefix => String::new(),
+        Some(own) => own.clone(),
+        None => format!("[pod/{}{container}] ", source.pod),
+    }
 }
 
 /// Splits a log into complete lines and prefixes each.

@@ -33,6 +33,7 @@ pub(crate) mod replicaset;
 pub(crate) mod replicated_volume;
 pub(crate) mod resource_claim;
 pub(crate) mod resource_quota;
+pub(crate) mod scheduled_service;
 pub(crate) mod standard_objects;
 pub(crate) mod standby;
 pub(crate) mod statefulset;
@@ -130,6 +131,7 @@ pub(crate) const CONTROLLERS: &[Controller] = &[
     Controller::Each(Scope::Kind(&REPLICASETS), replaced_image::reconcile),
     Controller::Each(Scope::Kind(&CONTROLLERREVISIONS), replaced_image::reconcile),
     Controller::Each(Scope::Kind(&CRONJOBS), cronjob::reconcile),
+    Controller::Each(Scope::Matching(scheduled_service::has_schedule), scheduled_service::reconcile),
     Controller::Each(Scope::Kind(&JOBS), job::reconcile),
     Controller::Each(Scope::Matching(job::is_tracked_pod), job::release_abandoned_pod),
     Controller::Each(Scope::Matching(ephemeral_volume::needs_claims), ephemeral_volume::reconcile),

@@ -20,6 +20,10 @@ pub const SERVICE_LABEL: &str = "quorate.dev/compose-service";
 /// The label on a pod of `quorate compose run`. Its value is the service's name as a DNS label.
 pub const ONE_OFF_LABEL: &str = "quorate.dev/compose-one-off";
 
+/// The annotation of a workload that is stopped without pods, whose value is a Deployment's number of
+/// replicas. It is also the node label that such a DaemonSet selects, and that no node has.
+pub const STOPPED_WITHOUT_PODS: &str = "quorate.dev/compose-stopped";
+
 /// On a claim, the kind of the source of a population that has begun. It also marks the pods that copy.
 pub const POPULATION_SOURCE: &str = "quorate.dev/compose-fill";
 

@@ -5,3 +5,4 @@ pub mod cron_schedule;
 pub mod disruption_budget;
 pub mod job;
 pub mod rollout;
+pub mod scheduled_service;

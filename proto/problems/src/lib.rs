@@ -25,6 +25,7 @@ mod replicas;
 pub mod replication;
 mod report;
 pub mod resource_claim;
+mod scheduled_service;
 pub mod scope;
 pub mod service;
 mod settings;

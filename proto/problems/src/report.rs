@@ -18,6 +18,12 @@ pub const CLUSTER_KIND: &str = "Cluster";
 /// the same `apply` arrive.
 pub(crate) const SHORT_GRACE: i64 = 10;
 
+/// Seconds for which an autoscaler may lack metrics, and by which a CronJob may be late.
+pub(crate) const CONTROLLER_GRACE: i64 = 300;
+
+/// Seconds for which a CronJob's Job may run if no completed one shows what is usual.
+pub(crate) const FIRST_RUN_GRACE: i64 = 3600;
+
 /// Grace period in seconds for a state that is normal during a start or a rollout.
 pub(crate) const START_GRACE: i64 = 60;
 

@@ -22,18 +22,16 @@ use quorate_proto::{
 
 use crate::{
     Warnings, pod,
-    report::{Report, SHORT_GRACE, changed, condition, message, parse_time, seconds_between, subject},
+    report::{
+        CONTROLLER_GRACE, FIRST_RUN_GRACE, Report, SHORT_GRACE, changed, condition, message, parse_time,
+        seconds_between, subject,
+    },
+    scheduled_service,
 };
 
 /// The built-in kinds that control pods, directly or through another of them.
 pub static CONTROLLERS: [&Kind; 7] =
     [&DEPLOYMENTS, &STATEFULSETS, &DAEMONSETS, &CRONJOBS, &JOBS, &REPLICASETS, &REPLICATIONCONTROLLERS];
-
-/// Seconds for which an autoscaler may lack metrics, and by which a CronJob may be late.
-const CONTROLLER_GRACE: i64 = 300;
-
-/// Seconds for which a CronJob's Job may run if no completed one shows what is usual.
-const FIRST_RUN_GRACE: i64 = 3600;
 
 /// The pods of one top-level controller, or a pod without one.
 struct PodGroup<'a> {
@@ -64,6 +62,7 @@ pub(crate) fn report(inspector: Inspector<'_>, warnings: &Warnings, report: &mut
             let owner = top_controller(snapshot, &stored.object);
             report.add(owner, check_pod_creation(snapshot, warnings, &object));
             if kind == &DEPLOYMENTS {
+                report.add(owner, scheduled_service::check(inspector, warnings, &object));
                 // The faults of its pods are the cause.
                 if groups.get(&subject(owner)).is_none_or(|group| group.faults.is_empty()) {
                     report.add(owner, check_rollout(&object));

@@ -202,6 +202,8 @@ pub struct OperationProgress {
     pub output: Vec<OutputLine>,
     /// The number of lines before [`Self::output`].
     pub dropped_lines: usize,
+    /// The states of the services that it waits for.
+    pub awaited: String,
     /// Whether a command that does not wait for the end may return.
     pub is_under_way: bool,
     /// Whether it has begun to change the project.

@@ -68,7 +68,7 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     wait_for_response(&cluster, "https://greeter.test/", &["Hello from a Compose file", "hello from hello-"]);
 
     let output = compose(&cluster, "-f compose.yaml -f debug.yaml up");
-    let order = ["db: ready", "job.batch/migrate created", "migrate: completed", "deployment.apps/app created"];
+    let order = ["db: ready (created)", "migrate: completed (created)", "app: ready (created)"];
     let positions = order.map(|line| output.find(line));
     assert!(positions[0].is_some() && positions.is_sorted(), "{output}");
     wait_for_response(&cluster, "https://guestbook.test/?ada", &["signed by ada", "x-version: 1"]);
@@ -83,7 +83,7 @@ fn project_is_updated_in_place_and_survives_host_loss() {
     let unchanged = || ["db", "app"].map(|service| pod(&cluster, service)["metadata"]["uid"].clone());
     let before = unchanged();
     let _ = shell(&cluster, "sed -i 's/X-Version 1/X-Version 2/' guestbook/nginx.conf").expect_success();
-    assert!(compose(&cluster, "up --remove-orphans").contains("deployment.apps/debug deleted"));
+    assert!(compose(&cluster, "up --remove-orphans").contains("debug: removed"));
     wait_for_response(&cluster, "https://guestbook.test/", &["signed by ada", "x-version: 2"]);
     assert_eq!(unchanged(), before);
 

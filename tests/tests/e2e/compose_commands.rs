@@ -95,7 +95,7 @@ fn check_run(cluster: &DevCluster) {
     assert_eq!(output, "65534\n");
     assert_eq!(compose(cluster, "ps -q web"), "");
     assert!(compose(cluster, "ps -a -q web").lines().any(|name| name == "kept"));
-    assert!(compose(cluster, "rm -f").contains("pod/kept deleted"));
+    assert!(compose(cluster, "rm -f").contains("kept: removed"));
     cluster.run("compose run --rm wbe true").assert_error_hint_optional(1, &["no service `wbe`"]);
     cluster.run("compose run --rm web no-such-program").assert_error_hint_optional(1, &["no-such-program"]);
 
@@ -167,7 +167,7 @@ fn check_lifecycle(cluster: &DevCluster) {
     assert_eq!(compose(cluster, "unpause"), "web: unpaused\n");
     compose(cluster, "kill");
     assert_eq!(cluster.run_with_stdin("compose rm web", "n\n").expect_success(), "");
-    assert_eq!(cluster.run_with_stdin("compose rm web", "y\n").expect_success(), "deployment.apps/web deleted\n");
+    assert_eq!(cluster.run_with_stdin("compose rm web", "y\n").expect_success(), "web: removed\n");
     cluster.run("compose start web").assert_error(1, &["service `web` has not been created"]);
     compose(cluster, "up");
     assert_eq!(compose(cluster, "exec web cat /data/seed"), "from stdin\n");

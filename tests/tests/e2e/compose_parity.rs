@@ -281,7 +281,7 @@ fn other_files_names_and_copies_leave_a_project_alone() {
     }
     let _ = shop.exec_ok("extra", "echo extra >/volume/file");
     let output = shop.compose_ok("up -d --remove-orphans");
-    assert!(output.contains("deployment.apps/extra deleted\n"), "{output}");
+    assert!(output.contains("extra: removed\n"), "{output}");
     wait_for_text("the orphan to be gone", "main\n", services);
     assert_eq!(shop.exec_ok("main", "cat /volume/file /data/file /tmp/file"), "kept\n".repeat(3));
 

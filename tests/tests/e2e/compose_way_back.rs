@@ -293,6 +293,6 @@ fn applied_service_keeps_running_if_a_quota_refuses_its_secret() {
     let _ = cluster.run_with_stdin("apply -n shop -f -", quota).expect_success();
     write_settings(&shop, "2");
     let output = shop.shell(&format!("! {apply} 2>&1"));
-    assert!(output.contains("so it stays as it is") && !output.contains("deployment.apps/web configured"), "{output}");
+    assert!(output.contains("so it stays as it is") && !output.contains("web: ready (updated)"), "{output}");
     wait_for_settings(&shop, "1");
 }

@@ -52,6 +52,7 @@ mod jobs;
 mod kubectl;
 mod machines;
 mod metrics;
+mod month;
 mod native;
 mod network_policy;
 mod node_agent;

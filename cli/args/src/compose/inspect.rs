@@ -29,6 +29,7 @@ pub enum ContainerState {
     Removing,
     #[value(alias = "stopped")]
     Exited,
+    Scheduled,
 }
 
 #[derive(Debug, Args)]

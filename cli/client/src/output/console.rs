@@ -30,24 +30,31 @@ pub trait OutputStream: Write {
 
     /// Returns whether the stream is a terminal.
     fn is_terminal(&self) -> bool;
+
+    /// Returns whether the user has asked for the objects behind a Compose project.
+    fn is_verbose(&self) -> bool;
+
+    /// Sets that.
+    fn set_verbose(&mut self, is_verbose: bool);
 }
 
 /// Returns this process's standard output, which stays locked.
 pub fn stdout() -> impl OutputStream {
     let stdout = io::stdout().lock();
-    Escaping { is_terminal: stdout.is_terminal(), inner: AboveProgress(stdout), incomplete: Vec::new() }
+    Escaping { is_terminal: stdout.is_terminal(), ..Escaping::new(AboveProgress(stdout)) }
 }
 
 /// Returns this process's standard error.
 pub fn stderr() -> impl OutputStream {
     let stderr = io::stderr();
-    Escaping { is_terminal: stderr.is_terminal(), inner: AboveProgress(stderr), incomplete: Vec::new() }
+    Escaping { is_terminal: stderr.is_terminal(), ..Escaping::new(AboveProgress(stderr)) }
 }
 
 /// The [`OutputStream`] around a writer.
 pub struct Escaping<W> {
     inner: W,
     is_terminal: bool,
+    is_verbose: bool,
     /// The first bytes of a character whose rest may follow in the next write.
     incomplete: Vec<u8>,
 }
@@ -55,7 +62,7 @@ pub struct Escaping<W> {
 impl<W: Write> Escaping<W> {
     /// Wraps a writer that is not a terminal.
     pub const fn new(inner: W) -> Self {
-        Self { inner, is_terminal: false, incomplete: Vec::new() }
+        Self { inner, is_terminal: false, is_verbose: false, incomplete: Vec::new() }
     }
 
     /// Prints an incomplete character as invalid bytes.
@@ -108,6 +115,14 @@ impl<W: Write> OutputStream for Escaping<W> {
 
     fn is_terminal(&self) -> bool {
         self.is_terminal
+    }
+
+    fn is_verbose(&self) -> bool {
+        self.is_verbose
+    }
+
+    fn set_verbose(&mut self, is_verbose: bool) {
+        self.is_verbose = is_verbose;
     }
 }
 

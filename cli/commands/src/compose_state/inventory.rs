@@ -104,7 +104,19 @@ pub async fn delete(session: &Session<'_>, object: &Object, propagation: Propaga
 pub async fn delete_all(session: &mut Session<'_>, objects: &[Object]) -> Result<(), CliError> {
     for object in objects.iter().filter(|object| !object.is_owned()) {
         delete(session, object, Propagation::Background).await?;
-        writeln!(session.console.out, "{} deleted", object_name(object))?;
+        print_deletion(session, object)?;
+    }
+    Ok(())
+}
+
+/// Says that an object is deleted, if it is something that Docker has too.
+pub fn print_deletion(session: &mut Session<'_>, object: &Object) -> Result<(), CliError> {
+    let (out, name) = (&mut session.console.out, object.name());
+    match object.kind() {
+        _ if out.is_verbose() => writeln!(out, "{} deleted", object_name(object))?,
+        "Deployment" | "DaemonSet" | "Job" | "Pod" => writeln!(out, "{name}: removed")?,
+        "PersistentVolumeClaim" => writeln!(out, "volume {name}: removed")?,
+        _ => {}
     }
     Ok(())
 }

@@ -38,6 +38,7 @@ mod ports;
 mod project_claim;
 mod proxy;
 pub(crate) mod render;
+mod schedule;
 mod secret_variables;
 mod security;
 mod standby;

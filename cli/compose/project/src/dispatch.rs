@@ -93,6 +93,7 @@ async fn route(
     if arguments.hides_progress_bars() {
         progress::disable();
     }
+    session.console.out.set_verbose(arguments.verbose);
     let command = &arguments.command;
     match command {
         ComposeCommand::Convert(_) | ComposeCommand::Config(_) | ComposeCommand::Version(_) => {
@@ -131,7 +132,8 @@ async fn run_identified(
     if !arguments.dry_run {
         Box::pin(make_way(session, &id.name, command)).await?;
     }
-    if let Some((services, settings)) = settings::request_of(command) {
+    if let Some((services, mut settings)) = settings::request_of(command) {
+        settings.is_verbose = arguments.verbose;
         options.services = services;
         return match arguments.dry_run {
             true => Box::pin(dry_run::deploy(session, &options, &settings)).await,

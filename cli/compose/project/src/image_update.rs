@@ -82,7 +82,10 @@ impl RunningRelease {
             let Some(earlier) = served.service(&service.name).filter(|it| !it.is_same(service)) else { continue };
             if workload.is_true(ROLLED_BACK) {
                 service.clone_from(earlier);
-            } else if !matches!(readiness::state(workload, &objects).phase, Phase::Ready | Phase::Completed) {
+            } else if !matches!(
+                readiness::state(workload, &objects).phase,
+                Phase::Ready | Phase::Scheduled | Phase::Completed
+            ) {
                 broken.insert(service.name.clone());
             }
         }

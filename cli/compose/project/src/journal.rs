@@ -158,6 +158,16 @@ impl Journal {
         }
     }
 
+    /// Sets the text of the client's progress bar.
+    pub(crate) fn set_awaited(&self, mut text: String) {
+        text.truncate(text.floor_char_boundary(MAX_LINE));
+        let awaited = &mut self.progress.borrow_mut().awaited;
+        if *awaited != text {
+            *awaited = text;
+            self.has_output.notify_one();
+        }
+    }
+
     /// Returns one of the operation's two output streams.
     pub(crate) const fn stream(&self, is_diagnostic: bool) -> JournalStream<'_> {
         JournalStream { journal: self, is_diagnostic, line: Vec::new() }

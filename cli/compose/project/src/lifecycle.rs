@@ -22,6 +22,7 @@ use quorate_client::{
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
 use quorate_compose::{Condition, ONE_OFF_LABEL, Options, PROJECT_LABEL};
 use quorate_objects::{
+    compose::STOPPED_WITHOUT_PODS as STOPPED,
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, REPLICASETS, SERVICES},
     object::Object,
     pod::{
@@ -29,7 +30,10 @@ use quorate_objects::{
         task::{self, has_finished},
     },
 };
-use quorate_policy::workload::rollout::{is_same_template, template};
+use quorate_policy::workload::{
+    rollout::{is_same_template, template},
+    scheduled_service,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -50,10 +54,6 @@ use crate::{
     readiness::{self, HealthWaiter, Obstacle, Phase},
     renew, replicas,
 };
-
-/// The annotation of a workload that is stopped without pods, whose value is a Deployment's number of
-/// replicas. It is also the node label that such a DaemonSet selects, and that no node has.
-const STOPPED: &str = "quorate.dev/compose-stopped";
 
 /// Time after the grace period within which a service's pods must be gone.
 const STOP_MARGIN: Duration = Duration::from_secs(120);
@@ -161,6 +161,20 @@ pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, proje
     stop_until_started(session, project, services.iter().collect(), None).await?;
     for pod in &one_offs {
         inventory::wait_until_gone(session, pod, Instant::now() + STOP_MARGIN).await?;
+    }
+    Ok(())
+}
+
+/// Waits for the scheduled runs of a project, which the cluster ends when an operation other than a release begins.
+pub(crate) async fn await_end_of_runs(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
+    let pods = inventory::list(session, project, &[&PODS]).await?;
+    for run in pods
+        .iter()
+        .filter(|pod| scheduled_service::is_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost())
+    {
+        // It may finish before the cluster has deleted it.
+        inventory::delete(session, run, Propagation::Background).await?;
+        inventory::wait_until_gone(session, run, Instant::now() + STOP_MARGIN).await?;
     }
     Ok(())
 }
@@ -418,12 +432,15 @@ async fn pods_to_stop(
     timeout: Option<u32>,
     mode: StopMode,
 ) -> Result<Vec<Object>, ApiError> {
-    let mut pods = replicas::of_workload(session, project, &service.name).await?;
-    pods.retain(|pod| !pod.as_pod().is_finished());
+    let mut pods = inventory::list(session, project, &[&PODS]).await?;
+    pods.retain(|pod| {
+        replicas::belongs_to_service(pod) && service_of(pod) == Some(&service.name) && !pod.as_pod().is_finished()
+    });
     if mode == StopMode::KeepPods {
         pods.retain(|pod| !in_place::has_stopped(pod));
         let grace = grace_period(&service.workload);
-        for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        // The cluster deletes a scheduled run.
+        for pod in pods.iter().filter(|pod| !pod.is_terminating() && replicas::is_replica(pod)) {
             in_place::request_stop(session, pod, timeout.map_or(grace, |seconds| seconds.min(grace))).await?;
         }
     }

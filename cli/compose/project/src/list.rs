@@ -15,6 +15,7 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, Kind, PODS},
     object::Object,
 };
+use quorate_policy::workload::scheduled_service::ScheduledService;
 use quorate_proto::error::{ApiError, Reason};
 use serde_json::{Value, json};
 
@@ -112,8 +113,16 @@ fn summarize(objects: &[Object]) -> BTreeMap<ProjectKey<'_>, Summary> {
         let Some(key) = project_of(workload, PROJECT_LABEL) else { continue };
         let is_own =
             |pod: &&Object| project_of(pod, PROJECT_LABEL) == Some(key) && service_of(pod) == service_of(workload);
-        if !pods.iter().any(is_own) {
+        if !pods.iter().any(is_own) && ScheduledService::of(workload).is_none() {
             projects.entry(key).or_default().count(ContainerState::Exited);
+        } else if let Some(service) = ScheduledService::of(workload) {
+            let is_resting =
+                service.is_resting(objects.iter().filter(|other| other.namespace() == workload.namespace()));
+            projects.entry(key).or_default().count(if is_resting {
+                ContainerState::Exited
+            } else {
+                ContainerState::Scheduled
+            });
         }
     }
     for record in objects.iter().filter(|object| object.label(RELEASE).is_none()) {

@@ -1,12 +1,14 @@
 //! `quorate compose logs`: print the logs of a project's containers.
 
+use std::num::NonZeroUsize;
+
 use quorate_args::{
     Logs,
     compose::{ComposeLogs, Since, Tail},
 };
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::{
-    compose_state::inventory,
+    compose_state::inventory::{self, service_of},
     logs::{self, LogSource},
 };
 use quorate_compose::dns_label;
@@ -30,15 +32,16 @@ pub(crate) async fn run(session: &mut Session<'_>, project: &str, arguments: &Co
     }
     let mut sources = Vec::new();
     if arguments.services.is_empty() {
-        let pods = inventory::list(session, project, &[&PODS]).await?;
-        for pod in pods.iter().filter(|pod| replicas::is_replica(pod) && !pod.is_terminating()) {
-            sources.extend(started_containers(pod));
-        }
+        let mut pods = inventory::list(session, project, &[&PODS]).await?;
+        pods.retain(|pod| replicas::belongs_to_service(pod) && !pod.is_terminating());
+        pods.sort_by_key(|pod| (service_of(pod).map(str::to_owned), pod.creation_time(), pod.name().to_owned()));
+        sources = started_containers(&pods, 1);
     }
     for service in &arguments.services {
         let container = Some(dns_label(service));
         let pods = replicas::select(session, project, service, arguments.index, FAILED).await?;
-        let own: Vec<_> = pods.iter().flat_map(started_containers).filter(|log| log.container == container).collect();
+        let mut own = started_containers(&pods, arguments.index.map_or(1, NonZeroUsize::get));
+        own.retain(|log| log.container == container);
         if own.is_empty() {
             let because = format!("project {project} has no started container of service `{service}`");
             return Err(ApiError::new(Reason::NotFound, FAILED, because).hint(STATE_HINT).into());
@@ -49,6 +52,10 @@ pub(crate) async fn run(session: &mut Session<'_>, project: &str, arguments: &Co
         return Ok(session.print_no_resources(true)?);
     }
 
+    let width = sources.iter().filter_map(|source| source.prefix.as_ref()).map(String::len).max().unwrap_or_default();
+    for name in sources.iter_mut().filter_map(|source| source.prefix.as_mut()) {
+        *name = format!("{name:width$}  | ");
+    }
     let mut options = whole_logs(sources.len());
     options.prefix = !arguments.no_log_prefix;
     options.follow = arguments.follow;
@@ -84,16 +91,23 @@ async fn switch_if_deployed(session: &mut Session<'_>, project: &str, namespace:
 /// Prints the log of one container unchanged, from its start until it exits.
 pub(crate) async fn follow(session: &mut Session<'_>, pod: &str, container: &str) -> Result<(), CliError> {
     let options = Logs { follow: true, ..whole_logs(1) };
-    let sources = [LogSource { pod: pod.to_owned(), container: Some(container.to_owned()) }];
+    let sources = [LogSource { pod: pod.to_owned(), container: Some(container.to_owned()), prefix: None }];
     logs::print_sources(session, &options, &sources).await
 }
 
-/// Returns the containers of a pod that have a log.
-fn started_containers(pod: &Object) -> Vec<LogSource> {
+/// Returns the containers that have a log, with names as in `web-1`. Each service's pods count up from `first_index`.
+fn started_containers(pods: &[Object], first_index: usize) -> Vec<LogSource> {
     let mut sources = Vec::new();
-    for status in pod.as_pod().status().container_statuses() {
-        if status.state().waiting().is_none() || status.last_state().terminated().is_some() {
-            sources.push(LogSource { pod: pod.name().to_owned(), container: status.name().map(str::to_owned) });
+    for of_service in pods.chunk_by(|one, other| service_of(one) == service_of(other)) {
+        for (index, pod) in (first_index..).zip(of_service) {
+            let statuses = pod.as_pod().status().container_statuses();
+            let started =
+                statuses.filter(|it| it.state().waiting().is_none() || it.last_state().terminated().is_some());
+            sources.extend(started.filter_map(|status| status.name()).map(|name| LogSource {
+                pod: pod.name().to_owned(),
+                container: Some(name.to_owned()),
+                prefix: Some(format!("{name}-{index}")),
+            }));
         }
     }
     sources

@@ -1,5 +1,6 @@
 //! `quorate compose ps`: list the containers of a project and the addresses of its services.
 
+mod job;
 pub(crate) mod template;
 
 use std::collections::BTreeSet;
@@ -7,7 +8,7 @@ use std::collections::BTreeSet;
 use quorate_args::compose::{ComposePs, ContainerState};
 use quorate_client::{
     error::CliError,
-    output::TableWriter,
+    output::{self, TableWriter},
     session::{Filter, Session},
 };
 use quorate_commands::{
@@ -30,7 +31,10 @@ use quorate_proto::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::template::{Field, Template};
+use self::{
+    job::Job,
+    template::{Field, Template},
+};
 use crate::{
     deployed, lifecycle,
     port::{self, Publisher},
@@ -87,6 +91,8 @@ pub(crate) struct Entry {
     publishers: Vec<Publisher>,
     addresses: Vec<String>,
     pub(crate) is_one_off: bool,
+    #[serde(flatten)]
+    job: Option<Job>,
 }
 
 impl Entry {
@@ -108,6 +114,9 @@ impl Entry {
         let started_at = self.status().and_then(|status| status.state().running()?["startedAt"].as_str());
         let uptime = age::since(started_at, now);
         match (self.state, self.health) {
+            _ if self.pod.as_ref().is_some_and(|pod| pod.as_pod().is_lost()) => {
+                format!("Unknown (node {} is lost)", self.node)
+            }
             (ContainerState::Running, "") => format!("Up {uptime}"),
             (ContainerState::Running, "starting") => format!("Up {uptime} (health: starting)"),
             (ContainerState::Running, health) => format!("Up {uptime} ({health})"),
@@ -183,7 +192,7 @@ pub(crate) async fn run(
         let rows: Vec<Value> = entries.iter().map(|entry| entry.to_row(project, session.clock.wall())).collect();
         template.print(&rows, session.console.out)?;
     } else {
-        print_table(session, project, &entries).await?;
+        print_tables(session, project, entries).await?;
         for standby in standby::list_if_known(&session.client, Some(session.namespace())).await? {
             if standby.project.as_deref() == Some(project) {
                 writeln!(session.console.out, "\nStandby: {standby}")?;
@@ -207,7 +216,24 @@ fn is_listed(entry: &Entry, arguments: &ComposePs) -> bool {
     arguments.status.contains(&entry.state) || arguments.filter.contains(&entry.state)
 }
 
-async fn print_table(session: &mut Session<'_>, project: &str, entries: &[Entry]) -> Result<(), CliError> {
+/// Prints the containers, and then the scheduled services.
+async fn print_tables(session: &mut Session<'_>, project: &str, mut entries: Vec<Entry>) -> Result<(), CliError> {
+    let now = session.clock.wall();
+    let scheduled = entries.extract_if(.., |entry| entry.job.is_some());
+    let jobs: Vec<Vec<String>> = scheduled.filter_map(|entry| Some(entry.job?.to_row(&entry.service, now))).collect();
+    if !entries.is_empty() || jobs.is_empty() {
+        print_containers(session, project, &entries).await?;
+    }
+    if !jobs.is_empty() {
+        if !entries.is_empty() {
+            writeln!(session.console.out)?;
+        }
+        output::table(&job::HEADINGS, jobs, session.console.out)?;
+    }
+    Ok(())
+}
+
+async fn print_containers(session: &mut Session<'_>, project: &str, entries: &[Entry]) -> Result<(), CliError> {
     if entries.is_empty() {
         return Ok(session.print_no_resources(true)?);
     }
@@ -224,9 +250,12 @@ async fn print_table(session: &mut Session<'_>, project: &str, entries: &[Entry]
         } else {
             // The pod may have been deleted since it was listed.
             let Some(pod) = table.rows.iter().find(|pod| pod.name == entry.name) else { continue };
-            let [name, ready, mut status, restarts, age, node] =
+            let [name, mut ready, mut status, restarts, age, node] =
                 columns.map(|column| column.and_then(|at| pod.cells.get(at)).cloned().unwrap_or_default());
-            if entry.health == UNHEALTHY {
+            if let Some(lost) = entry.pod.as_ref().filter(|pod| pod.as_pod().is_lost()) {
+                // The statuses of its containers are those of its node's last report.
+                ready = format!("0/{}", lost.as_pod().spec().containers().count());
+            } else if entry.health == UNHEALTHY {
                 status = format!("{status} ({UNHEALTHY})");
             } else if entry.state == ContainerState::Paused {
                 status = "Paused".to_owned();
@@ -264,6 +293,7 @@ fn entries(objects: &[Object], now: Timestamp) -> Vec<Entry> {
         let is_scaled_down = workload.as_workload().replicas() == Some(0);
         let has_exited = is_scaled_down || lifecycle::is_stopped(workload) || lifecycle::is_finished_job(workload);
         for container in workload.as_workload().pod_spec().containers() {
+            let job = Job::of(workload, objects, now);
             let name = container.name().unwrap_or_default();
             entries.push(Entry {
                 service: name.to_owned(),
@@ -272,13 +302,18 @@ fn entries(objects: &[Object], now: Timestamp) -> Vec<Entry> {
                 name: String::new(),
                 image: container.image().unwrap_or_default().to_owned(),
                 command: command_line(container),
-                state: if has_exited { ContainerState::Exited } else { ContainerState::Created },
+                state: match job {
+                    Some(_) => ContainerState::Scheduled,
+                    None if has_exited => ContainerState::Exited,
+                    None => ContainerState::Created,
+                },
                 health: "",
                 exit_code: 0,
                 node: String::new(),
                 publishers: Vec::new(),
                 addresses: Vec::new(),
                 is_one_off: false,
+                job,
             });
         }
     }
@@ -295,7 +330,8 @@ fn container_entry(pod: &Object, container: Container<'_>, objects: &[Object], n
     let name = container.name().unwrap_or_default();
     let state = container_state(pod, name);
     let status = replicas::container_status(pod, name);
-    let is_checked = state == ContainerState::Running && container.readiness_probe().is_some();
+    let is_checked =
+        state == ContainerState::Running && !pod.as_pod().is_lost() && container.readiness_probe().is_some();
     let health = match status.filter(|_| is_checked) {
         None => "",
         Some(status) if status.ready() => "healthy",
@@ -318,6 +354,7 @@ fn container_entry(pod: &Object, container: Container<'_>, objects: &[Object], n
         publishers: port::publishers(pod, objects),
         addresses: service_of(pod).map_or_else(|| host_ports(pod), |service| addresses(objects, service)),
         is_one_off: pod.label(ONE_OFF_LABEL).is_some(),
+        job: None,
     }
 }
 

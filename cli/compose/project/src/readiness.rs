@@ -13,7 +13,7 @@ use quorate_objects::{
         task,
     },
 };
-use quorate_policy::workload::rollout::ROLLED_BACK;
+use quorate_policy::workload::{rollout::ROLLED_BACK, scheduled_service::ScheduledService};
 use quorate_problems::pod::describe_exit;
 use quorate_proto::clock::Timestamp;
 
@@ -26,6 +26,8 @@ pub(crate) enum Phase {
     Started,
     /// All containers are healthy.
     Ready,
+    /// The service has a schedule, and so nothing to start.
+    Scheduled,
     /// The Job has succeeded, or the containers have exited with code 0 and stay stopped.
     Completed,
     /// The Job or the rollout has failed, or a container cannot run.
@@ -36,8 +38,8 @@ impl Phase {
     /// Returns whether a condition holds. For `service_healthy`, [`with_health`] must have seen the state first.
     pub(crate) const fn satisfies(self, condition: Condition) -> bool {
         match condition {
-            Condition::Started => matches!(self, Self::Started | Self::Ready | Self::Completed),
-            Condition::Healthy => matches!(self, Self::Ready | Self::Completed),
+            Condition::Started => matches!(self, Self::Started | Self::Ready | Self::Scheduled | Self::Completed),
+            Condition::Healthy => matches!(self, Self::Ready | Self::Scheduled | Self::Completed),
             Condition::Completed => matches!(self, Self::Completed),
         }
     }
@@ -47,6 +49,7 @@ impl Phase {
             Self::Starting => "starting",
             Self::Started => "started",
             Self::Ready => "ready",
+            Self::Scheduled => "scheduled",
             Self::Completed => "completed",
             Self::Failed => "failed",
         }
@@ -68,6 +71,9 @@ pub(crate) fn pods<'a>(objects: &'a [Object], service: Option<&'a str>) -> impl 
 
 /// Returns the state of the service that `workload` runs. `objects` are those of its project.
 pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
+    if ScheduledService::of(workload).is_some() {
+        return State { phase: Phase::Scheduled, problem: None };
+    }
     let pods = pods(objects, service_of(workload));
     let problem = pods.clone().find_map(pod_problem).or_else(|| condition_message(workload, "ReplicaFailure", "True"));
     let problem = problem.or_else(|| pods.clone().find_map(lost_node));

@@ -9,6 +9,7 @@ use quorate_commands::{
 };
 use quorate_compose::{ONE_OFF_LABEL, dns_label};
 use quorate_objects::{accessors::ContainerStatus, kinds::PODS, object::Object};
+use quorate_policy::workload::scheduled_service;
 use quorate_proto::error::{ApiError, Reason};
 
 /// The hint of an error about a service that is missing or in the wrong state.
@@ -18,6 +19,11 @@ pub(crate) const STATE_HINT: &str = "`quorate compose ps -a` lists the services 
 pub(crate) fn is_replica(object: &Object) -> bool {
     let is_one_off = object.label(ONE_OFF_LABEL).is_some();
     object.kind() == PODS.kind && service_of(object).is_some() && object.is_owned() && !is_one_off
+}
+
+/// Returns whether an object is a replica or a scheduled run.
+pub(crate) fn belongs_to_service(object: &Object) -> bool {
+    is_replica(object) || scheduled_service::is_run(object)
 }
 
 /// Lists the pods of a workload, including those that are terminating or have finished.
@@ -42,7 +48,9 @@ pub(crate) async fn select(
 ) -> Result<Vec<Object>, ApiError> {
     let container = dns_label(service);
     let mut pods = inventory::list(session, project, &[&PODS]).await?;
-    pods.retain(|pod| is_replica(pod) && !pod.is_terminating() && container_spec(pod, Some(&container)).is_some());
+    pods.retain(|pod| {
+        belongs_to_service(pod) && !pod.is_terminating() && container_spec(pod, Some(&container)).is_some()
+    });
     pods.sort_by_key(|pod| (pod.creation_timestamp().map(str::to_owned), pod.name().to_owned()));
     let because = match index {
         _ if pods.is_empty() => format!("service `{service}` of project {project} is not running"),

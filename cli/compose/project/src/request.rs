@@ -271,7 +271,11 @@ pub(crate) async fn watch(
         if !progress.stage.is_active() || wait.no_wait && progress.is_under_way {
             return Ok(Step::Done(progress.errors));
         }
-        let state = if operation.starts == 0 { "the leader has not started it yet" } else { "it is in progress" };
+        let state = match progress.awaited.as_str() {
+            _ if operation.starts == 0 => "the leader has not started it yet",
+            "" => "it is in progress",
+            awaited => awaited,
+        };
         Ok(Step::Pending(state.to_owned()))
     };
     // Each request waits for a change.

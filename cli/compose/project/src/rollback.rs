@@ -163,6 +163,7 @@ pub(crate) async fn perform(
     let missing = || ApiError::new(Reason::NotFound, FAILED, "the release has left the history").hint(HISTORY_HINT);
     let target = history.releases.iter().find(|release| release.id == order.release).ok_or_else(missing)?.clone();
     let (number, source) = (target.number, Source::Rollback { to: target.number });
+    crate::lifecycle::await_end_of_runs(session, project).await?;
     let keeps_data = matches!(order.data, Data::Present);
     let recall = Recall { data_copy: order.data_copy, wait_timeout: order.wait_timeout, keeps_data };
     let earlier = Box::pin(EarlierRelease::prepare(session, journal, &history, &target, recall)).await?;

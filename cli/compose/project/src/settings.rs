@@ -43,6 +43,8 @@ pub(crate) struct UpSettings {
     pub(crate) tasks: Tasks,
     pub(crate) no_start: bool,
     pub(crate) removes_orphans: bool,
+    #[serde(default)]
+    pub(crate) is_verbose: bool,
     pub(crate) quiet_pull: bool,
     pub(crate) quiet_build: bool,
     /// The longest time that a replaced pod gets to stop.

@@ -131,7 +131,7 @@ pub(crate) async fn release_claims(session: &mut Session<'_>, project: &Project)
     for name in &project.storage.released {
         if cluster.services.values().all(|service| !service.claims.contains(name)) {
             session.delete_if_exists(&PERSISTENTVOLUMECLAIMS, name, None, Propagation::Background).await?;
-            writeln!(session.console.out, "persistentvolumeclaim/{name} deleted; its directory stays")?;
+            writeln!(session.console.out, "volume {name}: removed; its directory stays")?;
         }
     }
     Ok(())

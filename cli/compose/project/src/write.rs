@@ -45,7 +45,7 @@ pub(crate) async fn remove_workloads(
     for workload in workloads {
         let Some(stored) = inventory::find(session, workload).await? else { continue };
         inventory::delete(session, &stored, Propagation::Foreground).await?;
-        writeln!(session.console.out, "{} deleted", object_name(&stored))?;
+        inventory::print_deletion(session, &stored)?;
         removed.push(stored);
     }
     for workload in &removed {
@@ -120,7 +120,7 @@ async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObj
             writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
         }
     }
-    if change != ChangeKind::Unchanged {
+    if change != ChangeKind::Unchanged && session.console.out.is_verbose() {
         writeln!(session.console.out, "{} {}", object_name(&object), apply::change_label(change))?;
     }
     Ok(object)

@@ -220,6 +220,20 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "With `true`, a change to a ConfigMap or Secret replaces the pods that use it.",
     },
     Entry {
+        key: "quorate.dev/schedule",
+        kinds: &[&DEPLOYMENTS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "The times at which a Compose service runs once.",
+    },
+    Entry {
+        key: "quorate.dev/schedule-handled",
+        kinds: &[&DEPLOYMENTS],
+        location: Location::Annotation,
+        writer: Writer::Cluster,
+        effect: "The time up to which no run of a scheduled service is owed.",
+    },
+    Entry {
         key: "quorate.dev/rolled-out",
         kinds: &[&REPLICASETS],
         location: Location::Annotation,

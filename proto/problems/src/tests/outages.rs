@@ -25,6 +25,31 @@ fn outage_continues_between_two_reasons_and_ends_with_a_ready_pod() {
     assert!(!continues(&deployment(0, Vec::new())));
 }
 
+#[test]
+fn scheduled_service_is_judged_by_its_last_run() {
+    let annotations = |age| json!({"quorate.dev/schedule": "@every 1h", "quorate.dev/schedule-handled": format!("{} @every 1h", ago(age))});
+    let job = |age| {
+        object(
+            "deployment",
+            "cleanup",
+            &json!({"metadata": {"annotations": annotations(age)}, "spec": {"replicas": 0}}),
+        )
+    };
+    let run = |name: &str, phase: &str| {
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "cleanup", "uid": "Deployment-cleanup"});
+        let metadata = json!({"labels": {ONE_OFF_LABEL: "cleanup"}, "ownerReferences": [owner]});
+        with(ready_pod(name), &json!({"metadata": metadata, "status": {"phase": phase}}))
+    };
+    assert_eq!(summary(&[job(0)]), "");
+    assert_eq!(summary(&[job(0), run("a", "Failed"), run("b", "Running")]), "Error Deployment JobFailed");
+    assert_eq!(summary(&[job(0), run("a", "Failed"), run("b", "Succeeded")]), "");
+    assert_eq!(summary(&[job(9000), run("a", "Running")]), "Warning Deployment ScheduleBlocked");
+    assert_eq!(summary(&[job(9000)]), "Warning Deployment ScheduleMissed");
+    let stopped = with(job(9000), &json!({"metadata": {"annotations": {"quorate.dev/stopped": "10"}}}));
+    assert_eq!(summary(&[stopped, run("a", "Failed")]), "");
+}
+
 fn silence_of(problem: &Problem) -> Entry {
     let silence = Silence { because: "known".to_owned(), until: None };
     let terms = Terms { silence, scope: problem.scope.clone(), severity: Some(problem.severity) };

@@ -8,7 +8,7 @@ use crate::{diagnostic::Result, names::is_host_name, node::Node};
 /// Returns a route for each domain of a service.
 pub(super) fn routes(context: &mut Context<'_>, member: &Member<'_>, ports: &[Port<'_>]) -> Result<Vec<Route>> {
     let Some(extension) = member.node.get("x-quorate") else { return Ok(Vec::new()) };
-    known_keys::check_map(extension, "domain port update")?;
+    known_keys::check_map(extension, "domain port schedule update")?;
     let mut hosts = BTreeSet::new();
     let mut routes = Vec::new();
     for node in extension.items_of("domain")? {

@@ -1,6 +1,7 @@
 //! The workload of a service: its kind, replicas, restart policy and update strategy.
 
 use quorate_objects::pod::{container_options::StartCondition, task::MAX_RESTARTS};
+use quorate_policy::workload::scheduled_service::SCHEDULE;
 use serde_json::json;
 
 use super::{
@@ -9,6 +10,7 @@ use super::{
     graph::Group,
     health_check,
     pod::{Pod, annotate},
+    schedule,
 };
 use crate::{
     diagnostic::Result,
@@ -42,6 +44,8 @@ pub(super) struct Replication {
     pub(super) starts_first: Option<bool>,
     /// For a task, the number of restarts after which its failure is final. An interruption is no failure.
     max_restarts: Option<u32>,
+    /// The times at which a service without replicas runs.
+    schedule: Option<String>,
 }
 
 impl Replication {
@@ -78,6 +82,15 @@ pub(super) fn replication(
     has_ports: bool,
 ) -> Result<Replication> {
     let service = group.node();
+    if let Some(schedule) = schedule::read(group, groups, has_ports)? {
+        if let Some(RestartPolicy { node, .. }) =
+            restart_policy(service)?.filter(|policy| policy.restart != Restart::OnFailure { retries: 0 })
+        {
+            context.ignore(node, "a scheduled service runs once at each of its times");
+        }
+        let (controller, schedule) = (Controller::Deployment, Some(schedule));
+        return Ok(Replication { controller, replicas: 0, starts_first: None, max_restarts: None, schedule });
+    }
     let count = service.at(&["deploy", "replicas"]).or(service.get("scale"));
     let replicas = count.map_or(Ok(1), Node::number)?;
     let mode = service.at(&["deploy", "mode"]).map(|mode| {
@@ -118,7 +131,7 @@ pub(super) fn replication(
         let parse = |text: &str| ["start-first", "stop-first"].contains(&text).then_some(text == "start-first");
         order.parse("`start-first` or `stop-first`", parse)
     });
-    Ok(Replication { controller, replicas, starts_first: order.transpose()?, max_restarts })
+    Ok(Replication { controller, replicas, starts_first: order.transpose()?, max_restarts, schedule: None })
 }
 
 /// Returns whether a service without ports shows another sign of running until it is stopped.
@@ -184,6 +197,13 @@ fn mark_completing(group: &Group<'_>, pod: &mut Pod, replication: &Replication) 
     Ok(())
 }
 
+/// As with `compose run`, a health check does not apply to a run. It often comes with the image of a server.
+fn remove_probes(pod: &mut Pod) {
+    for container in pod.spec["containers"].as_array_mut().into_iter().flatten().filter_map(|it| it.as_object_mut()) {
+        container.retain(|key, _| !key.ends_with("Probe"));
+    }
+}
+
 /// Makes the node start and stop the containers of a shared pod in the order of their dependencies.
 fn order_containers(group: &Group<'_>, pod: &mut Pod) {
     for member in &group.members {
@@ -212,7 +232,13 @@ pub(super) fn convert(
     let mut metadata = json!({});
     annotate(context, &mut metadata, service, &["deploy", "labels"])?;
     let mut spec = json!({});
-    mark_completing(group, &mut pod, replication)?;
+    match &replication.schedule {
+        Some(schedule) => {
+            metadata["annotations"][SCHEDULE] = json!(schedule);
+            remove_probes(&mut pod);
+        }
+        None => mark_completing(group, &mut pod, replication)?,
+    }
     order_containers(group, &mut pod);
     spec["template"] = pod.into_template(service)?;
     let kind = if let Controller::Job { retries } = controller {

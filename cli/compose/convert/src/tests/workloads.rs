@@ -301,3 +301,24 @@ fn empty_profile_enables_its_service_unless_another_profile_is_active() {
     };
     assert_eq!([has_web(&[]), has_web(&["debug"])], [true, false]);
 }
+
+#[test]
+fn scheduled_service_has_no_replicas_and_no_health_check() {
+    let keys = "x-quorate: {schedule: '0  3 * * * Europe/Berlin'}\nhealthcheck: {test: 'true'}";
+    let project = project(&web(keys));
+    let job = workload(&project, "web");
+    assert_eq!((&job["kind"], &job["spec"]["replicas"]), (&json!("Deployment"), &json!(0)));
+    assert_eq!(job["metadata"]["annotations"]["quorate.dev/schedule"], "0 3 * * * Europe/Berlin");
+    assert_eq!(container(&project).get("readinessProbe"), None);
+
+    for (keys, cause) in [
+        ("x-quorate: {schedule: '0 25 * * *'}", "invalid hour"),
+        ("x-quorate: {schedule: '0 3 * * * Berlin'}", "known time zone"),
+        ("x-quorate: {schedule: '@daily'}\nports: [80]", "has ports"),
+        ("x-quorate: {schedule: '@daily'}\nscale: 2", "number of replicas"),
+    ] {
+        assert!(error(&web(keys)).contains(cause), "{}", error(&web(keys)));
+    }
+    let dependent = web("x-quorate: {schedule: '@daily'}") + "  app: {image: app, depends_on: [web]}\n";
+    assert!(error(&dependent).contains("is a dependency of `app`"));
+}

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use quorate_commands::compose_state::inventory::{WORKLOAD_KINDS, service_of};
+use quorate_compose::Condition;
 use quorate_objects::{
     compose::{
         ONE_OFF_LABEL,
@@ -151,8 +152,7 @@ fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]
         && objects.iter().any(|set| set.is_owned_by(workload) && set.annotation(ROLLED_OUT) == revision);
     // A workload is ready without a pod once a user has scaled it down.
     let is_scaled_down = workload.as_workload().replicas() == Some(0) && applied["spec"]["replicas"] != 0;
-    let is_ready =
-        !is_scaled_down && matches!(readiness::state(workload, objects).phase, Phase::Ready | Phase::Completed);
+    let is_ready = !is_scaled_down && readiness::state(workload, objects).phase.satisfies(Condition::Healthy);
     was_rolled_out || is_ready || task::has_finished_earlier(workload)
 }
 

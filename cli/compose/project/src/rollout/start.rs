@@ -23,6 +23,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{Logs, Request, Response, project::Stage},
 };
+use quorate_schema::patch::LAST_APPLIED;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -95,6 +96,10 @@ struct Tracker<'a> {
     has_run: bool,
     /// A new pod that was not ready. A rollback by the cluster deletes it.
     unready_pod: Option<Object>,
+    /// How the write has changed the service, as the end of its line.
+    change: &'static str,
+    /// Whether its line has been printed.
+    is_reported: bool,
 }
 
 impl<'a> Tracker<'a> {
@@ -112,6 +117,8 @@ impl<'a> Tracker<'a> {
             has_started: false,
             has_run: false,
             unready_pod: None,
+            change: "",
+            is_reported: false,
         }
     }
 
@@ -211,12 +218,19 @@ impl<'a> Tracker<'a> {
                 journal.facts.borrow_mut().held_services.remove(name);
                 if written.workload.is_none() {
                     self.state.phase = Phase::Completed;
+                    self.is_reported = true;
+                }
+                if let Some(workload) = &written.workload {
+                    self.change = describe_change(workload, objects);
                 }
                 self.workload = written.workload;
                 self.earlier_pods = written.earlier_pods;
             }
             Action::Keep(workload) => self.workload = Some(workload.clone()),
-            Action::AwaitDependencies => self.state.phase = Phase::Completed,
+            Action::AwaitDependencies => {
+                self.state.phase = Phase::Completed;
+                self.is_reported = true;
+            }
         }
         Ok(())
     }
@@ -295,7 +309,9 @@ impl<'a> Tracker<'a> {
             Phase::Failed => (Reason::Conflict, "it failed"),
             Phase::Starting => (Reason::Timeout, "timed out waiting for its containers to start"),
             Phase::Started => (Reason::Timeout, "timed out waiting for its health check to pass"),
-            Phase::Ready | Phase::Completed => (Reason::Timeout, "timed out waiting for it to complete"),
+            Phase::Ready | Phase::Scheduled | Phase::Completed => {
+                (Reason::Timeout, "timed out waiting for it to complete")
+            }
         };
         let because = match &self.state.problem {
             Some(problem) => format!("{cause}: {problem}"),
@@ -384,7 +400,9 @@ async fn take_steps(
         for (tracker, waiter) in trackers.iter_mut().zip(waiters) {
             let state = tracker.observe(&objects, Instant::now());
             let state = tracker.check_health(state, &objects, waiter, session.clock.wall());
-            report(session, tracker.name(), &state, &tracker.state)?;
+            if let Some(problem) = state.problem.as_ref().filter(|_| state.problem != tracker.state.problem) {
+                writeln!(session.console.err, "{}: {problem}", tracker.name())?;
+            }
             if state.phase == Phase::Started && tracker.state.phase == Phase::Starting {
                 last_start = Some(Instant::now());
             }
@@ -394,6 +412,7 @@ async fn take_steps(
             }
         }
 
+        report(session, journal, &mut trackers, goal)?;
         let pending: Vec<&Tracker<'_>> = trackers.iter().filter(|it| !is_done(it, &trackers, goal)).collect();
         if pending.is_empty() {
             let is_young = trackers.iter().any(|tracker| tracker.state.phase == Phase::Started);
@@ -551,17 +570,35 @@ fn is_awaited(tracker: &Tracker<'_>, all: &[Tracker<'_>]) -> bool {
     edges.any(|edge| edge.service == tracker.name() && !is_met(edge, all))
 }
 
-fn report(session: &mut Session<'_>, service: &str, state: &State, previous: &State) -> Result<(), CliError> {
-    match &state.problem {
-        Some(problem) if previous.problem != state.problem => {
-            writeln!(session.console.err, "{service}: {problem}")?;
+/// Prints one line for each service that nothing waits for any longer. The progress bar shows the others.
+fn report(
+    session: &mut Session<'_>,
+    journal: &Journal,
+    all: &mut [Tracker<'_>],
+    goal: Condition,
+) -> Result<(), CliError> {
+    let are_final: Vec<bool> = all.iter().map(|it| it.state.phase.satisfies(goal) && !is_awaited(it, all)).collect();
+    let mut awaited = Vec::new();
+    for (tracker, is_final) in all.iter_mut().zip(are_final).filter(|(tracker, _)| !tracker.is_reported) {
+        let state = if tracker.has_begun { tracker.state.phase.name() } else { "waiting" };
+        if is_final {
+            writeln!(session.console.out, "{}: {state}{}", tracker.name(), tracker.change)?;
+            tracker.is_reported = true;
+        } else {
+            awaited.push(format!("{}: {state}", tracker.name()));
         }
-        None if state.phase != Phase::Starting && previous.phase != state.phase => {
-            writeln!(session.console.out, "{service}: {}", state.phase.name())?;
-        }
-        _ => {}
     }
+    journal.set_awaited(awaited.join(", "));
     Ok(())
+}
+
+/// Compares a workload that has just been written with the `earlier` objects of its project.
+fn describe_change(written: &Object, earlier: &[Object]) -> &'static str {
+    match earlier.iter().find(|it| it.kind() == written.kind() && it.name() == written.name()) {
+        None => " (created)",
+        Some(before) if before.annotation(LAST_APPLIED) != written.annotation(LAST_APPLIED) => " (updated)",
+        Some(_) => "",
+    }
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ impl UpOrder {
             directories::of(&selected).iter().map(directories::Directory::stamp).collect();
         let images: Vec<&Value> =
             selected.iter().map(|it| &it.workload.object["spec"]["template"]["spec"]["containers"]).collect();
-        let settings = UpSettings { wait_timeout: Duration::ZERO, ..self.settings.clone() };
+        let settings = UpSettings { wait_timeout: Duration::ZERO, is_verbose: false, ..self.settings.clone() };
         json!([self.project.sources.essence(), images, self.loaded, settings, self.named, stamps])
     }
 }
@@ -100,6 +100,7 @@ pub(crate) async fn perform(
     name.clone_into(&mut order.project.id.name);
     session.namespace().clone_into(&mut order.project.id.namespace);
     preflight::check_kinds(&order.project, session.namespace())?;
+    session.console.out.set_verbose(order.settings.is_verbose);
     let mut deployment = Box::pin(Deployment::read(session, journal, &order)).await?;
     deployment.check_keeps_way_back()?;
     Box::pin(deployment.check(session)).await?;
