@@ -3,7 +3,6 @@
 use std::{
     io,
     path::{Component, Path, PathBuf},
-    str::Utf8Chunk,
 };
 
 use serde::{Deserialize, Serialize};
@@ -119,21 +118,13 @@ pub fn decode(bytes: &[u8], name: &str) -> Result<String> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(Diagnostic::new(format!("{name} exceeds the limit of {} MiB", MAX_FILE_BYTES >> 20)));
     }
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(bytes.as_chunks::<2>().0.iter().copied().map(unit)).map(|it| it.unwrap_or(INVALID)).collect()
-    };
-    let utf8 = |chunk: Utf8Chunk<'_>| {
-        chunk.valid().chars().chain((!chunk.invalid().is_empty()).then_some(INVALID)).collect::<String>()
-    };
-    let text: String = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => bytes.utf8_chunks().map(utf8).collect(),
-    };
+    let (text, _, has_invalid_bytes) = encoding_rs::UTF_8.decode(bytes);
+    let text =
+        if has_invalid_bytes { text.replace(char::REPLACEMENT_CHARACTER, &INVALID.to_string()).into() } else { text };
     if text.contains('\0') {
         return Err(Diagnostic::new(format!("{name} contains NUL bytes")).hint(SAVE_AS_UTF8));
     }
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Like [`decode`], for a file in which no byte may be replaced.

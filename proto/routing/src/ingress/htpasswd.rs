@@ -327,19 +327,10 @@ impl Entries {
     }
 }
 
-/// Removes a byte order mark, and converts the UTF-16 that Windows PowerShell writes to UTF-8.
+/// Decodes a text that has a byte order mark. Any other is compared as bytes, which may be Latin-1.
 fn without_byte_order_mark(bytes: &[u8]) -> Vec<u8> {
-    let decode = |units: &[u8], to_unit: fn([u8; 2]) -> u16| {
-        let (pairs, _) = units.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().copied().map(to_unit).collect();
-        String::from_utf16_lossy(&units).into_bytes()
-    };
-    match bytes {
-        [0xff, 0xfe, units @ ..] => decode(units, u16::from_le_bytes),
-        [0xfe, 0xff, units @ ..] => decode(units, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] => text.to_vec(),
-        _ => bytes.to_vec(),
-    }
+    let decoded = encoding_rs::Encoding::for_bom(bytes).map(|(encoding, _)| encoding.decode(bytes).0);
+    decoded.as_deref().map_or(bytes, str::as_bytes).to_vec()
 }
 
 /// Returns the entries of a Secret that admit nobody. A Secret without any entry yields one that says so.

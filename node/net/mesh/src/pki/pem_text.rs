@@ -5,21 +5,11 @@
 #[must_use]
 pub fn normalize_pem(bytes: &[u8]) -> String {
     // Windows PowerShell redirects output to UTF-16.
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
     // Concatenated files have a mark in the middle, or lack a line break between two sections.
     let text = text.replace("----------BEGIN ", "-----\n-----BEGIN ");
     let lines = text.split(['\r', '\n', '\u{feff}']).map(str::trim).filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
-}
-
-fn from_utf16(bytes: &[u8], decode: fn([u8; 2]) -> u16) -> String {
-    let (pairs, _) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(decode).collect();
-    String::from_utf16_lossy(&units)
 }
 
 #[cfg(test)]
