@@ -177,7 +177,7 @@ pub(crate) fn inspect(file: &Path, key: &BackupKey, console: &mut Console<'_>) -
 pub fn print_summary(summary: &BackupSummary, out: &mut dyn Write) -> io::Result<()> {
     let taken =
         Timestamp::from_second(summary.origin.taken).map_or_else(|_| "unknown".to_owned(), |taken| taken.to_string());
-    let sum: String = summary.sum.iter().map(|byte| format!("{byte:02x}")).collect();
+    let sum = data_encoding::HEXLOWER.encode(&summary.sum);
     writeln!(out, "Cluster:    {}", summary.origin.cluster)?;
     writeln!(out, "Taken:      {taken}, by quorate {}", summary.origin.build)?;
     writeln!(out, "Revision:   {}", summary.origin.revision)?;

@@ -35,7 +35,6 @@ pub mod notification_client;
 pub mod notification_settings;
 pub mod offline;
 pub mod oidc;
-mod percent_encoding;
 pub mod pipeline;
 mod printers;
 mod registry;

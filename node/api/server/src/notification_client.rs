@@ -15,6 +15,7 @@ use hyper::{
     Method, Request, StatusCode,
     header::{AUTHORIZATION, HOST, RETRY_AFTER, USER_AGENT},
 };
+use percent_encoding::percent_decode_str;
 use quorate_http::{forward_proxy, http1};
 use quorate_proto::error::chain;
 use thiserror::Error;
@@ -23,7 +24,6 @@ use url::{Position, Url};
 use crate::{
     backend::{ClusterBackend, Connection, Destination, Security},
     notification_settings::{Receiver, ReceiverError, has_user_info},
-    percent_encoding::percent_decode,
 };
 
 /// Timeout for one request, including the connection.
@@ -130,8 +130,8 @@ fn request(receiver: &Receiver, url: &Url, payload: Payload) -> Result<Request<F
     if let Some(token) = &receiver.token {
         request = request.header(AUTHORIZATION, format!("Bearer {token}"));
     } else if has_user_info(url) {
-        let user = percent_decode(url.username());
-        let password = percent_decode(url.password().unwrap_or_default());
+        let user = percent_decode_str(url.username()).decode_utf8_lossy();
+        let password = percent_decode_str(url.password().unwrap_or_default()).decode_utf8_lossy();
         let credentials = BASE64.encode(format!("{user}:{password}").as_bytes());
         request = request.header(AUTHORIZATION, format!("Basic {credentials}"));
     }

@@ -1,11 +1,15 @@
 //! The outcome of a call, and its encoding in the headers `grpc-status` and `grpc-message`.
 
 use http::{HeaderMap, HeaderValue, StatusCode};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 use quorate_http::grpc::{CallError, MESSAGE_HEADER, STATUS_HEADER};
 use thiserror::Error;
 
 /// Maximum length of a status message. A longer one is truncated.
 pub(super) const MAX_TEXT_BYTES: usize = 2048;
+
+/// What a message escapes. HTTP/2 forbids a space at either end of a value.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%');
 
 /// The status code of a failed call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,7 +92,7 @@ impl From<CallError> for Status {
         let code = match &error {
             CallError::Status { code: number, message } => {
                 let code = Code::ALL.into_iter().find(|code| Some(*code as u32) == *number).unwrap_or(Code::Unknown);
-                let mut message = percent_decode(message);
+                let mut message = percent_decode(message).decode_utf8_lossy().into_owned();
                 message.truncate(message.floor_char_boundary(MAX_TEXT_BYTES));
                 return Self { code, message };
             }
@@ -108,44 +112,13 @@ pub(super) fn to_headers(failure: Option<&Status>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(STATUS_HEADER, HeaderValue::from(failure.map_or(0, |status| status.code as u16)));
     if let Some(Status { message, .. }) = failure {
-        let encoded = percent_encode(&message[..message.floor_char_boundary(MAX_TEXT_BYTES)]);
+        let encoded = utf8_percent_encode(&message[..message.floor_char_boundary(MAX_TEXT_BYTES)], ESCAPED).to_string();
         // The encoded text has only visible ASCII characters, so it is always a valid value.
         if let Ok(value) = HeaderValue::from_str(&encoded) {
             headers.insert(MESSAGE_HEADER, value);
         }
     }
     headers
-}
-
-/// Also encodes spaces, because HTTP/2 forbids them at either end of a value.
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_graphic() && byte != b'%' {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
-}
-
-/// Keeps invalid escapes as they are, because gRPC forbids discarding such a message.
-fn percent_decode(mut encoded: &[u8]) -> String {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let mut decoded = Vec::new();
-    while let [first, rest @ ..] = encoded {
-        if let [b'%', high, low, after @ ..] = encoded
-            && let (Some(high), Some(low)) = (digit(high), digit(low))
-        {
-            decoded.push(high * 16 + low);
-            encoded = after;
-        } else {
-            decoded.push(*first);
-            encoded = rest;
-        }
-    }
-    String::from_utf8_lossy(&decoded).into_owned()
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ pub fn install(directory: &Path) -> Result<PathBuf, MonitorError> {
 
 fn write_program(directory: &Path) -> io::Result<PathBuf> {
     let program = decompress_to_vec(COMPRESSED_PROGRAM).map_err(|error| io::Error::other(error.to_string()))?;
-    let digest: String = Sha256::digest(&program).iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = data_encoding::HEXLOWER.encode(&Sha256::digest(&program));
     let path = std::path::absolute(directory)?.join(format!("quorate-monitor-{digest}"));
     atomic_file::write_program(&path, &program)?;
     Ok(path)

@@ -11,12 +11,13 @@ use hyper::{
     header::{HOST, HeaderValue, PROXY_AUTHORIZATION},
 };
 use ipnet::IpNet;
+use percent_encoding::percent_decode_str;
 use thiserror::Error;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
-use url::{Url, form_urlencoded};
+use url::Url;
 
 use crate::Stream;
 
@@ -82,8 +83,8 @@ fn authorization(proxy: &Url) -> Option<String> {
     if proxy.username().is_empty() {
         return None;
     }
-    let user = percent_decode(proxy.username());
-    let password = percent_decode(proxy.password().unwrap_or_default());
+    let user = percent_decode_str(proxy.username()).decode_utf8_lossy();
+    let password = percent_decode_str(proxy.password().unwrap_or_default()).decode_utf8_lossy();
     Some(format!("Basic {}", BASE64.encode(format!("{user}:{password}").as_bytes())))
 }
 
@@ -156,12 +157,6 @@ pub async fn request_tunnel(stream: &mut impl Stream, proxy: &Url, target: &str)
     Ok(response.code.unwrap_or_default())
 }
 
-fn percent_decode(text: &str) -> String {
-    // These characters have a meaning in a form, but not in a user name or password.
-    let escaped = text.replace('+', "%2B").replace('&', "%26").replace('=', "%3D");
-    form_urlencoded::parse(escaped.as_bytes()).map(|(name, _)| name.into_owned()).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -176,10 +171,5 @@ mod tests {
             assert!(!is_exempt(listed, host, Some(5000)), "{host}");
             assert!(is_exempt("*", host, None), "{host}");
         }
-    }
-
-    #[test]
-    fn password_is_decoded() {
-        assert_eq!(percent_decode("a+b&c=%40"), "a+b&c=@");
     }
 }

@@ -15,6 +15,7 @@ use hyper::{
     header::{AUTHORIZATION, HeaderValue},
     upgrade,
 };
+use percent_encoding::percent_decode_str;
 use quorate_objects::identity::{AUTHENTICATED, UNAUTHENTICATED, parse_service_account_user};
 use quorate_proto::error::ApiError;
 
@@ -27,7 +28,6 @@ use crate::{
     backend::{Attributes, Caller, Credential, User, UserInfo},
     budgets::BudgetPermit,
     metrics::RequestTimer,
-    percent_encoding::percent_decode,
     rest::{
         handler::{RestHandler, UpgradedConnection},
         query::Query,
@@ -209,7 +209,7 @@ fn impersonation(headers: &HeaderMap) -> Result<Option<(UserInfo, Vec<Attributes
                 impersonate("authentication.k8s.io", "uids").on("", value)
             }
             (_, Some(key)) => {
-                let key = percent_decode(key);
+                let key = percent_decode_str(key).decode_utf8_lossy().into_owned();
                 let permission = impersonate("authentication.k8s.io", &format!("userextras/{key}")).on("", value);
                 user.extra.entry(key).or_default().push(value.to_owned());
                 permission
@@ -238,7 +238,12 @@ fn header_text(value: &HeaderValue) -> Result<&str, HttpError> {
 
 /// Derives the attributes of a request as Kubernetes does (`RequestInfoFactory`).
 pub(crate) fn attributes(method: &Method, uri: &Uri) -> Result<Attributes, HttpError> {
-    let segments: Vec<String> = uri.path().trim_matches('/').split('/').map(percent_decode).collect();
+    let segments: Vec<String> = uri
+        .path()
+        .trim_matches('/')
+        .split('/')
+        .map(|segment| percent_decode_str(segment).decode_utf8_lossy().into_owned())
+        .collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     if let Some(subresource) = crate::backend::NodeReport::at_path(uri.path()).and_then(|report| report.subresource()) {
         return Ok(Attributes { subresource: subresource.to_owned(), ..Attributes::new("get", "", "nodes") });
