@@ -2,7 +2,8 @@
 
 use md5::{Digest as _, Md5};
 use quorate_routing::ingress::htpasswd::{CRYPT_ALPHABET, PasswordHash, ShaCrypt};
-use ring::digest::{Algorithm, Context, Digest, SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
+use sha_crypt::{Params, sha256_crypt, sha512_crypt};
 use yescrypt::{PasswordVerifier, Yescrypt};
 
 /// Maximum length of a password for SHA-crypt in bytes, as in musl. Each round hashes the password.
@@ -18,8 +19,8 @@ pub(super) fn verify_password(password: &[u8], hash: &PasswordHash) -> bool {
         PasswordHash::Md5Crypt { prefix, salt, checksum } => {
             is_equal(md5_crypt(password, prefix, salt.as_bytes()).as_bytes(), checksum.as_bytes())
         }
-        PasswordHash::Sha256Crypt(hash) => verify_sha_crypt(password, hash, &SHA256),
-        PasswordHash::Sha512Crypt(hash) => verify_sha_crypt(password, hash, &SHA512),
+        PasswordHash::Sha256Crypt(hash) => verify_sha_crypt(password, hash, sha256_crypt),
+        PasswordHash::Sha512Crypt(hash) => verify_sha_crypt(password, hash, sha512_crypt),
         PasswordHash::Bcrypt(hash) => matches!(bcrypt::verify(password, hash), Ok(true)),
         PasswordHash::Yescrypt(hash) => {
             PasswordVerifier::<str>::verify_password(&Yescrypt::default(), password, hash.as_str()).is_ok()
@@ -58,47 +59,16 @@ fn md5_crypt(password: &[u8], prefix: &str, salt: &[u8]) -> String {
     encoded
 }
 
-/// Verifies a SHA-crypt hash. `crypt3_rs` refuses the same salts here as for MD5-crypt.
-fn verify_sha_crypt(password: &[u8], hash: &ShaCrypt, algorithm: &'static Algorithm) -> bool {
-    if password.len() > MAX_SHA_CRYPT_PASSWORD {
-        return false;
-    }
-    let sum = sha_crypt(password, hash.salt.as_bytes(), hash.rounds, algorithm);
-    is_equal(encode_sha_crypt(sum.as_ref()).as_bytes(), hash.checksum.as_bytes())
-}
-
-/// Computes the digest of SHA-crypt.
-fn sha_crypt(password: &[u8], salt: &[u8], rounds: u64, algorithm: &'static Algorithm) -> Digest {
-    let stretch = |input: &[u8], length: usize| -> Vec<u8> {
-        digest(algorithm, input).as_ref().iter().copied().cycle().take(length).collect()
-    };
-    let alternate_input = [password, salt, password].concat();
-    let alternate = digest(algorithm, &alternate_input);
-    let mut input = [password, salt].concat();
-    input.extend(stretch(&alternate_input, password.len()));
-    let mut length = password.len();
-    while length > 0 {
-        input.extend_from_slice(if length & 1 == 1 { alternate.as_ref() } else { password });
-        length >>= 1;
-    }
-    let mut sum = digest(algorithm, &input);
-
-    let password_sequence = stretch(&password.repeat(password.len()), password.len());
-    let salt_sequence = stretch(&salt.repeat(16 + usize::from(sum.as_ref()[0])), salt.len());
-    for round in 0..rounds {
-        let is_odd = round & 1 == 1;
-        let mut context = Context::new(algorithm);
-        context.update(if is_odd { password_sequence.as_slice() } else { sum.as_ref() });
-        if !round.is_multiple_of(3) {
-            context.update(&salt_sequence);
-        }
-        if !round.is_multiple_of(7) {
-            context.update(&password_sequence);
-        }
-        context.update(if is_odd { sum.as_ref() } else { password_sequence.as_slice() });
-        sum = context.finish();
-    }
-    sum
+/// Verifies a SHA-crypt hash. The libraries' own parsers refuse the same salts here as for MD5-crypt.
+fn verify_sha_crypt<const SIZE: usize>(
+    password: &[u8],
+    hash: &ShaCrypt,
+    crypt: fn(&[u8], &[u8], Params) -> [u8; SIZE],
+) -> bool {
+    let rounds = u32::try_from(hash.rounds).ok().and_then(|rounds| Params::new(rounds).ok());
+    let Some(rounds) = rounds.filter(|_| password.len() <= MAX_SHA_CRYPT_PASSWORD) else { return false };
+    let sum = crypt(password, hash.salt.as_bytes(), rounds);
+    is_equal(encode_sha_crypt(&sum).as_bytes(), hash.checksum.as_bytes())
 }
 
 /// Encodes the digest of SHA-crypt. Each group has one byte from each third of the digest, and the two
