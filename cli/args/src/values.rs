@@ -20,29 +20,9 @@ const MIN_SIZE: u64 = 1024;
 
 /// Parses `500ms`, `30s`, `5m`, `2h`, `7d`, or a concatenation such as `1h30m`.
 pub(crate) fn duration(text: &str) -> Result<Duration, ValueError> {
-    let invalid = || ValueError::Duration(text.to_owned());
-    let mut rest = text;
-    let mut total = Duration::ZERO;
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u32 = rest[..digits].parse().map_err(|_| invalid())?;
-        let unit = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
-        let unit_length = match &rest[digits..digits + unit] {
-            "ms" => Duration::from_millis(1),
-            "s" => Duration::from_secs(1),
-            "m" => Duration::from_secs(60),
-            "h" => Duration::from_secs(3600),
-            "d" => Duration::from_secs(24 * 3600),
-            _ => return Err(invalid()),
-        };
-        let part = unit_length.checked_mul(number).ok_or_else(invalid)?;
-        total = total
-            .checked_add(part)
-            .filter(|total| *total <= MAX_DURATION)
-            .ok_or_else(|| ValueError::DurationTooLong(text.to_owned()))?;
-        rest = &rest[digits + unit..];
-    }
-    if text.is_empty() { Err(invalid()) } else { Ok(total) }
+    let parsed =
+        quorate_objects::meta::duration::parse_exact(text).ok_or_else(|| ValueError::Duration(text.to_owned()))?;
+    if parsed > MAX_DURATION { Err(ValueError::DurationTooLong(text.to_owned())) } else { Ok(parsed) }
 }
 
 /// Parses a duration. As in Docker Compose, a plain number counts seconds.
@@ -180,7 +160,7 @@ mod tests {
         assert_eq!(duration("1h30m").unwrap(), Duration::from_secs(5400));
         assert_eq!(duration("500ms").unwrap(), Duration::from_millis(500));
         assert_eq!(duration("0s").unwrap(), Duration::ZERO);
-        for invalid in ["", "5", "s", "5y", "-5s", "5 s", "99999999999s", "5sé"] {
+        for invalid in ["", "5", "s", "5y", "-5s", "5 s", "99999999999999999999s", "5sé"] {
             let message = duration(invalid).unwrap_err().to_string();
             assert_eq!(
                 message,

@@ -14,24 +14,8 @@ pub(crate) fn seconds(node: &Node) -> Result<u32> {
 }
 
 pub(crate) fn parse_seconds(text: &str) -> Option<u32> {
-    const UNITS: [(&str, f64); 9] = [
-        ("ns", 1e-9),
-        ("us", 1e-6),
-        ("µs", 1e-6),
-        ("ms", 1e-3),
-        ("s", 1.0),
-        ("m", 60.0),
-        ("h", 3600.0),
-        ("d", 86400.0),
-        ("w", 604_800.0),
-    ];
-    let (mut total, mut rest) = (0.0, text);
-    while !rest.is_empty() && text != "0" {
-        let (number, unit) = split_number(rest)?;
-        let (after, scale) = UNITS.iter().find_map(|(name, scale)| Some((unit.strip_prefix(name)?, scale)))?;
-        (total, rest) = (total + number * scale, after);
-    }
-    (!text.is_empty() && total <= f64::from(i32::MAX)).then(|| total.ceil() as u32)
+    let seconds = quorate_objects::meta::duration::parse_exact(text)?.as_secs_f64().ceil();
+    (seconds <= f64::from(i32::MAX)).then_some(seconds as u32)
 }
 
 /// Parses a size such as `512m`. Docker's units are binary.

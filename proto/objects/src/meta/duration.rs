@@ -1,18 +1,25 @@
-//! Durations in annotations and settings, such as `24h` and `1h30m`.
+//! Durations in annotations, settings, flags and Compose files, such as `24h` and `1h30m`.
 
 use std::time::Duration;
 
 const UNITS: [(char, u64); 4] = [('d', 24 * 3600), ('h', 3600), ('m', 60), ('s', 1)];
 
-/// Parses a sequence of whole days, hours, minutes and seconds. An empty text is zero.
+/// Parses a sequence of numbers with units from `ns` to `w`, as in `1h30m`.
+#[must_use]
+pub fn parse_exact(text: &str) -> Option<Duration> {
+    // The library also knows months and years, and would read a mistyped `5M` as five months.
+    let has_known_units = text.chars().all(|letter| letter.is_ascii_digit() || ".nuµmshdw".contains(letter));
+    humantime::parse_duration(text).ok().filter(|_| has_known_units)
+}
+
+/// Parses a duration of whole seconds. An empty text is zero.
 #[must_use]
 pub fn parse(text: &str) -> Option<Duration> {
-    let mut seconds = 0_u64;
-    for part in text.split_inclusive(char::is_alphabetic) {
-        let (number, length) = UNITS.into_iter().find_map(|(unit, length)| Some((part.strip_suffix(unit)?, length)))?;
-        seconds = seconds.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
+    if text.is_empty() {
+        Some(Duration::ZERO)
+    } else {
+        parse_exact(text).filter(|duration| duration.subsec_nanos() == 0)
     }
-    Some(Duration::from_secs(seconds))
 }
 
 /// Formats seconds in the longest unit that divides them, but a single day as `24h`.
@@ -38,7 +45,7 @@ mod tests {
 
     #[test]
     fn malformed_duration_is_refused() {
-        for text in ["5", "h", "1.5h", "-1h", "1 h", "500ms", "1é", "99999999999999999999d", "18446744073709551615d"] {
+        for text in ["5", "h", "5M", "-1h", "1 h", "500ms", "1é", "99999999999999999999d", "18446744073709551615d"] {
             assert_eq!(parse(text), None, "{text}");
         }
     }

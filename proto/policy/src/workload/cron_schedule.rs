@@ -197,17 +197,9 @@ pub fn zone(name: &str) -> Result<TimeZone, ScheduleError> {
 /// Parses a Go duration of whole hours, minutes and seconds. Returns `None` if it is invalid or too
 /// short.
 fn parse_interval(text: &str) -> Option<i64> {
-    let (mut seconds, mut rest) = (0_i64, text);
-    while !rest.is_empty() {
-        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
-        let (number, unit) = rest.split_at(digits);
-        let (length, after) = [("h", 3600), ("m", 60), ("s", 1)]
-            .into_iter()
-            .find_map(|(name, length)| Some((length, unit.strip_prefix(name)?)))?;
-        seconds = number.parse::<i64>().ok()?.checked_mul(length)?.checked_add(seconds)?;
-        rest = after;
-    }
-    (seconds >= MIN_INTERVAL_SECS).then_some(seconds)
+    // Kubernetes knows neither days nor weeks.
+    let duration = quorate_objects::meta::duration::parse(text).filter(|_| !text.contains(['d', 'w']))?;
+    i64::try_from(duration.as_secs()).ok().filter(|seconds| *seconds >= MIN_INTERVAL_SECS)
 }
 
 fn parse_macro(text: &str) -> Result<Cron, ScheduleError> {
