@@ -2,6 +2,9 @@
 //!
 //! Each pull runs in a short-lived process, so that the daemon neither parses what a registry sends
 //! nor keeps the memory of a pull. The daemon calls [`run`], and that process calls [`serve`].
+//!
+//! The `oci-client` crate has no place for the address policy, which keeps a tenant's image name or a redirect from
+//! reaching private servers, and it does not resume a download.
 
 mod child;
 mod client;

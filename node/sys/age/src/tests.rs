@@ -1,3 +1,5 @@
+mod program;
+
 use std::io::Write as _;
 
 use data_encoding::BASE64;

@@ -5,6 +5,9 @@
 //! [`pack`] archives a directory tree. [`attributes`] and [`acl`] have what only the archives of volumes
 //! keep. Everything here blocks on I/O.
 //!
+//! The `tar` crate reads long names and extended headers into memory without a limit, and extracts by path, which a
+//! container can redirect meanwhile.
+//!
 //! Invariant: reading takes bounded memory, and only a finished archive has an end marker.
 //!
 //! The client on macOS reads, writes and packs archives. Extraction needs Linux's `O_PATH` and `openat2`.

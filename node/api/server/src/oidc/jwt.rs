@@ -2,6 +2,8 @@
 //!
 //! Header fields that point to a key (`jwk`, `jku`, `x5c`, `x5u`) are ignored, so a token can only
 //! select among the provider's keys.
+//!
+//! The `jsonwebtoken` crate has no backend for ring, which is the only crypto provider here.
 
 use data_encoding::BASE64URL_NOPAD;
 use serde_json::{Map, Value};
