@@ -1,4 +1,4 @@
-//! The commands that act on this machine, one module per verb. `cli/remote/` has the client's.
+//! The commands that act on this machine, one module per verb. `cli/client-program/` has the client's.
 
 pub(crate) mod autolock;
 pub(crate) mod confined;

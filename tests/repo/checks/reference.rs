@@ -1,6 +1,6 @@
 //! Checks that the reference pages list what the sources define.
 //!
-//! `tests/tests/contracts/` has the checks that need the product's code.
+//! `tests/suites/contracts/` has the checks that need the product's code.
 
 use std::collections::BTreeSet;
 

@@ -252,7 +252,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cli/compose/project",
             "cli/dev",
             "cli/follow",
-            "cli/remote",
+            "cli/client-program",
             "node/daemon",
             "node/launcher",
             "node/net/mesh",
@@ -270,7 +270,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "cli/remote",
+        "cli/client-program",
         &[
             "cli/args",
             "cli/client",

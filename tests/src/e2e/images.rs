@@ -35,7 +35,7 @@ pub fn guestbook(directory: &Path) -> PathBuf {
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
 pub fn guestbook_with(directory: &Path, programs: &[&str]) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/e2e/compose/images");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/e2e/compose/images");
     let archive = directory.join("images.tar");
     let _ = CommandOutput::capture(Command::new(script).arg(&archive).args(programs), b"").expect_success();
     archive

@@ -1,6 +1,6 @@
 //! The ACME client against a scripted server, for what Pebble lacks: ARI, `Retry-After` and acme-dns.
 //!
-//! `tests/tests/process/acme.rs` has the tests with Pebble and Knot.
+//! `tests/suites/process/acme.rs` has the tests with Pebble and Knot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
