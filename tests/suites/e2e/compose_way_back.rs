@@ -135,7 +135,7 @@ fn task_runs_only_after_a_whole_copy() {
     let _ = cluster.run_with_stdin("apply -f -", &media).expect_success();
     let _ = cluster.run_ok("wait pvc/media -n shop --for=jsonpath={.status.phase}=Bound");
     shop.write("compose.yaml", &file(", 'media:/media'"));
-    shop.compose("up").assert_error(1, &["failed to copy pvc/media", "--data-copy never", "no-data-copy"]);
+    shop.compose("up").assert_error(1, &["failed to copy volume media", "--data-copy never", "no-data-copy"]);
     assert_eq!(shop.shell("cat data/table"), "orders\n");
 }
 
@@ -157,7 +157,7 @@ fn release_does_not_wait_for_the_copy_of_a_lost_node() {
         ensure(node.stdout.contains("NotReady"), node.to_string())
     });
     write(2);
-    shop.compose("up web").assert_error(1, &["failed to copy pvc/orders", "not Ready", "--data-copy never"]);
+    shop.compose("up web").assert_error(1, &["failed to copy volume orders", "not Ready", "--data-copy never"]);
     let _ = shop.compose_ok("up --data-copy never web");
     assert_eq!(shop.exec_ok("web", "echo $VERSION"), "2\n");
 }

@@ -151,7 +151,11 @@ fn replace_lost_machine(owner: &Owner<'_>) {
     owner.succeed(&format!("compose restore --node {other} --yes"));
     assert_eq!(owner.query("select item from orders"), "tea\n");
     owner.succeed(&format!("delete node {lost}"));
-    let _ = owner.cluster.run_ok("dev up --nodes 4");
+    // A new machine takes the place and the name of the lost one.
+    let _ = owner.cluster.run_ok(&format!("dev start --no-daemon {lost}"));
+    let data = owner.cluster.data_dir(lost).display().to_string();
+    let _ = owner.cluster.exec_on(lost, &format!("find {data} -mindepth 1 -delete")).expect_success();
+    let _ = owner.cluster.run_ok("dev up");
     owner.wait_for_text("status", "the loss of any one of the 3 voters");
     owner.succeed("compose down");
 }

@@ -31,11 +31,11 @@ pub trait OutputStream: Write {
     /// Returns whether the stream is a terminal.
     fn is_terminal(&self) -> bool;
 
-    /// Returns whether the user has asked for the objects behind a Compose project.
-    fn is_verbose(&self) -> bool;
+    /// Returns whether its reader knows services and volumes, and not the objects behind them.
+    fn is_for_compose(&self) -> bool;
 
     /// Sets that.
-    fn set_verbose(&mut self, is_verbose: bool);
+    fn set_for_compose(&mut self, is_for_compose: bool);
 }
 
 /// Returns this process's standard output, which stays locked.
@@ -54,7 +54,7 @@ pub fn stderr() -> impl OutputStream {
 pub struct Escaping<W> {
     inner: W,
     is_terminal: bool,
-    is_verbose: bool,
+    is_for_compose: bool,
     /// The first bytes of a character whose rest may follow in the next write.
     incomplete: Vec<u8>,
 }
@@ -62,7 +62,7 @@ pub struct Escaping<W> {
 impl<W: Write> Escaping<W> {
     /// Wraps a writer that is not a terminal.
     pub const fn new(inner: W) -> Self {
-        Self { inner, is_terminal: false, is_verbose: false, incomplete: Vec::new() }
+        Self { inner, is_terminal: false, is_for_compose: false, incomplete: Vec::new() }
     }
 
     /// Prints an incomplete character as invalid bytes.
@@ -117,12 +117,12 @@ impl<W: Write> OutputStream for Escaping<W> {
         self.is_terminal
     }
 
-    fn is_verbose(&self) -> bool {
-        self.is_verbose
+    fn is_for_compose(&self) -> bool {
+        self.is_for_compose
     }
 
-    fn set_verbose(&mut self, is_verbose: bool) {
-        self.is_verbose = is_verbose;
+    fn set_for_compose(&mut self, is_for_compose: bool) {
+        self.is_for_compose = is_for_compose;
     }
 }
 

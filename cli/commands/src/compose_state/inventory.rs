@@ -113,7 +113,7 @@ pub async fn delete_all(session: &mut Session<'_>, objects: &[Object]) -> Result
 pub fn print_deletion(session: &mut Session<'_>, object: &Object) -> Result<(), CliError> {
     let (out, name) = (&mut session.console.out, object.name());
     match object.kind() {
-        _ if out.is_verbose() => writeln!(out, "{} deleted", object_name(object))?,
+        _ if !out.is_for_compose() => writeln!(out, "{} deleted", object_name(object))?,
         "Deployment" | "DaemonSet" | "Job" | "Pod" => writeln!(out, "{name}: removed")?,
         "PersistentVolumeClaim" => writeln!(out, "volume {name}: removed")?,
         _ => {}

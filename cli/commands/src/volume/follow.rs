@@ -21,7 +21,7 @@ use quorate_proto::{
 };
 use tokio::time::Instant;
 
-use super::format;
+use super::format::{self, Naming};
 
 /// Interval between two lines about the same phase, where no bar is drawn.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,7 +142,7 @@ impl OperationFollower {
 
     async fn wait_before(&mut self, session: &mut Session<'_>, later: &mut [OperationStatus]) -> Result<(), CliError> {
         let Wait::Until(deadline) = self.wait else { return self.print_recorded(session) };
-        let namespace = session.namespace().to_owned();
+        let naming = Naming::of(session);
         let bar = Progress::spinner("Running");
         let (mut subject, mut state) = (String::new(), String::new());
         let mut is_outdated = false;
@@ -152,7 +152,7 @@ impl OperationFollower {
             is_outdated = true;
             self.remove_ended(session)?;
             let Some(first) = self.running.first() else { return Ok(Step::Done(())) };
-            subject = format::subject(&first.status, &namespace);
+            subject = format::subject(&first.status, &naming);
             state = format::state(&first.status);
             let summary = self.report_progress(session, &bar)?;
             Ok(polled.map_or_else(Step::Unknown, |()| Step::Pending(summary)))
@@ -177,7 +177,7 @@ impl OperationFollower {
             Goal::Cancellation => "is being cancelled",
         };
         for Followed { status, .. } in self.running.drain(..) {
-            let subject = format::subject(&status, session.namespace());
+            let subject = format::subject(&status, &Naming::of(session));
             writeln!(session.console.out, "operation {} {change}: {} {subject}", status.id, format::verb(&status))?;
         }
         Ok(())
@@ -196,7 +196,7 @@ impl OperationFollower {
     /// Reports the operations whose outcome is decided. That includes one that is aborted: its cleanup
     /// may wait for a node that never returns.
     fn remove_ended(&mut self, session: &mut Session<'_>) -> Result<(), CliError> {
-        let namespace = session.namespace().to_owned();
+        let naming = Naming::of(session);
         if self.goal == Goal::Commit {
             self.running.retain(|it| it.status.phase != Phase::Pruning);
         }
@@ -208,12 +208,12 @@ impl OperationFollower {
         }
         let has_ended = |it: &mut Followed| it.status.phase.is_final() || it.status.phase == Phase::Aborting;
         for Followed { status, .. } in self.running.extract_if(.., has_ended) {
-            match conclusion(self.goal, &status, &namespace) {
+            match conclusion(self.goal, &status, &naming) {
                 Ok(line) => writeln!(session.console.out, "{line}")?,
                 Err(error) => self.errors.push(error),
             }
             let Some(flaw) = status.error.as_deref().filter(|_| status.phase == Phase::Succeeded) else { continue };
-            let subject = format::subject(&status, &namespace);
+            let subject = format::subject(&status, &naming);
             if self.goal == Goal::CleanSuccess {
                 let what = format!("failed to {} {subject} completely", format::verb(&status));
                 self.errors.push(ApiError::new(Reason::Conflict, what, flaw));
@@ -230,7 +230,7 @@ impl OperationFollower {
         for Followed { status, reported } in &mut self.running {
             let state = format::state(status);
             let amount = status.progress.map(|it| format!(" ({})", format::progress(it))).unwrap_or_default();
-            let line = format!("{}: {state}{amount}", format::subject(status, session.namespace()));
+            let line = format!("{}: {state}{amount}", format::subject(status, &Naming::of(session)));
             let is_due = reported.as_ref().is_none_or(|(last, time)| {
                 *last != state || (status.progress.is_some() && time.elapsed() >= REPORT_INTERVAL)
             });
@@ -261,13 +261,11 @@ const fn is_transient(error: &ApiError) -> bool {
 }
 
 /// Returns the line that reports an operation that has ended as the command wanted.
-fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<String, ApiError> {
+fn conclusion(goal: Goal, status: &OperationStatus, naming: &Naming) -> Result<String, ApiError> {
     match (goal, status.phase == Phase::Succeeded) {
-        (Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival, true) => {
-            Ok(format::result(status, namespace))
-        }
+        (Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival, true) => Ok(format::result(status, naming)),
         (Goal::Success | Goal::CleanSuccess | Goal::Commit | Goal::Arrival, false) => {
-            let what = format!("failed to {} {}", format::verb(status), format::subject(status, namespace));
+            let what = format!("failed to {} {}", format::verb(status), format::subject(status, naming));
             let because = status.error.as_deref().unwrap_or("the operation was cancelled");
             let error = ApiError::new(Reason::Conflict, what, because);
             let is_verification = matches!(status.action.as_str(), "Verify" | "TestRestore");
@@ -275,7 +273,7 @@ fn conclusion(goal: Goal, status: &OperationStatus, namespace: &str) -> Result<S
         }
         (Goal::Cancellation, false) => Ok(format!("operation {} cancelled", status.id)),
         (Goal::Cancellation, true) => {
-            let because = format!("it has completed: {}", format::result(status, namespace));
+            let because = format!("it has completed: {}", format::result(status, naming));
             Err(ApiError::new(Reason::Conflict, format!("failed to cancel operation {}", status.id), because))
         }
     }

@@ -1,7 +1,9 @@
 //! The text of sizes, times, schedules and operations.
 
+use std::borrow::Borrow;
+
 use indicatif::HumanBytes;
-use quorate_client::output::short_backup_id;
+use quorate_client::{output::short_backup_id, session::Session};
 use quorate_objects::meta::{age::human_duration, duration};
 use quorate_proto::{
     clock::Timestamp,
@@ -89,13 +91,31 @@ pub(super) fn progress(progress: Progress) -> String {
     }
 }
 
-/// Names a claim, with its namespace unless that is `current`.
-pub(super) fn claim(namespace: &str, name: &str, current: &str) -> String {
-    if namespace == current { format!("pvc/{name}") } else { format!("pvc/{name} in namespace {namespace}") }
+/// The way in which a command names claims.
+pub(super) struct Naming {
+    /// The namespace that goes without saying.
+    namespace: String,
+    is_for_compose: bool,
 }
 
-/// Names what an operation works on. Claims come with their namespace unless that is `current`.
-pub(super) fn subject(operation: &OperationStatus, current: &str) -> String {
+impl Naming {
+    pub(super) fn of(session: &Session<'_>) -> Self {
+        Self { namespace: session.namespace().to_owned(), is_for_compose: session.console.out.is_for_compose() }
+    }
+
+    pub(super) fn claims(&self, namespace: &str, names: &[impl Borrow<str>]) -> String {
+        let names = if self.is_for_compose { volumes(names) } else { format!("pvc/{}", names.join(", pvc/")) };
+        if namespace == self.namespace { names } else { format!("{names} in namespace {namespace}") }
+    }
+}
+
+/// Names claims as the volumes of a Compose project.
+pub(super) fn volumes(names: &[impl Borrow<str>]) -> String {
+    format!("{} {}", if names.len() == 1 { "volume" } else { "volumes" }, names.join(", "))
+}
+
+/// Names what an operation works on.
+pub(super) fn subject(operation: &OperationStatus, naming: &Naming) -> String {
     let namespace = operation.namespace.as_deref();
     match (operation.action.as_str(), namespace) {
         ("Verify", _) => format!("the backups of {}", repository(namespace)),
@@ -103,7 +123,7 @@ pub(super) fn subject(operation: &OperationStatus, current: &str) -> String {
             let id = short_backup_id(operation.snapshot.as_deref().unwrap_or(NONE));
             format!("backup {id} of {}", repository(namespace))
         }
-        (_, Some(namespace)) => claim(namespace, &operation.claims.join(", pvc/"), current),
+        (_, Some(namespace)) => naming.claims(namespace, &operation.claims),
         (_, None) => repository(None),
     }
 }
@@ -126,8 +146,8 @@ pub(super) fn verb(operation: &OperationStatus) -> String {
 }
 
 /// Describes the result of an operation that has succeeded.
-pub(super) fn result(operation: &OperationStatus, current: &str) -> String {
-    let subject = subject(operation, current);
+pub(super) fn result(operation: &OperationStatus, naming: &Naming) -> String {
+    let subject = subject(operation, naming);
     let snapshot = short_backup_id(operation.snapshot.as_deref().unwrap_or(NONE));
     match (operation.action.as_str(), operation.frozen_millis) {
         ("Move", _) => format!("{subject} moved to node/{}", operation.target_node.as_deref().unwrap_or(NONE)),

@@ -78,7 +78,7 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
         )?;
     }
     for summary in &list.items {
-        let name = format::claim(&summary.namespace, &summary.claim, session.namespace());
+        let name = format::Naming::of(session).claims(&summary.namespace, &[summary.claim.as_str()]);
         for copy in summary.replicas.iter().filter(|copy| copy.waiting.is_some()) {
             session.warn(&[format!("{name}: {copy}")])?;
         }
@@ -93,11 +93,11 @@ pub(super) async fn volumes(session: &mut Session<'_>, arguments: &ListArgs) -> 
     let filter = Filter { all_namespaces: arguments.all_namespaces, ..Filter::default() };
     let stored = session.list(&PERSISTENTVOLUMECLAIMS, &filter).await?;
     for claim in stored.iter().filter(|claim| claim.is_terminating()) {
-        let name = format::claim(claim.namespace().unwrap_or_default(), claim.name(), session.namespace());
+        let name = format::Naming::of(session).claims(claim.namespace().unwrap_or_default(), &[claim.name()]);
         session.warn(&[format!("{name} is being deleted; until nothing uses it, you can back it up or export it")])?;
     }
     for claim in stored.iter().filter(|claim| is_import_unfinished(claim)) {
-        let name = format::claim(claim.namespace().unwrap_or_default(), claim.name(), session.namespace());
+        let name = format::Naming::of(session).claims(claim.namespace().unwrap_or_default(), &[claim.name()]);
         session.warn(&[format!("{name} is incomplete: an import into it is running or was interrupted")])?;
     }
     Ok(())

@@ -158,7 +158,7 @@ pub(super) async fn start_once(
         Intent::Undo { .. } => "undo the restore of",
         Intent::TestRestore { .. } => "test the restore of",
     };
-    let subject = format::claim(&group.namespace, &group.claims.join(", pvc/"), session.namespace());
+    let subject = format::Naming::of(session).claims(&group.namespace, &group.claims);
     let request = VolumeRequest::Start {
         request: key,
         namespace: group.namespace.clone(),

@@ -93,7 +93,7 @@ async fn route(
     if arguments.hides_progress_bars() {
         progress::disable();
     }
-    session.console.out.set_verbose(arguments.verbose);
+    session.console.out.set_for_compose(!arguments.verbose);
     let command = &arguments.command;
     match command {
         ComposeCommand::Convert(_) | ComposeCommand::Config(_) | ComposeCommand::Version(_) => {

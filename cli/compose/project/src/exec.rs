@@ -61,8 +61,18 @@ pub(crate) async fn run(
     let Streams { stdin, tty } = Streams::new(flags, &keyboard);
     let purpose = StreamKind::ExecWith { command: command.to_vec(), stdin, tty, options: Box::new(exec_options) };
     let connect = pod_selection::connect_request(session, &pod, Some(dns_label(service)), purpose);
-    let code = stream_io(session, connect, keyboard, (stdin, tty)).await?;
-    exit_with(code.unwrap_or_default().into())
+    let summary = connect.failure_summary();
+    let mut result = stream_io(session, connect, keyboard, (stdin, tty)).await;
+    // The node knows only the pod.
+    if let Err(CliError::Api(errors)) = &mut result {
+        for error in errors.iter_mut().filter(|error| error.what == summary) {
+            error.what = format!("failed to run a command in service {service}");
+            if error.hint.as_ref().is_some_and(|hint| hint.contains(pod.name())) {
+                error.hint = Some(replicas::STATE_HINT.to_owned());
+            }
+        }
+    }
+    exit_with(result?.unwrap_or_default().into())
 }
 
 /// The way in which a command is connected to this process.

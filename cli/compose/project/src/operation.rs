@@ -59,6 +59,7 @@ pub fn perform(
             clock,
             console: Console { out: &mut out, err: &mut err },
         };
+        session.console.out.set_for_compose(true);
         tokio::select! {
             biased;
             result = Box::pin(advance(&mut session, &journal, &run.project, order)) => result,

@@ -159,6 +159,7 @@ pub(crate) async fn bring_up(
         clock: Arc::clone(&session.clock),
         console: Console { out: &mut Escaping::new(&mut out), err: &mut Escaping::new(&mut err) },
     };
+    redirected.console.out.set_for_compose(session.console.out.is_for_compose());
     let session = &mut redirected;
     let mut converter = Box::pin(Converter::new(session, options, settings)).await?;
     let order = Box::pin(converter.convert(session)).await?;

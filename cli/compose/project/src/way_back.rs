@@ -181,7 +181,7 @@ impl EarlierRelease {
         let error = ApiError::new(
             Reason::Conflict,
             FAILED,
-            format!("the release mounts pvc/{missing}, which has been deleted"),
+            format!("the release mounts volume {missing}, which has been deleted"),
         );
         Err(error
             .hint("bring it back with `quorate compose restore`, or run `quorate compose up` with the earlier files"))

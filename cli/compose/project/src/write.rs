@@ -120,7 +120,7 @@ async fn send(session: &mut Session<'_>, mode: WriteMode, manifest: &ManifestObj
             writeln!(session.console.err, "warning: {}: {warning}", manifest.origin)?;
         }
     }
-    if change != ChangeKind::Unchanged && session.console.out.is_verbose() {
+    if change != ChangeKind::Unchanged && !session.console.out.is_for_compose() {
         writeln!(session.console.out, "{} {}", object_name(&object), apply::change_label(change))?;
     }
     Ok(object)

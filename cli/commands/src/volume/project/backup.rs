@@ -69,7 +69,7 @@ pub async fn back_up(session: &mut Session<'_>, name: &str, arguments: &ComposeB
     let mut groups = Vec::new();
     for claim in by_node(separate).into_values().flatten() {
         let path = project.separate_path(&claim).unwrap_or_default();
-        writeln!(session.console.err, "note: {path} gets a backup of its own, as pvc/{claim}")?;
+        writeln!(session.console.err, "note: {path} gets a backup of its own, as volume {claim}")?;
         groups.push(ClaimGroup { namespace: namespace.clone(), claims: vec![claim] });
     }
     if !groups.is_empty() {

@@ -29,7 +29,6 @@ use crate::volume::{
     backups, claims,
     follow::{self, Goal, OperationFollower, Wait},
     format,
-    restore::name_claims,
     start::{self, ClaimGroup},
 };
 
@@ -84,7 +83,7 @@ pub async fn take(session: &mut Session<'_>, names: &BTreeSet<String>, need: Nee
         Box::pin(await_earlier_copies(session, &claims, need)).await?;
         let mut outcome = Box::pin(attempt(session, claims.clone(), false, need)).await?;
         if let Err(Failure { because, was_local: false }) = &outcome {
-            session.warn(&[format!("failed to back up {}: {because}", name_claims(&claims))])?;
+            session.warn(&[format!("failed to back up {}: {because}", format::volumes(&claims))])?;
             outcome = Box::pin(attempt(session, claims.clone(), true, need)).await?;
         }
         match outcome {
@@ -134,7 +133,7 @@ pub(super) async fn operations(session: &Session<'_>) -> Result<Vec<OperationSta
 
 /// Fails for claims that have no copy, unless the release can do without.
 fn give_up(session: &mut Session<'_>, claims: &[String], because: &str, need: Need) -> Result<(), CliError> {
-    let what = format!("failed to copy {}", name_claims(claims));
+    let what = format!("failed to copy {}", format::volumes(claims));
     if need == Need::Optional {
         return Ok(session.warn(&[format!("{what}, and going on without that copy: {because}")])?);
     }

@@ -21,7 +21,7 @@ use crate::compose_state::inventory;
 use crate::volume::{
     bind_mounts,
     follow::{Goal, OperationFollower, Wait, follow},
-    restore::name_claims,
+    format,
     start::{self, ClaimGroup},
 };
 
@@ -77,7 +77,7 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
     let mut source_nodes = Vec::new();
     for (source, claims) in &sources {
         let Some(source) = nodes.iter().find(|it| Some(it.name()) == *source && it.as_node().is_ready()) else {
-            let because = format!("the node of {} is not Ready, or was deleted", name_claims(claims));
+            let because = format!("the node of {} is not Ready, or was deleted", format::volumes(claims));
             let hint = format!(
                 "if that machine is lost for good, run `quorate compose failover` if the project has a standby, and \
                  otherwise `quorate compose restore --node {node}`"
@@ -99,7 +99,7 @@ pub async fn move_project(session: &mut Session<'_>, name: &str, arguments: &Rel
         return Err(ApiError::new(Reason::Conflict, what, obstacles.join("\n")).hint(OBSTACLE_HINT).into());
     }
     for volume in project.volumes.iter().filter(|volume| !can_move(volume)) {
-        writeln!(session.console.err, "note: pvc/{} is replicated on other nodes, and stays there", volume.claim)?;
+        writeln!(session.console.err, "note: volume {} is replicated on other nodes, and stays there", volume.claim)?;
     }
     if sources.is_empty() {
         return Ok(writeln!(session.console.out, "Project {name} has no local data, so there is nothing to move.")?);

@@ -33,7 +33,7 @@ use super::{Project, by_node, node_name};
 use crate::volume::{
     backups, format,
     namespace_restore::{refusals, restore_objects},
-    restore::{name_claims, replace_once},
+    restore::replace_once,
     standby,
 };
 
@@ -339,7 +339,7 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
     for backup in &sources.volumes {
         let Some(claims) = plan.restores.get(&backup.id) else { continue };
         let (id, size_and_age) = (short_backup_id(&backup.id), format::size_and_age(backup.bytes, backup.time, now));
-        writeln!(session.console.out, "Backup {id} ({size_and_age}): {}", name_claims(claims))?;
+        writeln!(session.console.out, "Backup {id} ({size_and_age}): {}", format::volumes(claims))?;
         for place in project.places(claims) {
             writeln!(session.console.out, "  {place}")?;
         }
@@ -354,7 +354,7 @@ fn print_plan(session: &mut Session<'_>, project: &Project, sources: &Sources, p
     for (claim, backup) in &plan.separate {
         let place = project.separate_path(claim).unwrap_or_else(|| "its path".to_owned());
         let id = short_backup_id(backup);
-        writeln!(session.console.out, "Backup {id}: pvc/{claim}, but only if {place} has no files")?;
+        writeln!(session.console.out, "Backup {id}: volume {claim}, but only if {place} has no files")?;
     }
     let unrestorable = plan.unrestorable.iter().map(|error| format!("{}: {}", error.what, error.because));
     let warnings: Vec<String> = plan.warnings.iter().cloned().chain(unrestorable).collect();

@@ -100,7 +100,7 @@ pub(crate) async fn perform(
     name.clone_into(&mut order.project.id.name);
     session.namespace().clone_into(&mut order.project.id.namespace);
     preflight::check_kinds(&order.project, session.namespace())?;
-    session.console.out.set_verbose(order.settings.is_verbose);
+    session.console.out.set_for_compose(!order.settings.is_verbose);
     let mut deployment = Box::pin(Deployment::read(session, journal, &order)).await?;
     deployment.check_keeps_way_back()?;
     Box::pin(deployment.check(session)).await?;

@@ -277,9 +277,9 @@ fn wait_for_locks(change: &Change<'_>, reserved: &mut BTreeSet<String>) -> Resul
     let reason = claims.iter().find_map(|claim| match claim.annotation(LOCK) {
         // The restore of a site is created with its locks.
         Some(owner) if owner == change.operation.id => None,
-        Some(owner) => Some(format!("waiting for operation {owner} to release claim {}", claim.name())),
+        Some(owner) => Some(format!("waiting for operation {owner} to release volume {}", claim.name())),
         None if reserved.contains(claim.uid()) => {
-            Some(format!("waiting for another operation on claim {}", claim.name()))
+            Some(format!("waiting for another operation on volume {}", claim.name()))
         }
         None => None,
     });

@@ -68,7 +68,7 @@ impl Plan {
                 Err(SelectError::NoBackup(_) | SelectError::MissingClaim { .. }) => plan.leave_out(situation, claim),
                 Err(error) if situation.is_separate(claim) => {
                     let command = format!("quorate restore claim {claim} -n {}", situation.namespace);
-                    plan.warnings.push(format!("pvc/{claim} needs `{command}`, because {error}"));
+                    plan.warnings.push(format!("volume {claim} needs `{command}`, because {error}"));
                 }
                 Err(error) => return Err(selection_error(situation.what, &error, situation.namespace)),
             }
@@ -87,7 +87,7 @@ impl Plan {
             if let Some(volume) = project.volume(claim).filter(|volume| volume.copies > 0) {
                 // After the loss of a machine, the data on the others is newer than any backup.
                 if has_lost_claim && situation.is_on_ready_node(volume) {
-                    plan.warnings.push(format!("pvc/{claim} is on a node that is Ready, and keeps its data"));
+                    plan.warnings.push(format!("volume {claim} is on a node that is Ready, and keeps its data"));
                     continue;
                 }
                 plan.replace(situation, volume)?;
@@ -127,11 +127,11 @@ impl Plan {
         let (claim, Some(current)) = (&volume.claim, volume.node.as_deref()) else { return Ok(()) };
         let (because, hint) = match (situation.is_ready(current), situation.node) {
             (true, Some(node)) if node != current => (
-                format!("node/{current} has the data of pvc/{claim} and is Ready"),
+                format!("node/{current} has the data of volume {claim} and is Ready"),
                 format!("`quorate compose move {node}` moves the project, and loses nothing"),
             ),
             (false, None) => (
-                format!("node/{current} has the data of pvc/{claim} and is not Ready"),
+                format!("node/{current} has the data of volume {claim} and is not Ready"),
                 "wait for it; or, if the machine is lost for good, name another one with `--node NODE`".to_owned(),
             ),
             (true, _) => {
@@ -141,7 +141,7 @@ impl Plan {
             (false, Some(_)) => {
                 self.gives_up_node = true;
                 self.warnings
-                    .push(format!("the copy of pvc/{claim} on node/{current} is given up, even if it returns"));
+                    .push(format!("the copy of volume {claim} on node/{current} is given up, even if it returns"));
                 return Ok(());
             }
         };
@@ -152,14 +152,15 @@ impl Plan {
     fn leave_out(&mut self, situation: &Situation<'_>, claim: &str) {
         let volume = situation.project.volume(claim);
         if volume.is_some_and(|volume| volume.copies > 0 && situation.is_on_ready_node(volume)) {
-            self.warnings.push(format!("pvc/{claim} is not in the backup, and keeps its data"));
+            self.warnings.push(format!("volume {claim} is not in the backup, and keeps its data"));
             return;
         }
         let stored = situation.project.claims.iter().find(|stored| stored.name() == claim);
         if stored.is_some_and(|stored| stored.as_claim().bound_volume().is_none() && !Hold::awaits_data(stored)) {
             return; // It has never had data.
         }
-        let error = ApiError::new(Reason::NotFound, format!("cannot restore pvc/{claim}"), "it is not in the backup");
+        let error =
+            ApiError::new(Reason::NotFound, format!("cannot restore volume {claim}"), "it is not in the backup");
         let hint = "its services wait; to start with an empty volume, delete the claim and run `quorate compose up`";
         self.unrestorable.push(error.hint(hint));
     }

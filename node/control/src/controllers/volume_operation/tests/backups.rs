@@ -49,7 +49,7 @@ fn pruning_delays_the_repository_but_not_a_move() {
     add_claim(&mut cluster, "other", "n3");
     let scheduled = cluster.start_operation(cluster.plan_backup(DATA, true));
     let moved = cluster.start_operation(cluster.plan_move(DATA, Some("n2")));
-    assert_eq!(cluster.waiting_reason(&moved), format!("waiting for operation {scheduled} to release claim {DATA}"));
+    assert_eq!(cluster.waiting_reason(&moved), format!("waiting for operation {scheduled} to release volume {DATA}"));
     cluster.complete_steps_until(&scheduled, Phase::Pruning);
     assert_eq!(cluster.operation_phase(&moved), Phase::Copying);
 
