@@ -5,10 +5,11 @@
 
 mod browser;
 
-use std::fs;
+use std::{fs, process::Command};
 
 use quorate_tests::e2e::{
     cluster::{DevCluster, WAIT_TIMEOUT},
+    output::CommandOutput,
     wait::{format_elapsed, now, wait_for},
 };
 use serde_json::Value;
@@ -19,6 +20,19 @@ use self::browser::{Browser, ProcessGroup};
 fn serve(cluster: &DevCluster) -> (ProcessGroup, String) {
     let mut command = cluster.command("dashboard --no-open --port 0 --endpoint 10.99.0.1:7443");
     ProcessGroup::spawn(&mut command, &cluster.directory().join("links"), "http://")
+}
+
+/// The number of requests that the project gets.
+const REQUESTS: u32 = 5;
+
+#[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
+fn visit_project() {
+    wait_for("a response from the project's domain", WAIT_TIMEOUT, || {
+        let mut curl = Command::new("curl");
+        curl.args(["-fksS", "-m", "30", "--noproxy", "*", "--resolve", "notes.home.arpa:443:10.99.0.1"]);
+        let output = CommandOutput::capture(curl.arg("https://notes.home.arpa/"), b"");
+        if output.code == Some(0) { Ok(()) } else { Err(output.to_string()) }
+    });
 }
 
 #[test]
@@ -39,15 +53,18 @@ fn browser_operates_a_project_and_its_data() {
         })
     };
     in_store("echo first > /data/note");
+    (0..REQUESTS).for_each(|_| visit_project());
 
     let (_gateway, link) = serve(&cluster);
     let browser = Browser::start(cluster.directory());
     let step = |name: &str| browser.step(name, &Value::Null);
     browser.open(&link);
-    for name in ["projectList", "projectPage", "projectLogs", "placeholderPort", "stopProject", "restartProject"] {
+    for name in ["projectList", "projectPage", "projectJobs", "servicePage", "projectLogs", "projectEditor"] {
         step(name);
     }
-    step("backUpProject");
+    for name in ["placeholderPort", "stopProject", "restartProject", "backUpProject"] {
+        step(name);
+    }
     in_store("echo second > /data/note");
     step("confirmRestore");
     step("restoreProject");
@@ -58,6 +75,7 @@ fn browser_operates_a_project_and_its_data() {
         step(name);
     }
     assert_eq!(in_store("cat /data/note"), "third\n");
+    browser.step("projectTraffic", &REQUESTS.into());
     browser.on_phone(|| {
         step("projectOnPhone");
     });
@@ -68,9 +86,28 @@ fn browser_operates_a_project_and_its_data() {
     browser.step("setUpBackups", &target.to_str().into());
     let recovery = fs::read_dir(&downloads).unwrap().next().unwrap().unwrap().path();
     let _ = cluster.run_ok(&format!("site snapshots {}", recovery.display()));
-    step("setUpAlerts");
+
+    step("addReceiver");
     assert!(cluster.run_ok("notify show").contains("ntfy"));
+    step("removeReceiver");
+    browser.step("setAddress", &"10.99.0.200".into());
+    assert!(cluster.run_ok("address").contains("10.99.0.200"));
+    step("addUser");
+    let context = wait_for("the user's credentials", WAIT_TIMEOUT, || {
+        fs::read_to_string(downloads.join("grace.context")).map_err(|error| error.to_string())
+    });
+    let as_user = |line: &str| CommandOutput::capture(cluster.command(line).env("QUORATE_CONTEXT_DATA", &context), b"");
+    assert_eq!(as_user("get pods -n notes").code, Some(0));
+    assert_ne!(as_user("get pods -n default").code, Some(0));
+    step("revokeUser");
+    assert_ne!(as_user("get pods -n notes").code, Some(0));
     step("reviewUnknownImage");
+
+    let lost = step("beforeOutage");
+    let _ = cluster.run_ok(&format!("dev kill {}", lost.as_str().unwrap()));
+    browser.step("offerRestore", &lost);
+    step("restoreElsewhere");
+    assert_eq!(in_store("cat /data/note"), "third\n");
 }
 
 #[test]
@@ -89,7 +126,8 @@ fn browser_operates_the_cluster_and_sees_hosts_fail() {
     let step = |name: &str| step_with(name, &Value::Null);
 
     browser.open(&link);
-    for name in ["overview", "lists", "hostileText", "secrets", "logs", "nodeDisks", "namespaceAsProject"] {
+    for name in ["navigation", "overview", "lists", "hostileText", "secrets", "logs", "nodeDisks", "namespaceAsProject"]
+    {
         step(name);
     }
     browser.on_phone(|| {

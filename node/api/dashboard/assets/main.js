@@ -3,12 +3,15 @@
 
 import { onSignInElsewhere, session, signIn, whoAmI } from "./api/client.js";
 import { useKind } from "./api/kinds.js";
+import { applicationsPage } from "./pages/applications.js";
+import { backupsPage } from "./pages/backups.js";
 import { detailPage } from "./pages/detail.js";
 import { applyPage, guardKeptText } from "./pages/editor.js";
 import { listPage, workloadsPage } from "./pages/list.js";
 import { overviewPage } from "./pages/overview.js";
 import { projectPage } from "./pages/project.js";
-import { projectsPage } from "./pages/projects.js";
+import { servicePage } from "./pages/service.js";
+import { settingsPage } from "./pages/settings.js";
 import { applyTheme, shell } from "./pages/shell.js";
 import { signInPage } from "./pages/sign-in.js";
 import { startNavigation } from "./ui/navigation.js";
@@ -50,8 +53,11 @@ async function enter() {
 
 function page() {
   const route = currentRoute();
-  if (route.page === "") return overviewPage();
-  if (route.page === "projects") return route.name ? projectPage(route) : projectsPage();
+  if (route.page === "projects" && route.name) return route.service ? servicePage(route) : projectPage(route);
+  if (route.page === "" || route.page === "projects") return applicationsPage();
+  if (route.page === "backups") return backupsPage();
+  if (route.page === "settings") return settingsPage();
+  if (route.page === "overview") return overviewPage();
   if (route.page === "workloads") return workloadsPage();
   if (route.page === "apply") return applyPage();
   const { value: kind, error } = useKind(route.page);

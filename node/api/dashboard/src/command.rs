@@ -89,6 +89,8 @@ pub enum Command {
         /// The receiver's URL.
         url: String,
     },
+    /// `quorate notify`, `address` or `user`.
+    Settings(SettingsAction),
     /// `quorate diff`.
     Diff(Manifests),
     /// `quorate apply` or `quorate replace`.
@@ -112,10 +114,13 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns whether the command interprets files that a user has written.
+    /// Returns whether the command must not run inside the daemon.
     #[must_use]
-    pub const fn reads_files(&self) -> bool {
-        matches!(self, Self::Diff(_) | Self::Apply(_) | Self::Project { action: ProjectAction::Deploy { .. }, .. })
+    pub const fn needs_own_process(&self) -> bool {
+        let reads_files =
+            matches!(self, Self::Diff(_) | Self::Apply(_) | Self::Project { action: ProjectAction::Deploy { .. }, .. });
+        // `user add` changes the mode of its process's standard output, which may be the daemon's log.
+        reads_files || matches!(self, Self::Settings(SettingsAction::AddUser { .. }))
     }
 
     /// Returns whether the command runs to its end without its client. A restart that ended halfway
@@ -127,12 +132,55 @@ impl Command {
                 ProjectAction::Status | ProjectAction::Files | ProjectAction::Deploy { dry_run: true, .. }
             ),
             Self::Volume { action, .. } => !matches!(action, VolumeAction::Operations | VolumeAction::Snapshots),
+            // It takes the address back if another machine turns out to have it.
+            Self::Settings(SettingsAction::SetAddress { .. }) => true,
             _ => false,
         }
     }
 }
 
-/// A subcommand of `quorate compose`.  Each returns when its operations have ended.
+/// A command that shows or changes a setting of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+pub enum SettingsAction {
+    /// `notify show`.
+    Receivers,
+    /// `notify test`.
+    TestReceiver {
+        /// The receiver's name.
+        name: String,
+    },
+    /// `notify remove`.
+    RemoveReceiver {
+        /// The receiver's name.
+        name: String,
+    },
+    /// `address`.
+    SetAddress {
+        /// The floating address, or `none`.
+        address: String,
+    },
+    /// `user list`.
+    Users,
+    /// `user add`, which prints the credentials.
+    AddUser {
+        /// The user's name.
+        name: String,
+        /// The ClusterRole to grant.
+        role: String,
+        /// The namespace in which the role applies. `None` stands for the whole cluster.
+        namespace: Option<String>,
+        /// Whether the credentials are a kubeconfig instead of a context of the CLI.
+        is_kubeconfig: bool,
+    },
+    /// `user revoke`.
+    RevokeUser {
+        /// The user's name.
+        name: String,
+    },
+}
+
+/// A subcommand of `quorate compose`. Each returns when its operations have ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
 pub enum ProjectAction {

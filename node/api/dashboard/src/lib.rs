@@ -16,7 +16,7 @@ mod session;
 mod single_sign_on;
 
 pub use self::{
-    command::{Command, CommandRunner, Manifests, ProjectAction, Target, VolumeAction},
+    command::{Command, CommandRunner, Manifests, ProjectAction, SettingsAction, Target, VolumeAction},
     frontend::Dashboard,
     gateway::{
         Gateway,

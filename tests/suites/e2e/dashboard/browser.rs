@@ -89,11 +89,11 @@ impl Browser {
         }
     }
 
-    /// Runs a function of `steps.js` or `project-steps.js` in the page and returns its result. Fails if the function
-    /// does, or if the page has logged an exception or a violation of its security policy.
+    /// Runs a function of the files of steps in the page and returns its result. Fails if the function does, or if the
+    /// page has logged an exception or a violation of its security policy.
     pub(super) fn step(&self, name: &str, argument: &Value) -> Value {
-        let script =
-            format!("{}{}\nreturn steps[arguments[0]](arguments[1]);", read("steps.js"), read("project-steps.js"));
+        let steps = ["steps.js", "project-steps.js", "settings-steps.js"].map(read).concat();
+        let script = format!("{steps}\nreturn steps[arguments[0]](arguments[1]);");
         let result = self.post("/execute/sync", &json!({"script": script, "args": [name, argument]}));
         let log = self.post("/se/log", &json!({"type": "browser"}));
         // Requests fail whenever the test takes a node away or lacks a permission.

@@ -3,10 +3,11 @@
 const PROJECT_PAGE = "projects/notes/notes";
 const CLAIM = "notes-and-their-attachments";
 
+const cardOf = (title) => all(".card").find((found) => found.querySelector("h2")?.textContent === title);
+
 /** Returns the texts of the cells of the first row that starts with `name`, in the card that has `title`. */
 function cells(title, name) {
-  const section = all(".card").find((found) => found.querySelector("h2")?.textContent === title);
-  const row = [...(section?.querySelectorAll("tbody tr") ?? [])].find((found) => found.cells[0].textContent.startsWith(name));
+  const row = [...(cardOf(title)?.querySelectorAll("tbody tr") ?? [])].find((found) => found.cells[0].textContent.startsWith(name));
   return [...(row?.cells ?? [])].map((cell) => cell.textContent);
 }
 
@@ -34,7 +35,7 @@ async function choose(label) {
 
 Object.assign(steps, {
   async setUpBackups(location) {
-    await go("");
+    await go("backups");
     await click("Set up backups");
     await fill("dialog [name=location]", location);
     await fill("dialog [name=password]", "correct horse battery");
@@ -43,15 +44,10 @@ Object.assign(steps, {
     await click("Start backups", "dialog");
     await see("every 24h", "dialog");
     await click("Close", "dialog");
+    await see(location, ".facts");
+    await until("the project's backup", () => cells("Applications", "notes").some((cell) => cell.endsWith(" ago")));
+    await go("");
     await see(location, ".stats");
-  },
-
-  async setUpAlerts() {
-    await click("Set up alerts");
-    await fill("dialog [name=url]", "http://10.99.0.254:9/topic");
-    await click("Save and send a test", "dialog");
-    await see("Receiver ntfy is set", "dialog");
-    await click(controls("dialog").includes("Close") ? "Close" : "Cancel", "dialog");
   },
 
   async projectList() {
@@ -60,8 +56,8 @@ Object.assign(steps, {
     namespaces.dispatchEvent(new Event("change"));
     await go("namespaces/-/notes");
     await until("a link to the project", () => all(`main a[href="#/${PROJECT_PAGE}"]`).length);
-    await click("Projects", "nav");
-    await see("Compose project");
+    await click("Applications", "nav");
+    await until("a project that is ready, although its job does not run", () => /notes.*Ready/.test(text("tbody tr")));
   },
 
   async projectPage() {
@@ -70,8 +66,41 @@ Object.assign(steps, {
     await hasHealth("store", "Running");
     await until("a link to the published port", () => all("main a").some(({ href }) => /^http:\/\/10\.99\.0\.\d+:18080\/$/.test(href)));
     await until("the memory of a service", () => cells("Services", "web").some((cell) => /^[\d.]+ [KM]iB$/.test(cell)));
-    await until("a volume with a node and no backup", () => cells("Data", CLAIM).includes("Never") && NODES.includes(cells("Data", CLAIM)[2]));
+    await until("a volume with a node and no backup", () => cells("Data", CLAIM).includes("Never") && NODES.includes(cells("Data", CLAIM)[1]));
+    assert(!/1Gi|compose-home/.test(text("main")), "no size and no volume that the file lacks");
+    await until("the actions on a running project", () => controls().includes("Stop") && !controls().includes("Start"));
+    const [number, , images] = [...cardOf("Releases").querySelectorAll("td")].map((cell) => cell.offsetWidth);
+    assert(images > 3 * number, "the width of the releases for their images");
     assertTablesFit();
+  },
+
+  async projectJobs() {
+    await until("the job's next run", () => cells("Jobs", "cleanup")[3]?.startsWith("in "));
+    assertEqual(cells("Jobs", "cleanup")[1], "0 3 1 1 * Europe/Berlin");
+    assertEqual(cells("Services", "cleanup"), []);
+  },
+
+  async servicePage() {
+    await click("store");
+    assertEqual(text("nav[aria-label=Main] [aria-current]"), "Applications");
+    await see("shop/hello:1", ".facts");
+    await click("Logs", ".tabs");
+    await see("store is up", ".log");
+    assertEqual(location.hash, `#/${PROJECT_PAGE}/services/store/logs`);
+    await click("notes", ".crumbs");
+  },
+
+  async projectEditor() {
+    await click("Edit", ".tabs");
+    const { value } = await until("the Compose file", () => document.querySelector("textarea"));
+    assertEqual(document.querySelector(".gutter").textContent.split("\n").at(-1), String(value.split("\n").length));
+  },
+
+  async projectTraffic(requests) {
+    await go(PROJECT_PAGE);
+    await until(`at least ${requests} requests`, () => Number(document.querySelector(".traffic strong")?.textContent) >= requests);
+    assertEqual(all(".traffic .chart").length, 3);
+    assert(text(".traffic .marks"), "the mark of a release");
   },
 
   async projectLogs() {
@@ -93,6 +122,7 @@ Object.assign(steps, {
     await click("Stop");
     await complete("Stop");
     await Promise.all(["web", "store"].map((service) => hasHealth(service, "Exited")));
+    await until("Start as the first action", () => controls(".page-header .tools")[0] === "Start" && !controls().includes("Stop"));
   },
 
   async restartProject() {
@@ -118,6 +148,7 @@ Object.assign(steps, {
     await click("Restore");
     assertEqual(document.activeElement.textContent, "Cancel");
     await choose("Backup");
+    assert(!all("dialog select[aria-label=Machine]").length, "no choice of a machine while the data has one");
   },
 
   async restoreProject() {
@@ -129,7 +160,7 @@ Object.assign(steps, {
   async moveProject() {
     await click("Move");
     assert(document.querySelector("dialog [type=submit]").disabled, "no move without a node");
-    const node = await choose("Node");
+    const node = await choose("Machine");
     await complete("Move");
     await hasSucceeded(`Move to ${node}`);
     await until(`the data and its service on ${node}`, () => cells("Data", CLAIM).includes(node) && cells("Services", "store").includes(node));
@@ -154,7 +185,35 @@ Object.assign(steps, {
   async projectOnPhone() {
     await go(PROJECT_PAGE);
     await hasHealth("web", "Healthy");
+    await until("the space that the volume uses", () => /\d [KM]?i?B/.test(cardOf("Data")?.innerText));
     assertFitsScreen();
+    assertTablesFit();
+  },
+
+  /** Returns the machine that has the data. */
+  async beforeOutage() {
+    await go(PROJECT_PAGE);
+    await until("the end of the backups", () => cardOf("Operations") && all(".badge.busy").length === 0);
+    return until("the machine with the data", () => cells("Data", CLAIM)[1]);
+  },
+
+  async offerRestore(lost) {
+    await go("");
+    await see(`notes cannot reach its data on ${lost}`, ".outage");
+    await see("The last backup is of", ".outage");
+    await until("the restore as the first action", () => text(".outage .primary") === "Restore from the backup");
+    await click("Restore from the backup");
+    const machines = await until("the other machines", () => document.querySelector("dialog select[aria-label=Machine]"));
+    assertEqual([...machines.options].map(({ value }) => value).sort(), NODES.filter((node) => node !== lost));
+    await see(" ago)", "dialog select[aria-label=Backup]");
+  },
+
+  async restoreElsewhere() {
+    const node = document.querySelector("dialog select[aria-label=Machine]").value;
+    await complete("Restore");
+    await go(PROJECT_PAGE);
+    await until(`the data on ${node}`, () => cells("Data", CLAIM).includes(node) && !all(".outage").length);
+    await hasHealth("store", "Running");
   },
 
   async reviewUnknownImage() {

@@ -110,6 +110,14 @@ async function emulate(output) {
 }
 
 const steps = {
+  async navigation() {
+    await see("Applications", "h1");
+    assertEqual(controls(".sidebar nav"), ["Applications", "Machines", "Backups", "Settings", "Kubernetes"]);
+    await click("Kubernetes", "nav");
+    await click("Overview", "nav");
+    await see("Overview", "h1");
+  },
+
   async overview() {
     // Later steps expect all namespaces, whichever one the link selects.
     const namespaces = await until("the namespace selector", () => document.querySelector(".topbar select"));
@@ -145,7 +153,8 @@ const steps = {
       await click(name);
       await see(detail);
     }
-    for (const { pages } of (await import("/dashboard/pages/sections.js")).SECTIONS) {
+    const { MAIN_SECTIONS, KUBERNETES_SECTIONS } = await import("/dashboard/pages/sections.js");
+    for (const { pages } of [...MAIN_SECTIONS, ...KUBERNETES_SECTIONS]) {
       for (const page of pages) {
         await go(page);
         await until("the page to load", () => !all(".loading").length);
@@ -199,9 +208,11 @@ const steps = {
   },
 
   async nodeDisks() {
-    await go("");
-    await until("the disk of each node", () => all(".gauge").filter((gauge) => /^Disk[\d.]+ [KMGT]iB$/.test(gauge.textContent)).length === 3);
+    await go("overview");
+    await until("the disk of each node", () => all(".gauge").filter((gauge) => /^Disk used[\d.]+ [KMGT]iB$/.test(gauge.textContent)).length === 3);
     await go("nodes");
+    await see("Disk used", "th");
+    await see("iB free", "td");
     await until("a percentage for each node", () => all("td .ratio").filter((ratio) => /^\d+%$/.test(ratio.textContent)).length === 3);
     await click("n2");
     await until("the disks of n2", () => /iB of [\d.]+ [MGT]iB used, [\d.]+ [MGT]iB free/.test(text(".disks")));
@@ -233,7 +244,7 @@ const steps = {
   },
 
   async overviewOnPhone() {
-    await go("");
+    await go("overview");
     await see("default/too-large", ".problem");
     assert(document.querySelector(".topbar select").offsetWidth > 100, "a readable namespace selector");
     assert(all(".stat .detail").every((detail) => detail.scrollWidth <= detail.clientWidth), "no figure to be cut off");
@@ -266,7 +277,7 @@ const steps = {
     await see("Ready", "h1");
 
     await go("nodes");
-    await click("Add a node");
+    await click("Add a machine");
     await click("Create a join token", "dialog");
     await until("a join command", () => /^sudo quorate join --service \S{40,}$/.test(text(".join")));
     await click("Close", "dialog");
@@ -496,13 +507,15 @@ const steps = {
     await until("the tab of the logs", () => controls().includes("Logs"));
     await see("Current");
     const assertNoActions = () => {
-      const actions = ["Scale", "Restart", "Back up", "Restore", "Move", "Roll back", "Delete", "Edit", "Terminal", "Apply YAML", "Add a node"];
+      const actions = ["Scale", "Restart", "Back up", "Restore", "Move", "Roll back", "Delete", "Edit", "Terminal", "Apply YAML", "Add a machine"];
       assertEqual(controls("body").filter((label) => actions.includes(label)), []);
     };
     assertNoActions();
     await click("YAML");
     await see("replicas:");
     assertNoActions();
+    await go("settings");
+    await see("shown to administrators");
     await go("projects/-/default");
     await until("the tab of the logs", () => controls(".tabs").includes("Logs"));
     assertNoActions();
@@ -513,7 +526,7 @@ const steps = {
     assert(refusal.includes("cannot patch"), "the node to refuse a hidden action");
     const explanation = await command({ explain: restart });
     assert(explanation.includes("web"), "an explanation for a user who may only view");
-    await go("");
+    await go("overview");
     await until("the pods of the namespace", () => readyTiles() === 2);
     assertNoActions();
   },
@@ -524,7 +537,7 @@ const steps = {
     await fill("dialog input", "4");
     await click("Scale", "dialog");
     await see("Scaled web", ".notice");
-    await go("");
+    await go("overview");
     const serving = await servingNode(NODES);
     await until(`four pods, some of them on ${serving}`, () => readyTiles() === 4 && readyTiles(card(serving)) > 0);
     await until("the usage of n1", () => /Memory[\d.]+ .iB/.test(card("n1").querySelector(".gauges").textContent));
@@ -540,7 +553,7 @@ const steps = {
     await until("no problem of the workload, which has recovered", () => !/(Deployment|Pod) default\/web/.test(text(".problem .subject")));
     await go(`nodes/-/${survivors[1]}`);
     await until("four charts", () => all(".chart").length === 4);
-    await go("");
+    await go("overview");
     return servingNode(survivors);
   },
 

@@ -1,5 +1,5 @@
 //! The dashboard's commands, which run with the CLI's own code: inside the daemon, or in a [confined] process if they
-//! interpret a user's files.
+//! interpret a user's files or create a user's key.
 //!
 //! Invariant: a command reads no file, and retains no memory after it ends.
 
@@ -13,7 +13,8 @@ use std::{
 use async_trait::async_trait;
 use clap::ValueEnum as _;
 use quorate_args::{
-    Drain, DryRunArgs, Explain, ExplainCommand, Notify, ReceiverFormat, Rollout, RolloutTarget, SetReceiver, Verb,
+    AddUser, Address, CredentialFormat, Drain, DryRunArgs, Explain, ExplainCommand, Notify, ReceiverFormat, Rollout,
+    RolloutTarget, SetReceiver, User, Verb,
 };
 use quorate_client::{
     administration,
@@ -29,7 +30,7 @@ use quorate_commands::{
     resource::{custom_kinds, manifests},
     volume,
 };
-use quorate_dashboard::{Command, CommandRunner, Manifests, Target};
+use quorate_dashboard::{Command, CommandRunner, Manifests, SettingsAction, Target};
 use quorate_host::clock::{SystemClock, SystemRandom};
 use quorate_manifest::manifest::{self, ManifestObject};
 use quorate_objects::kinds::Registry;
@@ -39,7 +40,7 @@ use super::{
     confined::{self, Forwarder, Message},
     pasted_compose, project,
 };
-use crate::commands::{explain, notify};
+use crate::commands::{explain, notify, user};
 
 /// Time for which each request is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,7 +69,7 @@ impl CommandRunner for CliRunner {
         out: &mut dyn Write,
         err: &mut dyn Write,
     ) -> Vec<ApiError> {
-        if command.reads_files() {
+        if command.needs_own_process() {
             return Box::pin(confined::run(&command, &handler, out, err)).await;
         }
         let client = Client::new(Arc::new(InProcessTransport(handler)), Arc::new(SystemRandom), REQUEST_TIMEOUT);
@@ -135,6 +136,7 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
         Command::BackupTarget {} => output::json(&volume::target::current(session).await?, session.console.out),
         Command::SetUpBackups { recovery } => Box::pin(volume::setup::run_with_recovery(session, &recovery)).await,
         Command::SetReceiver { format, url } => Box::pin(set_receiver(session, format, url)).await,
+        Command::Settings(action) => Box::pin(run_settings(session, action)).await,
         Command::Diff(manifests) => write_manifests(session, &manifests, true).await,
         Command::Apply(manifests) => write_manifests(session, &manifests, false).await,
         Command::Project { namespace, name, action } => {
@@ -163,6 +165,28 @@ async fn set_receiver(session: &mut Session<'_>, name: String, url: String) -> R
     };
     notify::run(session, Notify::Set(receiver), &mut io::empty()).await?;
     notify::run(session, Notify::Test { name: Some(name) }, &mut io::empty()).await
+}
+
+async fn run_settings(session: &mut Session<'_>, action: SettingsAction) -> Result<(), CliError> {
+    let stdin = &mut io::empty();
+    match action {
+        SettingsAction::Receivers => notify::run(session, Notify::Show, stdin).await,
+        SettingsAction::TestReceiver { name } => notify::run(session, Notify::Test { name: Some(name) }, stdin).await,
+        SettingsAction::RemoveReceiver { name } => notify::run(session, Notify::Remove { name }, stdin).await,
+        SettingsAction::SetAddress { address } => {
+            let arguments = Address { address: Some(address), pool: None };
+            quorate_commands::run(session, Verb::Address(arguments), stdin).await
+        }
+        SettingsAction::Users => user::run(session, User::List).await,
+        SettingsAction::AddUser { name, role, namespace, is_kubeconfig } => {
+            let output = if is_kubeconfig { CredentialFormat::Kubeconfig } else { CredentialFormat::Context };
+            let all_namespaces = namespace.is_none();
+            let arguments = AddUser { name, role: Some(role), all_namespaces, group: Vec::new(), output };
+            session.named_namespace = namespace;
+            user::run(session, User::Add(arguments)).await
+        }
+        SettingsAction::RevokeUser { name } => user::run(session, User::Revoke { name }).await,
+    }
 }
 
 /// Bounds the wait for an operation, because a command outlives its browser and takes one of a few slots.

@@ -8,6 +8,10 @@ import { json } from "./client.js";
  * @typedef {object} Problem A `Problem` of `proto/src/rpc/problem.rs`.
  * @property {{kind: string, namespace?: string, name: string}} object
  * @property {string} reason
+ * @property {string} [project]
+ * @property {string} [service]
+ * @property {number | string} [port]
+ * @property {string} [host]
  * @property {"error" | "warning"} severity
  * @property {string} cause
  * @property {string} [hint]

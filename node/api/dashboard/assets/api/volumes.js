@@ -10,6 +10,7 @@ import { command, json } from "./client.js";
  * @property {string} claim
  * @property {string | null} volume
  * @property {string | null} node
+ * @property {boolean} [isNodeUnready]
  * @property {string | null} [hostPath] The directory of a volume in place.
  * @property {number} requestedBytes
  * @property {number | null} usedBytes
@@ -19,7 +20,7 @@ import { command, json } from "./client.js";
  * @property {number | null} [lastVerified]
  * @property {boolean} [isPartlyVerified]
  * @property {string | null} [verificationError]
- * @property {{everySeconds: number, keep: number, keepDaily?: number, keepWeekly?: number, keepMonthly?: number} | null} schedule
+ * @property {Schedule | null} schedule
  * @property {string | null} operation
  */
 
@@ -36,6 +37,17 @@ import { command, json } from "./client.js";
  * @property {number | null} failoverSeconds
  * @property {string | null} manualBecause
  * @property {boolean} isArmed
+ */
+
+/**
+ * @typedef {{everySeconds: number, keep: number, keepDaily?: number, keepWeekly?: number, keepMonthly?: number}} Schedule
+ * @typedef {object} Target A `TargetStatus`.
+ * @property {string} location
+ * @property {Schedule | null} schedule
+ * @property {number | null} lastSiteBackup
+ * @property {string | null} siteBackupError
+ * @property {number | null} lastSiteVerified
+ * @property {string | null} siteVerificationError
  */
 
 /** @typedef {{namespace: string | null, object: string, reason: string}} UnprotectedData `object` is `KIND/NAME`. */
@@ -71,6 +83,10 @@ function useVolumeList(namespace) {
   }).value;
 }
 
+/** @returns {{value?: Target | null, error?: any}} The value is null if no target is set. */
+export const useBackupTarget = () =>
+  usePoll("backup target", POLL_INTERVAL, async () => JSON.parse(await command({ backupTarget: {} }, AbortSignal.timeout(TIMEOUT))));
+
 /** @param {string} namespace @param {"operations" | "snapshots"} action @param {number} interval */
 const useListing = (namespace, action, interval) =>
   usePoll(`${action} ${namespace}`, interval, async (signal) => JSON.parse(await command({ volume: { namespace, action } }, signal)));
@@ -88,8 +104,14 @@ export const useBackups = (namespace) => useListing(namespace, "snapshots", BACK
  */
 export const useUnprotected = (namespace) => useVolumeList(namespace)?.unprotected ?? [];
 
-/** @param {{namespace: string, name: string}} project An empty name stands for the claims outside projects. @returns {Standby[]} */
-export const useStandbys = ({ namespace, name }) => (useVolumeList(namespace)?.standbys ?? []).filter(({ project }) => (project ?? "") === name);
+/**
+ * @param {{namespace: string, name: string}} project An empty name stands for the claims outside projects.
+ * @param {string} scope The list to read, so that a page with many projects makes one request. @returns {Standby[]}
+ */
+export function useStandbys({ namespace, name }, scope = namespace) {
+  const standbys = useVolumeList(scope)?.standbys ?? [];
+  return standbys.filter((standby) => standby.namespace === namespace && (standby.project ?? "") === name);
+}
 
 /**
  * Returns a function that finds the volume of a claim. It finds none for other classes, and none if the

@@ -31,10 +31,15 @@ export const cpuPercent = (millicores) => `${rounded(millicores / 10)}%`;
 /** @param {number} number @param {string} noun */
 export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 
+/** @param {number} seconds A response time. */
+export const latency = (seconds) => (seconds < 1 ? `${rounded(1000 * seconds)} ms` : `${rounded(seconds)} s`);
+
 /** @param {string | undefined} timestamp @param {number} now */
-export function age(timestamp, now) {
-  if (!timestamp) return "";
-  const seconds = Math.max(0, Math.floor((now - Date.parse(timestamp)) / 1000));
+export const age = (timestamp, now) => (timestamp ? duration((now - Date.parse(timestamp)) / 1000) : "");
+
+/** @param {number} length In seconds. */
+export function duration(length) {
+  const seconds = Math.max(0, Math.floor(length));
   if (seconds < 120) return `${seconds}s`;
   if (seconds < 7200) return `${Math.floor(seconds / 60)}m`;
   return seconds < 172_800 ? `${Math.floor(seconds / 3600)}h` : `${Math.floor(seconds / 86_400)}d`;

@@ -5,8 +5,9 @@
 /** @import { Status, Tone } from "./status.js" */
 /**
  * @typedef {{namespace: string, name: string}} Project An empty name stands for the namespace's objects of no project.
- * @typedef {{Service: string, State: string, Health: string, ExitCode: number, IsOneOff: boolean}} Container
+ * @typedef {{Service: string, State: string, Health: string, ExitCode: number, IsOneOff: boolean} & Runs} Container
  *   A line of `quorate compose ps --format json`.
+ * @typedef {{LastRun?: string | null, LastExitCode?: number | null, NextRun?: string | null}} Runs The further fields of a job's line.
  */
 
 /** @type {Record<string, Tone | undefined>} By Docker's health or state. All others are transitions. */
@@ -14,6 +15,22 @@ const TONES = { healthy: "ok", running: "ok", unhealthy: "bad", restarting: "bad
 
 /** @param {KubeObject} object @returns {string} */
 export const projectOf = ({ metadata }) => metadata.labels?.["quorate.dev/compose-project"] ?? "";
+
+/** @param {KubeObject} workload @returns {string[]} Compose services that share a network share a workload. */
+export const serviceNames = ({ spec }) => spec.template?.spec.containers.map((/** @type {any} */ { name }) => name) ?? [];
+
+/** The claims that keep a project's services together, which no Compose file names. The first may hold its directory. */
+export const [HOME_CLAIM, PIN_CLAIM] = ["compose-home", "compose-node"];
+
+/** @param {string} claim */
+export const volumeName = (claim) => (claim === HOME_CLAIM ? "Project files" : claim);
+
+/**
+ * Returns whether somebody has chosen a claim's size. Compose has sizes only for replicated volumes, and requests a
+ * nominal one for the others.
+ * @param {KubeObject} claim @param {import("../api/volumes.js").Volume | undefined} volume
+ */
+export const hasChosenSize = (claim, volume) => !volume?.hostPath && (!projectOf(claim) || Boolean(volume?.replicas?.length));
 
 /**
  * Returns whether the ports of a Service are only the placeholder that a Compose service without ports
@@ -27,4 +44,11 @@ export function dockerStatus({ State, Health, ExitCode }) {
   const state = (State === "running" && Health) || State;
   const label = state.charAt(0).toUpperCase() + state.slice(1);
   return { tone: TONES[state] ?? "busy", label: State === "exited" && ExitCode ? `${label} (${ExitCode})` : label };
+}
+
+/** @param {Runs} runs @returns {Status} */
+export function lastRunStatus({ LastRun, LastExitCode }) {
+  if (!LastRun) return { tone: "idle", label: "None yet" };
+  if (LastExitCode == null) return { tone: "busy", label: "Running" };
+  return LastExitCode === 0 ? { tone: "ok", label: "Succeeded" } : { tone: "bad", label: `Failed (${LastExitCode})` };
 }

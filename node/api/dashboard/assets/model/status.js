@@ -61,6 +61,9 @@ export function hasCompleted(pod) {
 /** @param {KubeObject} object A pod or a workload. Returns whether its containers are kept stopped, as after `compose stop`. */
 const isStopped = ({ metadata }) => metadata.annotations?.["quorate.dev/stopped"] !== undefined;
 
+/** @param {KubeObject} workload @returns {string | undefined} The schedule of a Compose service that is a job. */
+export const jobSchedule = ({ metadata }) => metadata.annotations?.["quorate.dev/schedule"];
+
 /** @param {KubeObject} pod @returns {Status} */
 export function podStatus(pod) {
   const { phase, reason } = pod.status ?? {};
@@ -101,6 +104,9 @@ export function workloadStatus(workload) {
   }
   const { ready, desired, updated, total } = replicas(workload);
   if (isStopped(workload) && !ready) return status("idle", "Stopped");
+  // A job never has replicas, so only this annotation tells that its project is stopped.
+  const isResting = workload.metadata.annotations?.["quorate.dev/compose-stopped"] !== undefined;
+  if (jobSchedule(workload)) return isResting ? status("idle", "Stopped") : status("ok", "Scheduled");
   if (isTrue(workload, "ReplicaFailure")) return status("bad", "Cannot create pods");
   if (condition(workload, "Progressing")?.status === "False") return status("bad", "Rollout failed");
   if (workload.spec.paused) return status("idle", "Paused");

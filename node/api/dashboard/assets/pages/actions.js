@@ -57,11 +57,11 @@ function scale(kind, workload) {
 }
 
 /** @param {KubeObject} workload */
-function restart(workload) {
+export function restart(workload, title = named(workload)) {
   ask({
-    title: `Restart ${named(workload)}?`,
+    title: `Restart ${title}?`,
     verb: "Restart",
-    body: () => h("p", null, "Its pods are replaced according to its update strategy."),
+    body: () => h("p", null, "Its containers are replaced according to its update strategy."),
     run: (signal) => command({ restart: target(workload) }, signal),
   });
 }
@@ -133,7 +133,7 @@ function addNode() {
   let line = "";
   const copy = () => navigator.clipboard.writeText(line).then(() => notify("Copied"), (error) => notify(`Failed to copy: ${error.message}`));
   ask({
-    title: "Add a node",
+    title: "Add a machine",
     verb: "Create a join token",
     body: () => line
       ? [h("p", null, "Run this command on the new machine. It is shown only once."), h("pre.output.join", null, line), h("div", null, button("Copy", copy))]
@@ -147,7 +147,7 @@ function addNode() {
 }
 
 /** @param {string} [style] */
-export const addNodeButton = (style) => mayAddNode() && button("Add a node", addNode, style);
+export const addNodeButton = (style) => mayAddNode() && button("Add a machine", addNode, style);
 
 /** @param {Kind} kind @param {KubeObject} node */
 function nodeButtons(kind, node) {

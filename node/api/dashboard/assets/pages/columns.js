@@ -89,7 +89,7 @@ const fullestDisk = (node) => (observedNode(node).label === "Unreachable" ? unde
 
 /** @type {Column} */
 const DISK = {
-  title: "Disk",
+  title: "Disk used",
   value: (node) => {
     const disk = fullestDisk(node);
     return disk ? usedFraction(disk) : 0;
@@ -98,7 +98,8 @@ const DISK = {
     const disk = fullestDisk(node);
     if (!disk) return "–";
     const title = `${disk.path}: ${bytes(disk.availableBytes)} of ${bytes(disk.capacityBytes)} free`;
-    return h("span.ratio", { title }, usageMeter(usedFraction(disk)), `${Math.round(100 * usedFraction(disk))}%`);
+    const free = h("span.muted.minor", null, `${bytes(disk.availableBytes)} free`);
+    return [h("span.ratio", { title }, usageMeter(usedFraction(disk)), `${Math.round(100 * usedFraction(disk))}%`), free];
   },
 };
 

@@ -56,7 +56,7 @@ export function detailPage(kind, { namespace, name, tab }) {
   const informer = useObjects(kind, { namespace, fields: `metadata.name=${name}` });
   const stored = informer.items.find(({ metadata }) => metadata.name === name);
   const object = useShownObject(`${kind.id}/${namespace}/${name}`, stored);
-  const crumbs = [h("a", { href: `#/${listOf(kind.id)}` }, kind.title), namespace && h("span", null, namespace)];
+  const crumbs = [h("a", { href: `#/${listOf(kind.id)}` }, kind === KINDS.nodes ? "Machines" : kind.title), namespace && h("span", null, namespace)];
   if (!object) {
     const missing = empty(`${kind.kind} ${name} does not exist`, "It may have been deleted.");
     return [pageHeader(name, null, crumbs), h("section.card", null, pending(informer) || missing)];

@@ -3,7 +3,7 @@
 
 import { command, session } from "../api/client.js";
 import { toYaml } from "../model/yaml.js";
-import { diffBlock } from "../ui/code.js";
+import { codeEditor, diffBlock } from "../ui/code.js";
 import { notify } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
 import { confirmLeaving, useGuard } from "../ui/navigation.js";
@@ -42,16 +42,7 @@ export function guardKeptText() {
 }
 
 /** @param {Draft} draft */
-function textArea(draft) {
-  const lines = draft.text.split("\n").length;
-  return h("div.editor", null,
-    h("pre.gutter", { "aria-hidden": "true" }, Array.from({ length: lines }, (_, index) => index + 1).join("\n")),
-    h("textarea", {
-      "aria-label": "YAML", placeholder: "Paste Kubernetes manifests or a Compose file", value: draft.text,
-      rows: String(Math.max(lines + 1, 18)), wrap: "off", spellcheck: "false", autocapitalize: "off",
-      oninput: (/** @type {any} */ event) => (draft.text = event.target.value),
-    }));
-}
+const textArea = (draft) => codeEditor(draft, "text", { label: "YAML", placeholder: "Paste Kubernetes manifests or a Compose file", minimumRows: 18 });
 
 /**
  * @param {string} title @param {Draft} draft

@@ -4,6 +4,8 @@
 import { mayApply } from "../api/access.js";
 import { useObjects } from "../api/informer.js";
 import { KINDS, WORKLOADS } from "../api/kinds.js";
+import { useVolumes } from "../api/volumes.js";
+import { hasChosenSize } from "../model/project.js";
 import { h } from "../ui/dom.js";
 import { selectedNamespace } from "../ui/router.js";
 import { use } from "../ui/runtime.js";
@@ -25,7 +27,13 @@ const CLAIM_COLUMNS = ["Name", "Namespace", "Status", "Capacity", "Age"];
 /** @param {import("../ui/table.js").Column[]} printed The server's columns. @param {string} namespace */
 function claimColumns(printed, namespace) {
   const kept = printed.filter(({ title }) => CLAIM_COLUMNS.includes(title));
-  const columns = kept.map((column) => (column.title === "Namespace" ? { ...column, style: "minor muted fluid" } : column));
+  const findVolume = useVolumes(namespace);
+  const columns = kept.map((column) => {
+    if (column.title === "Namespace") return { ...column, style: "minor muted fluid" };
+    if (column.title === "Status") return { ...column, style: "minor", isFolded: true };
+    if (column.title !== "Capacity") return column;
+    return { ...column, cell: (/** @type {any} */ claim) => (hasChosenSize(claim, findVolume(claim.metadata)) ? column.value?.(claim) : "–") };
+  });
   // The age stays the last column.
   return columns.toSpliced(-1, 0, ...volumeColumns(namespace));
 }

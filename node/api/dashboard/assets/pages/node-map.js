@@ -51,7 +51,7 @@ function gauges(node, isLost) {
   return h("div.gauges", null,
     gauge("CPU", latest?.cpu, 1000 * quantity(capacity.cpu), cpu),
     gauge("Memory", latest?.memory, quantity(capacity.memory), bytes),
-    gauge("Disk", disk && usedBytes(disk), disk?.capacityBytes ?? 0, bytes));
+    gauge("Disk used", disk && usedBytes(disk), disk?.capacityBytes ?? 0, bytes));
 }
 
 /** @param {KubeObject[]} nodes @param {KubeObject[]} pods @param {any} cluster The `ClusterHealth`. */

@@ -1,5 +1,5 @@
 // @ts-check
-// The overview's list of problems.
+// The list of problems.
 
 import { useHealth } from "../api/health.js";
 import { kindOf } from "../api/kinds.js";
@@ -7,6 +7,7 @@ import { useProblems } from "../api/problems.js";
 import { count } from "../model/format.js";
 import { h } from "../ui/dom.js";
 import { icon } from "../ui/icons.js";
+import { projectLink } from "../ui/router.js";
 import { use } from "../ui/runtime.js";
 import { ago, badge, button, objectLink } from "../ui/widgets.js";
 import { explanation } from "./explanation.js";
@@ -19,15 +20,24 @@ const [LISTED, MORE] = [5, 50];
 /** Shows the parts of a message that are between backticks as code. @param {string} message */
 export const withCode = (message) => message.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h("code", null, part) : part));
 
+/** @param {Problem} problem Names its project and its service, or else its object. */
+function subjectOf({ object, project, service }) {
+  if (project && object.namespace) {
+    return [h("a", { href: projectLink({ namespace: object.namespace, name: project }) }, project), service && ` / ${service}`];
+  }
+  const name = [object.namespace, object.name].filter(Boolean).join("/");
+  return [h("span.muted", null, `${object.kind} `), objectLink(object, name)];
+}
+
 /** @param {Problem} problem @param {Set<string>} explained The keys of the problems whose explanations are open. */
-function row({ object, reason, severity, cause, hint, since }, explained) {
-  const key = `${object.kind}/${object.namespace}/${object.name}/${reason}`;
+function row(problem, explained) {
+  const { object, reason, service, port, host, severity, cause, hint, since } = problem;
+  const key = JSON.stringify([object.kind, object.namespace, object.name, reason, service, port, host]);
   const isOpen = explained.has(key);
   const toggle = () => (isOpen ? explained.delete(key) : explained.add(key));
-  const name = [object.namespace, object.name].filter(Boolean).join("/");
   return h("li.problem", { key },
     h("div.headline", null,
-      h("span.subject", null, h("span.muted", null, `${object.kind} `), objectLink(object, name)),
+      h("span.subject", null, subjectOf(problem)),
       badge({ tone: severity === "warning" ? "busy" : "bad", label: reason }),
       since && h("span.muted", null, "for ", ago(since)),
       kindOf(object) && h("button.why", { type: "button", "aria-expanded": String(isOpen), onclick: toggle }, "Why", icon("chevron"))),
@@ -63,6 +73,12 @@ function problemCard(problems) {
     h("header", null, icon("alert"), h("h2", null, count(problems.length, "problem"))),
     h("ul", null, selectFairly(problems, state.limit).map((problem) => row(problem, state.explained))),
     hidden > 0 && h("footer.pager", null, button(`Show more (${hidden})`, () => (state.limit += MORE), "small")));
+}
+
+/** @param {import("../model/project.js").Project} project */
+export function projectProblemsCard({ namespace, name }) {
+  const own = useProblems().value?.problems.filter(({ object, project }) => object.namespace === namespace && project === name) ?? [];
+  return own.length > 0 && problemCard(own);
 }
 
 /**

@@ -3,28 +3,19 @@
 
 import { may } from "../api/access.js";
 import { command } from "../api/client.js";
-import { useObjects } from "../api/informer.js";
-import { KINDS } from "../api/kinds.js";
-import { useBackups, useStandbys } from "../api/volumes.js";
-import { nodeStatus } from "../model/status.js";
+import { projectCommand } from "../api/projects.js";
+import { jobSchedule } from "../model/status.js";
 import { ask } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
-import { button, checkbox, dropdown, failure } from "../ui/widgets.js";
+import { askToRun, choice } from "../ui/form.js";
+import { button, checkbox } from "../ui/widgets.js";
+import { observedWorkload } from "./observed.js";
+import { failOver, machineOptions, mayChangeData, mayChooseMachine, mayReplaceData, restore, restoreProject } from "./recovery.js";
+import { mayDeploy, rollBack } from "./releases.js";
 
 /** @import { KubeObject } from "../api/kinds.js" */
-/** @import { Standby, Volume } from "../api/volumes.js" */
-/** @import { Project } from "../model/project.js" */
-/** @import { Action } from "../ui/dialog.js" */
-/**
- * @typedef {object} Data The subject of the data actions, with a `Command` for each one that it has.
- * @property {string} title
- * @property {string} namespace
- * @property {Volume[]} volumes
- * @property {object} backup
- * @property {(snapshot?: string, node?: string) => object} [restore]
- * @property {(node: string) => object} [move]
- * @property {boolean} [restoresElsewhere] Whether `restore` takes a node.
- */
+/** @import { Application } from "../api/projects.js" */
+/** @import { Volume } from "../api/volumes.js" */
 
 /** The verb and the effect of each `ProjectAction` that starts or stops services. */
 const LIFECYCLE = {
@@ -33,131 +24,107 @@ const LIFECYCLE = {
   start: ["Start", "Its stopped services start, and those that have finished run again."],
 };
 
-/** @param {Omit<Action, "run">} action @param {() => object} request Returns the `Command`, once the user has confirmed. */
-function confirm(action, request) {
-  const run = async (/** @type {AbortSignal} */ signal, /** @type {(text: string) => void} */ print) => {
-    await command(request(), signal, print);
-  };
-  ask({ ...action, outlivesDialog: true, run });
+/** @param {string} title @param {object} request */
+function backUp(title, request) {
+  const body = () => h("p", null, "The data is copied to the cluster's backup target. Its services may be frozen for a moment.");
+  askToRun({ title: `Back up ${title}?`, verb: "Back up", body }, () => request);
 }
 
-/** @param {string} label @param {string[][]} options @param {any} state @param {string} field */
-const choice = (label, options, state, field) => h("label.field", { key: label }, label, dropdown(label, options, state[field], (value) => (state[field] = value)));
-
-/** @returns {string[][]} The nodes that accept pods. */
-function nodeOptions() {
-  const isWitness = (/** @type {KubeObject} */ node) => node.metadata.labels?.["quorate.dev/role"] === "witness";
-  const nodes = useObjects(KINDS.nodes).items.filter((node) => nodeStatus(node).tone === "ok" && !isWitness(node));
-  return nodes.map(({ metadata }) => [metadata.name]);
-}
-
-const mayChooseNode = () => may({ verb: "update", group: "", resource: "persistentvolumes" });
-
-/** @param {Data} data */
-function backUp({ title, backup }) {
-  const body = () => h("p", null, "The data is copied to the cluster's backup target. Its pods may be frozen for a moment.");
-  confirm({ title: `Back up ${title}?`, verb: "Back up", body }, () => backup);
-}
-
-/** @param {Data} data @param {NonNullable<Data["restore"]>} request */
-function restore({ title, namespace, volumes, restoresElsewhere }, request) {
-  const chosen = { snapshot: "", node: "" };
-  const body = () => {
-    const { value = [], error } = useBackups(namespace);
-    const own = value.filter((backup) => backup.volumes.some(({ claim }) => volumes.some((volume) => volume.claim === claim)));
-    const options = own.toReversed().map(({ id, time, isForeign }) =>
-      [id, `${new Date(1000 * time).toLocaleString()} (${id.slice(0, 8)})${isForeign ? ", of another cluster" : ""}`]);
-    return [
-      h("p", null, "Its pods stop, and its data is replaced with the backup. Everything that was written since then is missing afterwards.",
-        restoresElsewhere && " The project's files on its node are replaced too, and its services return to the release that wrote the backup."),
-      choice("Backup", [["", "The latest"], ...options], chosen, "snapshot"),
-      restoresElsewhere && mayChooseNode() && choice("Node", [["", "Automatic"], ...nodeOptions()], chosen, "node"),
-      error && failure(error),
-    ];
-  };
-  confirm({ title: `Restore ${title}?`, verb: "Restore", isDestructive: true, body }, () => request(chosen.snapshot || undefined, chosen.node || undefined));
-}
-
-/** @param {Data} data @param {NonNullable<Data["move"]>} request */
-function move({ title, volumes }, request) {
+/** @param {string} title @param {Volume[]} volumes @param {(node: string) => object} request */
+function move(title, volumes, request) {
   const chosen = { node: "" };
   const isElsewhere = (/** @type {string[]} */ [name]) => volumes.some(({ node }) => node !== name);
   const body = () => [
     h("p", null,
-      "The data is copied while its pods run. They then stop for the last changes, and start on the new node. Volumes that share a pod move together.",
+      "The data is copied while its services run. They then stop for the last changes, and start on the new machine. Volumes of one service move together.",
       volumes.some(({ hostPath }) => hostPath) && " Bind mounts get the same paths there, and the original directories stay in place."),
-    choice("Node", [["", "Choose a node"], ...nodeOptions().filter(isElsewhere)], chosen, "node"),
+    choice("Machine", [["", "Choose a machine"], ...machineOptions().filter(isElsewhere)], chosen, "node"),
   ];
-  confirm({ title: `Move ${title}?`, verb: "Move", isDestructive: true, isIncomplete: () => !chosen.node, body }, () => request(chosen.node));
-}
-
-/** @param {Data} data @param {string} [style] */
-function dataButtons(data, style) {
-  const { namespace, volumes, restore: restoreRequest, move: moveRequest } = data;
-  if (!volumes.length || !may({ verb: "update", group: "", resource: "persistentvolumeclaims", namespace })) return null;
-  const mayStopPods = may({ verb: "delete", group: "", resource: "pods", namespace });
-  const hasData = volumes.some(({ volume }) => volume);
-  return [
-    hasData && button("Back up", () => backUp(data), style),
-    restoreRequest && mayStopPods && button("Restore", () => restore(data, restoreRequest), style),
-    moveRequest && hasData && mayStopPods && mayChooseNode() && button("Move", () => move(data, moveRequest), style),
-  ];
+  askToRun({ title: `Move ${title}?`, verb: "Move", isDestructive: true, isIncomplete: () => !chosen.node, body }, () => request(chosen.node));
 }
 
 /** @param {Volume | undefined} volume @param {string} [style] */
 export function volumeButtons(volume, style) {
-  if (!volume) return null;
+  if (!volume || !mayChangeData(volume)) return null;
   const { namespace, claim } = volume;
+  const title = `volume ${claim}`;
   const request = (/** @type {object} */ action) => ({ volume: { namespace, action } });
-  return dataButtons({
-    title: `volume ${claim}`, namespace, volumes: [volume],
-    backup: request({ backup: { claims: [claim] } }),
-    restore: (snapshot) => request({ restore: { claim, snapshot } }),
-    move: (node) => request({ move: { claim, node } }),
-  }, style);
+  return [
+    volume.volume && button("Back up", () => backUp(title, request({ backup: { claims: [claim] } })), style),
+    mayReplaceData(volume) && button("Restore", () => restore({ title, volumes: [volume] }, (snapshot) => request({ restore: { claim, snapshot } })), style),
+    volume.volume && mayReplaceData(volume) && mayChooseMachine() &&
+      button("Move", () => move(title, [volume], (node) => request({ move: { claim, node } })), style),
+  ];
 }
 
-/** @param {string} title @param {Volume[]} volumes @param {(action: object) => object} request */
-function deleteProject(title, volumes, request) {
+/**
+ * Returns the actions on an application's backups. Volumes outside projects need not share a backup, so each one is
+ * restored by itself.
+ * @param {Application} application @param {string} [style]
+ */
+export function backupButtons(application, style) {
+  const { namespace, name, volumes, outage } = application;
+  if (!volumes.length || !mayChangeData(application)) return null;
+  const claims = volumes.filter(({ volume }) => volume).map(({ claim }) => claim);
+  const start = () => name
+    ? backUp(`project ${name}`, projectCommand(application, "backup"))
+    : backUp(`the volumes of namespace ${namespace}`, { volume: { namespace, action: { backup: { claims } } } });
+  return [
+    !outage && claims.length > 0 && button("Back up", start, style),
+    name && mayReplaceData(application) && button("Restore", () => restoreProject(application), style),
+  ];
+}
+
+/** @param {Application} application */
+function deleteProject(application) {
+  const hasVolumes = application.volumes.length > 0;
   const chosen = { volumes: false };
   const body = () => [
     h("p", null, "Its services stop and are deleted, with the files that they have outside their volumes."),
-    volumes.length > 0 && checkbox("Also delete its volumes", chosen, "volumes"),
-    volumes.length > 0 && h("p", null, chosen.volumes
+    hasVolumes && checkbox("Also delete its volumes", chosen, "volumes"),
+    hasVolumes && h("p", null, chosen.volumes
       ? "The data in its named and anonymous volumes is deleted for good. That of bind mounts stays, and so do its backups."
       : "Its data and its releases stay, so a later deployment continues with them."),
   ];
-  confirm({ title: `Delete ${title}?`, verb: "Delete", isDestructive: true, body }, () => request({ delete: chosen }));
+  askToRun({ title: `Delete project ${application.name}?`, verb: "Delete", isDestructive: true, body }, () => projectCommand(application, { delete: chosen }));
 }
 
-/** @param {string} title @param {Standby[]} standbys @param {(action: object) => object} request */
-function failOver(title, standbys, request) {
-  const lost = standbys.filter(({ isPrimaryReady }) => !isPrimaryReady);
-  const body = () => lost.length === 0
-    ? h("p", null, "Its pods stop, send their last changes, and start on the standby. Nothing is lost.")
-    : lost.map(({ primary, node, copy }) => h("p", null,
-      `Node ${primary} is not Ready or lacks the data. The standby on ${node} has every write up to ${new Date(1000 * (copy?.time ?? 0)).toLocaleString()}. `,
-      `Later writes are lost to the project, and stay on ${primary}.`));
-  confirm({ title: `Fail ${title} over?`, verb: "Fail over", isDestructive: true, body }, () => request({ failover: { acceptsLoss: lost.length > 0 } }));
+/** @param {Application} application Returns those of Start, Restart and Stop that would change something. */
+function lifecycleButtons(application) {
+  const { namespace, name, workloads } = application;
+  if (!workloads.length || !may({ verb: "patch", group: "apps", resource: "deployments", namespace })) return null;
+  /** @param {keyof typeof LIFECYCLE} action @param {string} [style] */
+  const offer = (action, style) => {
+    const [verb, effect] = LIFECYCLE[action];
+    const question = { title: `${verb} project ${name}?`, verb, isDestructive: action !== "start", body: () => h("p", null, effect) };
+    return button(verb, () => askToRun(question, () => projectCommand(application, action)), style);
+  };
+  const services = workloads.filter((workload) => !jobSchedule(workload));
+  const resting = services.filter((service) => observedWorkload(service).tone === "idle");
+  // Jobs have no state of their own between their runs.
+  if (!services.length) return [offer("start"), offer("stop")];
+  if (resting.length === services.length) return offer("start", "primary");
+  return [resting.length > 0 && offer("start"), offer("restart"), offer("stop")];
 }
 
-/** @param {Project} project @param {KubeObject[]} workloads @param {Volume[]} volumes */
-export function projectButtons({ namespace, name }, workloads, volumes) {
-  const title = `project ${name}`;
-  const request = (/** @type {object | string} */ action) => ({ project: { namespace, name, action } });
-  const lifecycle = Object.entries(LIFECYCLE).map(([action, [verb, effect]]) =>
-    button(verb, () => confirm({ title: `${verb} ${title}?`, verb, isDestructive: action !== "start", body: () => h("p", null, effect) }, () => request(action))));
-  const standbys = useStandbys({ namespace, name }).filter(({ copy }) => copy);
+/**
+ * Returns the actions on a project. The one that its state calls for comes first, and those that cannot work are left out.
+ * @param {Application} application @param {import("./releases.js").Release[]} releases Newest first.
+ */
+export function projectButtons(application, releases) {
+  const { namespace, name, volumes, standbys, outage } = application;
+  const remove = may({ verb: "delete", group: "apps", resource: "deployments", namespace }) && button("Delete", () => deleteProject(application), "danger");
+  // The card of the outage has the way back.
+  if (outage) return remove;
+  const lastGood = releases[0]?.outcome === "failed" && releases.find(({ outcome }) => outcome === "ready" || outcome === "started");
+  const mayMove = volumes.some(({ volume }) => volume) && mayReplaceData(application) && mayChooseMachine();
   return [
-    workloads.length > 0 && may({ verb: "patch", group: "apps", resource: "deployments", namespace }) && lifecycle,
-    standbys.length > 0 && may({ verb: "delete", group: "", resource: "pods", namespace }) && button("Fail over", () => failOver(title, standbys, request)),
-    dataButtons({
-      title, namespace, volumes, restoresElsewhere: true,
-      backup: request("backup"),
-      restore: (snapshot, node) => request({ restore: { snapshot, node } }),
-      move: (node) => request({ move: { node } }),
-    }),
-    may({ verb: "delete", group: "apps", resource: "deployments", namespace }) && button("Delete", () => deleteProject(title, volumes, request), "danger"),
+    lastGood && mayDeploy(application) && button(`Roll back to release ${lastGood.number}`, () => rollBack(application, lastGood, releases), "primary"),
+    lifecycleButtons(application),
+    backupButtons(application),
+    mayMove && button("Move", () => move(`project ${name}`, volumes, (node) => projectCommand(application, { move: { node } }))),
+    standbys.some(({ copy }) => copy) && mayReplaceData(application) && button("Fail over", () => failOver(application)),
+    remove,
   ];
 }
 
@@ -174,17 +141,10 @@ function restartAll(namespace, workloads) {
   });
 }
 
-/**
- * Returns the actions on objects of no project. Their volumes need not share a node or a backup, so each one is
- * restored and moved by itself.
- * @param {string} namespace @param {KubeObject[]} workloads @param {Volume[]} volumes
- */
-export function namespaceButtons(namespace, workloads, volumes) {
+/** @param {Application} application The objects of a namespace that belong to no project. */
+export function namespaceButtons(application) {
+  const { namespace, workloads } = application;
   const mayPatch = (/** @type {string} */ kind) => may({ verb: "patch", group: "apps", resource: `${kind.toLowerCase()}s`, namespace });
   const restartable = workloads.filter(({ kind, apiVersion, spec }) => apiVersion === "apps/v1" && !spec.paused && mayPatch(kind));
-  const claims = volumes.filter(({ volume }) => volume).map(({ claim }) => claim);
-  return [
-    restartable.length > 0 && button("Restart", () => restartAll(namespace, restartable)),
-    dataButtons({ title: `the volumes of namespace ${namespace}`, namespace, volumes, backup: { volume: { namespace, action: { backup: { claims } } } } }),
-  ];
+  return [restartable.length > 0 && button("Restart", () => restartAll(namespace, restartable)), backupButtons(application)];
 }

@@ -5,13 +5,15 @@ import { may } from "../api/access.js";
 import { command } from "../api/client.js";
 import { useObjects } from "../api/informer.js";
 import { KINDS } from "../api/kinds.js";
-import { diffBlock } from "../ui/code.js";
+import { projectCommand } from "../api/projects.js";
+import { codeEditor, diffBlock } from "../ui/code.js";
 import { ask } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
+import { askToRun } from "../ui/form.js";
 import { useGuard } from "../ui/navigation.js";
 import { changed, use } from "../ui/runtime.js";
 import { table } from "../ui/table.js";
-import { ago, badge, button, card, checkbox, failure, loading } from "../ui/widgets.js";
+import { ago, badge, button, card, checkbox, failure, imageName, loading } from "../ui/widgets.js";
 
 /** @import { Project } from "../model/project.js" */
 /** @import { Column } from "../ui/table.js" */
@@ -36,16 +38,13 @@ import { ago, badge, button, card, checkbox, failure, loading } from "../ui/widg
  */
 
 const OUTCOMES = /** @type {const} */ ({
-  deploying: { tone: "warn", label: "Unfinished" },
+  deploying: { tone: "busy", label: "Unfinished" },
   started: { tone: "ok", label: "Started" },
   ready: { tone: "ok", label: "Ready" },
   failed: { tone: "bad", label: "Failed" },
 });
 
 const UNSAVED = { title: "Discard your changes?", effect: "The edited files have not been deployed.", verb: "Discard" };
-
-/** @param {Project} project @param {object | string} action */
-const request = ({ namespace, name }, action) => ({ project: { namespace, name, action } });
 
 /** @param {Project} project A release holds passwords, so its users must be able to read Secrets. */
 export const mayDeploy = ({ namespace }) =>
@@ -82,7 +81,7 @@ export function sourceWarningsCard({ namespace, name }) {
 }
 
 /** @param {Project} project @param {Release} target @param {Release[]} releases */
-function rollBack(project, target, releases) {
+export function rollBack(project, target, releases) {
   const chosen = { data: false };
   // The data that a release had last is the copy from before the next change of a program.
   const next = releases.findLast(({ number, dataBefore }) => number > target.number && dataBefore);
@@ -98,18 +97,20 @@ function rollBack(project, target, releases) {
         `A rollback to release ${releases[0].number} with its data undoes that.`)
       : h("p", null, "The data stays as it is now. If a later release has migrated it, this one may fail on it."),
   ];
-  ask({
-    title: `Roll back to release ${target.number}?`, verb: "Roll back", isDestructive: true, outlivesDialog: true, body,
-    run: async (signal, print) => void (await command(request(project, { rollback: { release: target.number, data: chosen.data } }), signal, print)),
-  });
+  const request = () => projectCommand(project, { rollback: { release: target.number, data: chosen.data } });
+  askToRun({ title: `Roll back to release ${target.number}?`, verb: "Roll back", isDestructive: true, body }, request);
 }
 
-/** Adds the start of its digest or ID to an image's name, which releases often share. @param {string} image @param {string[]} retained */
-function exactName(image, retained) {
+/**
+ * Shows an image with the start of its digest or ID, because releases often share its name.
+ * @param {string} service @param {string} image @param {string[]} retained
+ */
+function imageLine(service, image, retained) {
   const [name] = image.split("@");
   const repository = name.replace(/:[^:/]*$/, "");
   const exact = image.includes("@") ? image : retained.find((alias) => `/${alias}`.includes(`/${repository}@`));
-  return exact ? `${name} (${exact.slice(exact.lastIndexOf(":") + 1).slice(0, 12)})` : name;
+  const digest = exact && `(${exact.slice(exact.lastIndexOf(":") + 1).slice(0, 12)})`;
+  return h("div.path", { title: image }, `${service}: `, imageName(name), " ", h("span.whole", null, digest));
 }
 
 /** @param {Project} project @param {Release[]} releases */
@@ -119,16 +120,16 @@ export function releasesCard(project, releases) {
     commit && h("div", { title: commit }, `Commit ${commit.slice(0, 7)}`),
     source.type === "imageUpdate" && h("div", null, "Scheduled update of images"),
     source.to && h("div", null, `${source.type === "rollback" ? "Rollback to" : "Restore of"} release ${source.to}`),
-    Object.entries(images).map(([service, image]) => h("div.path", { title: image }, `${service}: ${exactName(image, retainedImages)}`)),
+    Object.entries(images).map(([service, image]) => imageLine(service, image, retainedImages)),
     cause && h("div.muted", null, cause),
   ];
   /** @type {Column[]} */
   const columns = [
-    { title: "Release", style: "wrap", cell: ({ number }) => (number === releases[0].number ? `${number} (current)` : String(number)) },
-    { title: "State", cell: (/** @type {Release} */ { outcome }) => badge(OUTCOMES[outcome] ?? OUTCOMES.deploying) },
-    { title: "Images", style: "minor fluid", isFolded: true, cell: describe },
+    { title: "Release", cell: ({ number }) => [number, number === releases[0].number && h("div.muted", null, "current")] },
+    { title: "State", style: "minor", isFolded: true, cell: (/** @type {Release} */ { outcome }) => badge(OUTCOMES[outcome] ?? OUTCOMES.deploying) },
+    { title: "Images", style: "wrap wide", cell: describe },
     { title: "Author", style: "minor", cell: ({ author }) => author },
-    { title: "Age", style: "minor number muted", cell: ({ time }) => ago(new Date(1000 * time).toISOString()) },
+    { title: "Age", style: "minor number muted", isFolded: true, cell: ({ time }) => ago(new Date(1000 * time).toISOString()) },
   ];
   if (mayDeploy(project)) {
     const cell = (/** @type {Release} */ release) =>
@@ -144,7 +145,7 @@ async function review(project, draft) {
   /** @type {Review} */
   const current = (draft.review = { isRunning: true, output: "", warnings: "" });
   try {
-    const dryRun = request(project, { deploy: { ...draft.files, dryRun: true } });
+    const dryRun = projectCommand(project, { deploy: { ...draft.files, dryRun: true } });
     await command(dryRun, undefined, (text, isDiagnostic) => (current[isDiagnostic ? "warnings" : "output"] += text));
   } catch (/** @type {any} */ error) {
     current.error = error;
@@ -156,7 +157,7 @@ async function review(project, draft) {
 /** @param {Project} project @param {Draft} draft */
 async function load(project, draft) {
   try {
-    const files = JSON.parse(await command(request(project, "files")));
+    const files = JSON.parse(await command(projectCommand(project, "files")));
     Object.assign(draft, { files, saved: JSON.stringify(files), review: undefined });
   } catch (/** @type {any} */ error) {
     draft.error = error;
@@ -170,7 +171,7 @@ function deploy(project, draft) {
     title: `Deploy project ${project.name}?`, verb: "Deploy", outlivesDialog: true,
     body: () => h("p", null, "If an image or a command changes, the project's data is copied first. A service that has data stops while it is replaced."),
     async run(signal, print) {
-      await command(request(project, { deploy: { ...draft.files, dryRun: false } }), signal, print);
+      await command(projectCommand(project, { deploy: { ...draft.files, dryRun: false } }), signal, print);
       await load(project, draft);
     },
   });
@@ -195,16 +196,11 @@ export function editTab(project) {
       !isRunning && !error && button("Deploy", () => deploy(project, draft), "small primary"),
     ]);
   }
-  /** @param {Record<string, string>} texts @param {string} name */
-  const field = (texts, name) => h("div.editor", null, h("textarea", {
-    "aria-label": name, value: texts[name], rows: String(texts[name].split("\n").length + 1), wrap: "off", spellcheck: "false", autocapitalize: "off",
-    oninput: (/** @type {any} */ event) => (texts[name] = event.target.value),
-  }));
   // `HOME` is recorded for every project, and is no setting of one.
   const variables = Object.keys(files.environment).filter((name) => name !== "HOME");
   return [
     h("div.tools", null, button("Review changes", () => review(project, draft), "primary", !isEdited)),
-    Object.keys(files.files).toReversed().map((path) => card(path, field(files.files, path))),
-    variables.map((name) => card(`Variable ${name}`, field(files.environment, name))),
+    Object.keys(files.files).toReversed().map((path) => card(path, codeEditor(files.files, path, { label: path }))),
+    variables.map((name) => card(`Variable ${name}`, codeEditor(files.environment, name, { label: name }))),
   ];
 }

@@ -6,10 +6,16 @@ import { KINDS, WORKLOADS } from "../api/kinds.js";
 /** @typedef {{title: string, icon: Parameters<typeof import("../ui/icons.js").icon>[0], pages: string[]}} Section */
 
 /** @type {Section[]} */
-export const SECTIONS = [
-  { title: "Overview", icon: "overview", pages: [""] },
-  { title: "Projects", icon: "projects", pages: ["projects"] },
-  { title: "Nodes", icon: "nodes", pages: ["nodes"] },
+export const MAIN_SECTIONS = [
+  { title: "Applications", icon: "projects", pages: ["", "projects"] },
+  { title: "Machines", icon: "nodes", pages: ["nodes"] },
+  { title: "Backups", icon: "backups", pages: ["backups"] },
+  { title: "Settings", icon: "settings", pages: ["settings"] },
+];
+
+/** @type {Section[]} */
+export const KUBERNETES_SECTIONS = [
+  { title: "Overview", icon: "overview", pages: ["overview"] },
   { title: "Workloads", icon: "workloads", pages: ["workloads", "horizontalpodautoscalers", "poddisruptionbudgets"] },
   { title: "Pods", icon: "pods", pages: ["pods"] },
   { title: "Services", icon: "services", pages: ["services", "networkpolicies"] },
@@ -26,5 +32,5 @@ export const listOf = (page) => ([...WORKLOADS, KINDS.replicasets].some(({ id })
 /** @param {string} page */
 export function sectionOf(page) {
   const list = page.includes(".") ? "customresourcedefinitions" : listOf(page);
-  return SECTIONS.find(({ pages }) => pages.includes(list));
+  return [...MAIN_SECTIONS, ...KUBERNETES_SECTIONS].find(({ pages }) => pages.includes(list));
 }

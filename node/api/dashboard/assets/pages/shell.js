@@ -13,9 +13,10 @@ import { confirmUnloading } from "../ui/navigation.js";
 import { currentRoute, selectNamespace, selectedNamespace } from "../ui/router.js";
 import { use } from "../ui/runtime.js";
 import { badge, dropdown, empty } from "../ui/widgets.js";
-import { SECTIONS, sectionOf } from "./sections.js";
+import { KUBERNETES_SECTIONS, MAIN_SECTIONS, sectionOf } from "./sections.js";
 
 /** @import { Health } from "../api/health.js" */
+/** @import { Section } from "./sections.js" */
 
 /** Applies the chosen theme. Without a choice, the system's preference applies. */
 export function applyTheme() {
@@ -77,14 +78,26 @@ function guarded(page) {
   }
 }
 
+/** @param {Section | undefined} current @param {() => void} onclick Called when a link is followed. */
+function navigation(current, onclick) {
+  const isInKubernetes = KUBERNETES_SECTIONS.some((section) => section === current);
+  const group = use(`kubernetes group ${isInKubernetes}`, () => ({ isOpen: isInKubernetes }));
+  const link = (/** @type {Section} */ section) =>
+    h("a", { key: section.title, href: `#/${section.pages[0]}`, "aria-current": section === current && "page", onclick }, icon(section.icon), section.title);
+  return h("nav", { "aria-label": "Main" },
+    MAIN_SECTIONS.map(link),
+    h("button.group", { type: "button", "aria-expanded": String(group.isOpen), onclick: () => (group.isOpen = !group.isOpen) }, icon("chevron"), "Kubernetes"),
+    group.isOpen && KUBERNETES_SECTIONS.map(link));
+}
+
 /** @param {string} user @param {() => import("../ui/dom.js").Child} page */
 export function shell(user, page) {
   const route = currentRoute();
   const section = sectionOf(route.page);
   const health = useHealth();
-  const path = `${route.page}/${route.namespace}/${route.name}`;
+  const path = `${route.page}/${route.namespace}/${route.name}/${route.service}`;
   const state = use(`shell ${path}`, () => ({ isMenuOpen: false, isEntered: false }));
-  const title = `${route.name || section?.title || "Dashboard"} · Quorate`;
+  const title = `${route.service || route.name || section?.title || "Dashboard"} · Quorate`;
   if (document.title !== title) document.title = title;
 
   // Moving the focus announces the new page, and lets Tab skip the navigation.
@@ -100,8 +113,7 @@ export function shell(user, page) {
   return [
     h("aside.sidebar", { class: state.isMenuOpen && "open" },
       h("a.brand", { href: "#/" }, h("img", { src: "icon.svg", alt: "" }), "Quorate"),
-      h("nav", { "aria-label": "Main", onclick: () => (state.isMenuOpen = false) },
-        SECTIONS.map((entry) => h("a", { href: `#/${entry.pages[0]}`, "aria-current": entry === section && "page" }, icon(entry.icon), entry.title))),
+      navigation(section, () => (state.isMenuOpen = false)),
       h("footer", null,
         h("span.user", { title: user }, user.replace(/^system:serviceaccount:/, "")),
         iconButton("theme", "Switch between light and dark", toggleTheme),

@@ -7,9 +7,9 @@ import { LAST_APPLIED } from "../model/secrets.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
 import { ago, card, chips, empty, facts, objectLink, pending } from "../ui/widgets.js";
+import { applicationsTable } from "./applications.js";
 import { eventColumns, newestFirst, podColumns } from "./columns.js";
 import { explanation } from "./explanation.js";
-import { projectsTable } from "./projects.js";
 import { listOf } from "./sections.js";
 import { configSummary } from "./summary/config.js";
 import { ingressSummary, serviceSummary } from "./summary/network.js";
@@ -34,7 +34,7 @@ const SUMMARIES = {
   secrets: configSummary,
   persistentvolumeclaims: volumeSummary,
   persistentvolumes: volumeSummary,
-  namespaces: (namespace) => ({ ...genericSummary(namespace), lead: card("Projects", projectsTable(namespace.metadata.name)) }),
+  namespaces: (namespace) => ({ ...genericSummary(namespace), lead: card("Applications", applicationsTable(namespace.metadata.name)) }),
 };
 
 /** @param {KubeObject} object @returns {Summary} The top-level scalars of `spec` and `status`. */

@@ -1,17 +1,19 @@
 // @ts-check
 // The node, usage, copies, backups and operations of provisioned volumes, in lists and in summaries.
 
-import { useOperations, useStandbys, useUnprotected, useVolumes } from "../api/volumes.js";
-import { bytes } from "../model/format.js";
+import { useOperations, useUnprotected, useVolumes } from "../api/volumes.js";
+import { bytes, duration } from "../model/format.js";
+import { hasChosenSize, volumeName } from "../model/project.js";
 import { h } from "../ui/dom.js";
 import { table } from "../ui/table.js";
-import { ago, badge, card, empty, failure, meter, objectLink, usageMeter } from "../ui/widgets.js";
+import { ago, badge, card, facts, failure, meter, objectLink, usageMeter } from "../ui/widgets.js";
 
-/** @import { Operation, Standby, UnprotectedData, Volume } from "../api/volumes.js" */
+/** @import { KubeObject } from "../api/kinds.js" */
+/** @import { Operation, Schedule, Standby, UnprotectedData, Volume } from "../api/volumes.js" */
 /** @import { Child } from "../ui/dom.js" */
 
 const STANDBY_ADVICE =
-  "The project is down whenever the node with its data is. With x-quorate: {standby: true} in its file, a second node keeps a copy and takes over.";
+  "None, so the project is down whenever the machine with its data is. With x-quorate: {standby: true} in its file, a second one keeps a copy and takes over.";
 
 /** @type {[string, number][]} */
 const UNITS = [["d", 86_400], ["h", 3600], ["m", 60]];
@@ -25,11 +27,11 @@ function interval(seconds) {
 /** @param {Volume} volume @returns {Child} */
 const nodeOf = ({ node }) => node && objectLink({ kind: "Node", name: node });
 
-/** @param {Volume} volume @returns {Child} */
-function usageOf({ usedBytes, requestedBytes, hostPath }) {
+/** @param {Volume} volume @param {KubeObject} claim @returns {Child} */
+function usageOf(volume, claim) {
+  const { usedBytes, requestedBytes } = volume;
   if (usedBytes === null) return "–";
-  // The request of a volume in place is nominal.
-  if (hostPath) return bytes(usedBytes);
+  if (!hasChosenSize(claim, volume)) return bytes(usedBytes);
   const fraction = Math.min(1, usedBytes / Math.max(1, requestedBytes));
   return h("span.ratio", { title: `${bytes(usedBytes)} used, ${bytes(requestedBytes)} requested` }, usageMeter(fraction), bytes(usedBytes));
 }
@@ -44,13 +46,13 @@ const lastBackupOf = ({ lastBackup }) => agoOrNever(lastBackup);
 const lastVerifiedOf = ({ lastVerified, isPartlyVerified }) => (lastVerified === undefined ? "–" : [agoOrNever(lastVerified), isPartlyVerified && ", in part"]);
 
 /** @param {Volume} volume @returns {Child} A failure hides the earlier success. */
-function verificationOf(volume) {
+export function verificationOf(volume) {
   if (!volume.verificationError) return lastVerifiedOf(volume);
   return h("span", { title: volume.verificationError }, badge({ tone: "bad", label: "Failed" }));
 }
 
-/** @param {Volume} volume @returns {Child} */
-function scheduleOf({ schedule }) {
+/** @param {{schedule: Schedule | null}} owner A volume or the site. @returns {string} */
+export function scheduleOf({ schedule }) {
   if (!schedule) return "None";
   const { everySeconds, keep, keepDaily, keepWeekly, keepMonthly } = schedule;
   const counts = [keep, keepDaily && `${keepDaily} daily`, keepWeekly && `${keepWeekly} weekly`, keepMonthly && `${keepMonthly} monthly`];
@@ -71,14 +73,14 @@ function copyFacts({ replicas = [] }) {
 /** @param {string} namespace @returns {import("../ui/table.js").Column[]} The further columns of the list of claims. */
 export function volumeColumns(namespace) {
   const find = useVolumes(namespace);
-  /** @param {(volume: Volume) => Child} show */
+  /** @param {(volume: Volume, claim: KubeObject) => Child} show */
   const cell = (show) => (/** @type {any} */ claim) => {
     const volume = find(claim.metadata);
-    return volume && show(volume);
+    return volume && show(volume, claim);
   };
   return [
-    { title: "Node", style: "minor fluid", value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
-    { title: "Used", style: "minor number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
+    { title: "Machine", style: "minor fluid", isFolded: true, value: (claim) => find(claim.metadata)?.node ?? "", cell: cell(nodeOf) },
+    { title: "Used", style: "number", value: (claim) => find(claim.metadata)?.usedBytes ?? -1, cell: cell(usageOf) },
     { title: "Copies", style: "minor number", value: (claim) => find(claim.metadata)?.copies ?? -1, cell: cell(copiesOf) },
     { title: "Last backup", style: "number muted", value: (claim) => -(find(claim.metadata)?.lastBackup ?? 0), cell: cell(lastBackupOf) },
     { title: "Verified", style: "minor number muted", value: (claim) => -(find(claim.metadata)?.lastVerified ?? 0), cell: cell(verificationOf) },
@@ -100,11 +102,11 @@ export function operationsCard(volumes) {
   const rows = value.filter(({ claims }) => volumes.some(({ claim }) => claims.includes(claim))).toReversed();
   if (error) return card("Operations", failure(error));
   return rows.length > 0 && card("Operations", table("operations", [
-    { title: "Action", cell: ({ action, targetNode }) => (targetNode ? `${action} to ${targetNode}` : action) },
-    { title: "Volumes", style: "minor fluid muted", cell: ({ claims }) => claims.join(", ") },
+    { title: "Action", style: "name", cell: ({ action, targetNode }) => (targetNode ? `${action} to ${targetNode}` : action) },
+    { title: "Volumes", style: "minor fluid muted", cell: ({ claims }) => claims.map(volumeName).join(", ") },
     { title: "Phase", cell: ({ phase }) => badge({ tone: phase === "Succeeded" ? "ok" : phase === "Failed" ? "bad" : "busy", label: phase }) },
     { title: "Progress", style: "fluid", cell: progressOf },
-    { title: "Started", style: "minor number muted", cell: ({ created }) => agoOrNever(created) },
+    { title: "Started", style: "minor number muted", isFolded: true, cell: ({ created }) => agoOrNever(created) },
   ], rows, { pageSize: 5 }));
 }
 
@@ -130,22 +132,20 @@ function describeFailover({ failoverSeconds, manualBecause, isArmed }) {
   return isArmed ? `By itself after ${failoverSeconds} s` : "Not by itself at present";
 }
 
-/** @param {{namespace: string, name: string}} project @param {Volume[]} volumes Its volumes. */
-export function standbyCard(project, volumes) {
-  const rows = useStandbys(project);
-  if (rows.length === 0 && project.name && volumes.some(({ node, replicas }) => node && !replicas?.length)) {
-    return card("Standby", empty("None", STANDBY_ADVICE));
+/** @param {import("../api/projects.js").Application} application */
+export function standbyCard({ name, volumes, standbys }) {
+  if (standbys.length === 0) {
+    const couldHaveOne = name && volumes.some(({ node, replicas }) => node && !replicas?.length);
+    return couldHaveOne && card("Standby", h("p.note", null, STANDBY_ADVICE));
   }
-  /** @type {import("../ui/table.js").Column[]} */
-  const columns = [
-    { title: "Data on", value: (standby) => standby.primary },
-    { title: "Copy on", value: (standby) => standby.node ?? "none" },
-    { title: "Behind", value: (standby) => (standby.copy ? `${standby.copy.lagSeconds} s` : "no copy") },
-    { title: "Takes over", style: "wrap", value: describeFailover },
-    { title: "Volumes", style: "wrap", value: (standby) => standby.claims.join(", ") },
-    { title: "Fault", style: "wrap", value: (standby) => standby.fault ?? "" },
-  ];
-  return rows.length > 0 && card("Standby", table("standbys", columns, rows));
+  return card("Standby", standbys.map((standby) => h("div.row", null, facts([
+    ["Volumes", standbys.length > 1 && standby.claims.join(", ")],
+    ["Data on", standby.primary],
+    ["Copy on", standby.node ?? "No machine"],
+    ["Age of the copy", standby.copy ? duration(standby.copy.lagSeconds) : "No usable copy"],
+    ["Takes over", describeFailover(standby)],
+    ["Fault", standby.fault],
+  ]))));
 }
 
 /**
@@ -154,12 +154,12 @@ export function standbyCard(project, volumes) {
  */
 export const unprotectedReason = (namespace, object) => useUnprotected(namespace).find((data) => data.object === object)?.reason;
 
-/** @param {Volume} volume @returns {[string, Child][]} */
-export function volumeFacts(volume) {
+/** @param {Volume} volume @param {KubeObject} object Its claim or its PersistentVolume. @returns {[string, Child][]} */
+export function volumeFacts(volume, object) {
   return [
     ["Node", nodeOf(volume)],
     ["Path on the node", volume.hostPath ?? undefined],
-    ["Used", usageOf(volume)],
+    ["Used", usageOf(volume, object)],
     ["Copies", copiesOf(volume)],
     ...copyFacts(volume),
     ["Last backup", lastBackupOf(volume)],

@@ -1,5 +1,5 @@
 // @ts-check
-// Highlighted YAML and unified diffs.
+// Highlighted YAML, unified diffs, and the field in which code is edited.
 
 import { h } from "./dom.js";
 
@@ -25,3 +25,19 @@ export const diffBlock = (text) =>
     const style = /^(--- now|\+\+\+ applied)\//.test(line) ? "file" : { "+": "added", "-": "removed", "@": "hunk" }[line[0]];
     return h("div", { class: style }, line || " ");
   });
+
+/**
+ * Returns a text area with line numbers.
+ * @param {any} state @param {string} field The text in `state`.
+ * @param {{label: string, placeholder?: string, minimumRows?: number}} options
+ */
+export function codeEditor(state, field, { label, placeholder, minimumRows = 0 }) {
+  const lines = state[field].split("\n").length;
+  return h("div.editor", null,
+    h("pre.gutter", { "aria-hidden": "true" }, Array.from({ length: lines }, (_, index) => index + 1).join("\n")),
+    h("textarea", {
+      "aria-label": label, placeholder, value: state[field],
+      rows: String(Math.max(lines + 1, minimumRows)), wrap: "off", spellcheck: "false", autocapitalize: "off",
+      oninput: (/** @type {any} */ event) => (state[field] = event.target.value),
+    }));
+}

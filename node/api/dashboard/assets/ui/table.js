@@ -12,7 +12,7 @@ import { button, empty } from "./widgets.js";
  * @property {string} title
  * @property {(row: any) => string | number | undefined} [value] The value to sort and search by.
  * @property {(row: any) => Child} [cell] The content, if it is not the value.
- * @property {string} [style] Classes: `minor` is hidden on a phone, and `wrap` may take several lines.
+ * @property {string} [style] Classes: `minor` is hidden on a phone, `wrap` may take several lines, and `wide` takes all free space.
  * @property {boolean} [isFolded] Whether a phone shows this `minor` column within the first `name` or `wrap` column.
  */
 
@@ -47,7 +47,7 @@ export function table(id, columns, rows, { search = "", whenEmpty, pageSize = PA
   };
   const content = (/** @type {Column} */ { cell, value }, /** @type {any} */ row) => (cell ?? value)?.(row);
   const folded = columns.filter(({ isFolded }) => isFolded);
-  const host = folded.length ? columns.find(({ style }) => style === "name" || style === "wrap") : undefined;
+  const host = folded.length ? columns.find(({ style = "" }) => /^(name|wrap)\b/.test(style)) : undefined;
   const line = (/** @type {any} */ row) =>
     h("tr", { key: row.metadata?.uid }, columns.map((column) =>
       h("td", { class: column.style },

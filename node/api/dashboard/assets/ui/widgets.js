@@ -57,6 +57,9 @@ export function facts(rows) {
 /** @param {Record<string, string>} [labels] */
 export const chips = (labels = {}) => Object.entries(labels).map(([key, value]) => h("span.chip", null, value ? `${key}=${value}` : key));
 
+/** @param {string} image A line may end after each part of its path, and before its tag. */
+export const imageName = (image) => image.split(/(?<=\/)|(?=[:@][^/]*$)/).map((part) => h("span.whole", null, part));
+
 /** @param {string | undefined} timestamp */
 export const ago = (timestamp, suffix = "") => timestamp && h("time", { datetime: timestamp, title: timestamp }, age(timestamp, Date.now()), suffix);
 

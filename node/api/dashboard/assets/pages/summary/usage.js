@@ -25,7 +25,7 @@ const CHARTS = [
   { title: "CPU", fields: [["cpu", ""]], format: cpu, minimum: 1000 / 2 ** 7 },
   { title: "Memory", fields: [["memory", ""]], format: bytes, minimum: 2 ** 20 },
   { title: "Network", fields: [["receive", "in"], ["transmit", "out"]], format: (value) => `${bytes(value)}/s`, minimum: 2 ** 10 },
-  { title: "Restarts", fields: [["restarts", ""]], format: String, minimum: 2, isCount: true },
+  { title: "Restarts", fields: [["restarts", ""]], format: String, minimum: 2, bars: "faults" },
 ];
 
 /** The charts of a project, with the CPU in percent of a core as in `docker stats`. */
@@ -48,6 +48,6 @@ export function usageCard(subject, measured, charts = CHARTS) {
     return h("div.charts", null, charts.map((definition) => chart(definition, points, state.range, state.pointer)));
   };
   const ranges = RANGES.map((range) => h("button", { type: "button", "aria-pressed": String(range === state.range), onclick: () => (state.range = range) }, range.label));
-  const scope = measured.length > MAX_PODS ? `Sum of the first ${MAX_PODS} of ${measured.length} pods` : measured.length > 1 && `Sum of ${measured.length} current pods`;
+  const scope = measured.length > MAX_PODS ? `Sum of the first ${MAX_PODS} of ${measured.length} replicas` : measured.length > 1 && `Sum of ${measured.length} current replicas`;
   return card("Usage", content(), [scope && h("span.muted.minor", null, scope), h("div.segmented", null, ranges)]);
 }

@@ -2,6 +2,7 @@
 // The summaries of PersistentVolumes and their claims.
 
 import { useVolumes } from "../../api/volumes.js";
+import { hasChosenSize } from "../../model/project.js";
 import { objectLink } from "../../ui/widgets.js";
 import { operationsCard, unprotectedReason, volumeFacts } from "../volumes.js";
 
@@ -28,13 +29,13 @@ export function volumeSummary(object) {
   return {
     facts: [
       ["Phase", status.phase],
-      ["Size", (status.capacity ?? spec.capacity ?? spec.resources?.requests)?.storage],
+      ["Size", hasChosenSize(object, local) && (status.capacity ?? spec.capacity ?? spec.resources?.requests)?.storage],
       ["Access modes", spec.accessModes?.join(", ")],
       ["Storage class", objectLink({ kind: "StorageClass", name: spec.storageClassName })],
       ["Volume", objectLink({ kind: "PersistentVolume", name: spec.volumeName })],
       ["Claim", claimRef && objectLink({ ...claimRef, kind: "PersistentVolumeClaim" }, `${claimRef.namespace}/${claimRef.name}`)],
       ["Node", local ? undefined : nodeAffinity?.required?.nodeSelectorTerms?.[0]?.matchExpressions?.[0]?.values?.join(", ")],
-      ...(local ? volumeFacts(local) : []),
+      ...(local ? volumeFacts(local, object) : []),
       ["Not protected", unprotected],
       ["Path", local?.hostPath ? undefined : (spec.local ?? spec.hostPath)?.path],
       ["Reclaim policy", spec.persistentVolumeReclaimPolicy],

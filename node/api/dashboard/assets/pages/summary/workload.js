@@ -7,7 +7,7 @@ import { KINDS, kindOf } from "../../api/kinds.js";
 import { replicas, selectorText } from "../../model/status.js";
 import { h } from "../../ui/dom.js";
 import { table } from "../../ui/table.js";
-import { ago, badge, button, card, empty, meter, pending } from "../../ui/widgets.js";
+import { ago, badge, button, card, empty, imageName, meter, pending } from "../../ui/widgets.js";
 import { rollBack } from "../actions.js";
 import { images, workloadColumns } from "../columns.js";
 import { isStale } from "../observed.js";
@@ -59,7 +59,7 @@ export function workloadSummary(workload) {
   const rollsOut = ["Deployment", "StatefulSet", "DaemonSet"].includes(kind);
   return {
     facts: [
-      ["Images", images(workload)],
+      ["Images", images(workload).split(", ").map((image) => h("div", null, imageName(image)))],
       ["Strategy", (spec.strategy ?? spec.updateStrategy)?.type],
       ["Selector", spec.selector && selectorText(spec.selector)],
       ["Schedule", spec.schedule && [h("code", null, spec.schedule), spec.timeZone && ` ${spec.timeZone}`]],

@@ -1,37 +1,16 @@
 // @ts-check
-// The dialogs in which an administrator sets up backups and alerts.
+// The dialog in which an administrator sets up backups.
 
 import { may } from "../api/access.js";
 import { command } from "../api/client.js";
 import { ask } from "../ui/dialog.js";
 import { h } from "../ui/dom.js";
-import { button, dropdown } from "../ui/widgets.js";
+import { saveFile } from "../ui/download.js";
+import { field } from "../ui/form.js";
+import { button } from "../ui/widgets.js";
 
 /** The first field of a recovery file, as in `cli/commands/src/volume/recovery_file.rs`. */
 const RECOVERY_FORMAT = "Quorate recovery file 1";
-
-const RECEIVER_FORMATS = [
-  ["ntfy", "An ntfy topic"], ["slack", "A Slack-compatible webhook"], ["teams", "A Microsoft Teams workflow"], ["discord", "A Discord webhook"],
-  ["telegram", "A Telegram bot"], ["json", "A webhook for JSON"], ["heartbeat", "A heartbeat monitor"],
-];
-
-const TELEGRAM_URL = "https://api.telegram.org/botTOKEN/sendMessage?chat_id=CHAT";
-
-/** Both settings are Secrets of the system's namespace. */
-const maySetUp = () => may({ verb: "create", group: "", resource: "secrets", namespace: "kube-system" });
-
-/** @param {string} label @param {any} state @param {string} name @param {string} [tag] @param {object} [attributes] */
-const field = (label, state, name, tag = "input", attributes = {}) =>
-  h("label.field", { key: name }, label,
-    h(tag, { name, value: state[name] ?? "", spellcheck: "false", autocomplete: "off", ...attributes, oninput: (/** @type {any} */ event) => (state[name] = event.target.value) }));
-
-/** @param {string} name @param {string} text */
-function download(name, text) {
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([text], { type: "application/json" }));
-  link.download = name;
-  link.click();
-}
 
 /** A second attempt must not leave the user with files that have different passwords. */
 const generated = Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -51,7 +30,10 @@ function setUpBackups() {
   };
   // No backup may be encrypted with a password that the user does not have.
   let saved = "";
-  const save = () => download(`quorate-recovery-${new Date().toISOString().replace(/\D/g, "").slice(0, 14)}.json`, (saved = recovery()));
+  const save = () => {
+    saved = recovery();
+    saveFile(new Blob([saved], { type: "application/json" }), `quorate-recovery-${new Date().toISOString().replace(/\D/g, "").slice(0, 14)}.json`);
+  };
   ask({
     title: "Set up backups",
     verb: "Start backups",
@@ -70,22 +52,6 @@ function setUpBackups() {
   });
 }
 
-function setUpAlerts() {
-  const receiver = { format: "ntfy", url: "" };
-  ask({
-    title: "Set up alerts",
-    verb: "Save and send a test",
-    isIncomplete: () => !receiver.url.trim(),
-    body: () => [
-      h("label.field", null, "Receiver", dropdown("Receiver", RECEIVER_FORMATS, receiver.format, (value) => (receiver.format = value))),
-      field("URL", receiver, "url", "input", { placeholder: receiver.format === "telegram" ? TELEGRAM_URL : "" }),
-      h("p", null, `It replaces the receiver named ${receiver.format}, if there is one.`),
-    ],
-    async run(signal, print) {
-      await command({ setReceiver: { ...receiver, url: receiver.url.trim() } }, signal, print);
-    },
-  });
-}
-
-/** @param {boolean} lacksBackups */
-export const setupButtons = (lacksBackups) => maySetUp() && [lacksBackups && button("Set up backups", setUpBackups), button("Set up alerts", setUpAlerts)];
+/** The backup target is a Secret of the system's namespace. */
+export const setUpBackupsButton = () =>
+  may({ verb: "create", group: "", resource: "secrets", namespace: "kube-system" }) && button("Set up backups", setUpBackups, "primary");
