@@ -111,6 +111,20 @@ fn browser_operates_a_project_and_its_data() {
 }
 
 #[test]
+fn browser_fails_a_project_over_to_its_standby() {
+    let cluster = DevCluster::up();
+    cluster.load_images();
+    fs::write(cluster.directory().join("standby.yaml"), browser::read("standby.yaml")).unwrap();
+    let _ = cluster.run_ok("compose -f standby.yaml up");
+    let (_gateway, link) = serve(&cluster);
+    let browser = Browser::start(cluster.directory());
+    browser.open(&link);
+    let lost = browser.step("beforeFailover", &Value::Null);
+    let _ = cluster.run_ok(&format!("dev kill {}", lost.as_str().unwrap()));
+    browser.step("failOver", &lost);
+}
+
+#[test]
 fn browser_operates_the_cluster_and_sees_hosts_fail() {
     let cluster = DevCluster::up();
     cluster.load_images();

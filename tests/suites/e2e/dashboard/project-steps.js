@@ -1,4 +1,4 @@
-// The steps on the project of `project.yaml`. They follow `steps.js`, and use its functions.
+// The steps on the projects of `project.yaml` and `standby.yaml`. They follow `steps.js`, and use its functions.
 
 const PROJECT_PAGE = "projects/notes/notes";
 const CLAIM = "notes-and-their-attachments";
@@ -200,12 +200,12 @@ Object.assign(steps, {
   async offerRestore(lost) {
     await go("");
     await see(`notes cannot reach its data on ${lost}`, ".outage");
-    await see("The last backup is of", ".outage");
+    await see("The last backup is from", ".outage");
     await until("the restore as the first action", () => text(".outage .primary") === "Restore from the backup");
     await click("Restore from the backup");
     const machines = await until("the other machines", () => document.querySelector("dialog select[aria-label=Machine]"));
     assertEqual([...machines.options].map(({ value }) => value).sort(), NODES.filter((node) => node !== lost));
-    await see(" ago)", "dialog select[aria-label=Backup]");
+    await see(" ago (", "dialog select[aria-label=Backup]");
   },
 
   async restoreElsewhere() {
@@ -214,6 +214,23 @@ Object.assign(steps, {
     await go(PROJECT_PAGE);
     await until(`the data on ${node}`, () => cells("Data", CLAIM).includes(node) && !all(".outage").length);
     await hasHealth("store", "Running");
+  },
+
+  /** Returns the machine that has the data of `standby.yaml`. */
+  async beforeFailover() {
+    await go("projects/shop/shop");
+    await until("the age of the standby's copy", () => /Age of the copy\d+s/.test(cardOf("Standby")?.textContent));
+    return until("the machine with the data", () => cells("Data", "database")[1]);
+  },
+
+  async failOver(lost) {
+    await see(`shop cannot reach its data on ${lost}`, ".outage");
+    const [label, standby] = await until("the failover as the first action", () => /^Fail over to (.+)$/.exec(text(".outage .primary")));
+    await click(label);
+    await see(" ago (", "dialog");
+    await complete("Fail over");
+    await until(`the data on ${standby}`, () => cells("Data", "database").includes(standby) && !all(".outage").length);
+    await hasHealth("db", "Running");
   },
 
   async reviewUnknownImage() {

@@ -7,7 +7,7 @@
  * @property {string[]} machines Those that have the data. A deleted one has no name any more.
  * @property {{node: string, time: number, isAutomatic: boolean}} [standby] The oldest copy that can take over.
  * @property {number | null} backupTime
- * @property {boolean} isRecovering Whether an operation on the data is running.
+ * @property {boolean} isRestoring
  */
 
 /** @param {Volume[]} volumes @returns {number | null} A project is only as safe as its oldest backup. */
@@ -26,6 +26,6 @@ export function outageOf(volumes, standbys) {
     machines: [...new Set([...lost.flatMap(({ node }) => node ?? []), ...due.map(({ primary }) => primary)])],
     standby: copies.sort((a, b) => a.time - b.time)[0],
     backupTime: oldestBackup(lost.filter(({ lastBackup }) => lastBackup !== null)),
-    isRecovering: lost.some(({ operation }) => operation === "Restore" || operation === "Failover"),
+    isRestoring: lost.some(({ operation }) => operation === "Restore"),
   };
 }

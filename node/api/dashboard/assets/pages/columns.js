@@ -12,7 +12,7 @@ import { eventTime, memberOf, replicas, restarts } from "../model/status.js";
 import { h } from "../ui/dom.js";
 import { linkTo } from "../ui/router.js";
 import { ago, badge, meter, objectLink, usageMeter } from "../ui/widgets.js";
-import { observedNode, observedPod, observedWorkload } from "./observed.js";
+import { isReachable, observedNode, observedPod, observedWorkload } from "./observed.js";
 
 /** @import { Column } from "../ui/table.js" */
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
@@ -84,8 +84,8 @@ export const workloadColumns = (withNamespace) => [
   AGE,
 ];
 
-/** @param {KubeObject} node An unreachable one is not asked, because the request would occupy a connection. */
-const fullestDisk = (node) => (observedNode(node).label === "Unreachable" ? undefined : fullest(useNodeUsage(node)?.disks));
+/** @param {KubeObject} node */
+const fullestDisk = (node) => (isReachable(node) ? fullest(useNodeUsage(node)?.disks) : undefined);
 
 /** @type {Column} */
 const DISK = {

@@ -50,3 +50,6 @@ export function observedWorkload(workload) {
   if (status.label === "Unavailable" && hasRunOnce(workload)) return { tone: "idle", label: "Completed" };
   return unlessStale(status);
 }
+
+/** @param {KubeObject} object A node or a pod. A request for the usage of an unreachable one would only time out. */
+export const isReachable = (object) => (object.kind === "Node" ? observedNode(object) : observedPod(object)).label !== "Unreachable";

@@ -114,8 +114,8 @@ function lifecycleButtons(application) {
 export function projectButtons(application, releases) {
   const { namespace, name, volumes, standbys, outage } = application;
   const remove = may({ verb: "delete", group: "apps", resource: "deployments", namespace }) && button("Delete", () => deleteProject(application), "danger");
-  // The card of the outage has the way back.
-  if (outage) return remove;
+  // The card of the outage has the way back, and Delete must not come before it.
+  if (outage) return !outage.standby && !outage.backupTime && remove;
   const lastGood = releases[0]?.outcome === "failed" && releases.find(({ outcome }) => outcome === "ready" || outcome === "started");
   const mayMove = volumes.some(({ volume }) => volume) && mayReplaceData(application) && mayChooseMachine();
   return [

@@ -38,8 +38,8 @@ export function machineOptions() {
   });
 }
 
-/** @param {number} time Unix seconds. */
-const dated = (time) => `${new Date(1000 * time).toLocaleString()} (${duration(Date.now() / 1000 - time)} ago)`;
+/** @param {number} time Unix seconds. The age comes first, because a phone cuts an option off. */
+const dated = (time) => `${duration(Date.now() / 1000 - time)} ago (${new Date(1000 * time).toLocaleString()})`;
 
 /**
  * @param {{title: string, volumes: Volume[], effect?: string, outage?: Outage}} subject
@@ -55,7 +55,7 @@ export function restore({ title, volumes, effect, outage }, request) {
     const { value = [], error } = useBackups(volumes[0].namespace);
     const own = value.filter((backup) => backup.volumes.some(({ claim }) => volumes.some((volume) => volume.claim === claim))).toReversed();
     const backups = own.map(({ id, time, isForeign }) => [id, `${dated(time)}, ${id.slice(0, 8)}${isForeign ? ", of another cluster" : ""}`]);
-    const latest = ["", own.length ? `The latest, of ${dated(own[0].time)}` : "The latest"];
+    const latest = ["", own.length ? `The latest, from ${dated(own[0].time)}` : "The latest"];
     const machines = outage && mayChooseMachine() ? machineOptions() : [];
     if (needsSnapshot) chosen.snapshot ||= own[0]?.id ?? "";
     if (!machines.some(([name]) => name === chosen.node)) chosen.node = machines[0]?.[0] ?? "";
@@ -93,11 +93,11 @@ export function failOver(application) {
 }
 
 /** @param {Outage} outage @returns {string[]} The ways back, of which the first loses least. */
-function describeWaysBack({ machines, standby, backupTime, isRecovering }) {
-  if (isRecovering) return ["Its data is being brought back."];
-  const ways = [];
-  if (standby) ways.push(`The standby on ${standby.node} has the data of ${dated(standby.time)}${standby.isAutomatic ? ", and takes over by itself" : ""}.`);
-  ways.push(backupTime ? `The last backup is of ${dated(backupTime)}.` : "It has no backup.");
+function describeWaysBack({ machines, standby, backupTime, isRestoring }) {
+  // The actions stay, because this restore may itself be waiting for the lost machine.
+  const ways = isRestoring ? ["A restore is in progress."] : [];
+  if (standby) ways.push(`The standby on ${standby.node} has the data from ${dated(standby.time)}${standby.isAutomatic ? ", and takes over by itself" : ""}.`);
+  ways.push(backupTime ? `The last backup is from ${dated(backupTime)}.` : "It has no backup.");
   if (machines.length > 0) ways.push("If the machine returns with its data first, nothing is lost.");
   return ways;
 }
@@ -106,13 +106,13 @@ function describeWaysBack({ machines, standby, backupTime, isRecovering }) {
 export function outageCard(application) {
   const { name, outage } = application;
   if (!outage || isStale()) return null;
-  const { machines, standby, backupTime, isRecovering } = outage;
+  const { machines, standby, backupTime } = outage;
   const loss = machines.length ? `cannot reach its data on ${machines.join(", ")}` : "has lost the machine with its data";
   return h("section.card.problems.outage.bad", { key: projectLink(application) },
     h("header", null, icon("alert"), h("h2", null, h("a", { href: projectLink(application) }, name), ` ${loss}`)),
     h("div.ways", null,
       h("div", null, describeWaysBack(outage).map((way) => h("p", null, way))),
-      !isRecovering && mayReplaceData(application) && h("div.tools", null,
+      mayReplaceData(application) && h("div.tools", null,
         standby && button(`Fail over to ${standby.node}`, () => failOver(application), "primary"),
         backupTime && button("Restore from the backup", () => restoreProject(application), standby ? "" : "primary"))));
 }

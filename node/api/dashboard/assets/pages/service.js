@@ -22,7 +22,7 @@ import { PROJECT_CHARTS, usageCard } from "./summary/usage.js";
 import { terminalTab } from "./terminal.js";
 
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
-/** @import { Project } from "../model/project.js" */
+/** @import { Application } from "../api/projects.js" */
 
 /** @type {import("../ui/table.js").Column[]} */
 const CONTAINER_COLUMNS = [
@@ -32,7 +32,7 @@ const CONTAINER_COLUMNS = [
   { title: "Created", style: "number muted", cell: ({ metadata }) => ago(metadata.creationTimestamp, " ago") },
 ];
 
-/** @param {Project} project @param {KubeObject} workload @param {KubeObject[]} pods */
+/** @param {Application} project @param {KubeObject} workload @param {KubeObject[]} pods */
 function summary(project, workload, pods) {
   const { kind, metadata, spec } = workload;
   const status = observedWorkload(workload);
@@ -41,7 +41,7 @@ function summary(project, workload, pods) {
   const newestFirst = pods.toSorted((a, b) => b.metadata.creationTimestamp.localeCompare(a.metadata.creationTimestamp));
   return h("div.summary", null,
     h("div.primary", null,
-      status.tone === "bad" && card("Why", explanation({ kind, ...metadata }, status.label)),
+      status.tone === "bad" && !project.outage && card("Why", explanation({ kind, ...metadata }, status.label)),
       card(schedule ? "Runs" : "Containers", table("containers", CONTAINER_COLUMNS, newestFirst, { whenEmpty: empty("None"), pageSize: 10 })),
       usageCard(workload, pods.filter(isPlaced), PROJECT_CHARTS)),
     card("Details", facts([

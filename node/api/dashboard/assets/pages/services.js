@@ -12,7 +12,7 @@ import { linkTo, serviceLink } from "../ui/router.js";
 import { table } from "../ui/table.js";
 import { ago, badge, card, empty } from "../ui/widgets.js";
 import { addressesOf } from "./addresses.js";
-import { isStale, observedPod, observedWorkload } from "./observed.js";
+import { isReachable, isStale, observedPod, observedWorkload } from "./observed.js";
 import { MAX_PODS } from "./summary/usage.js";
 
 /** @import { Kind, KubeObject } from "../api/kinds.js" */
@@ -43,10 +43,12 @@ export function health(workload, pods, containers) {
   const own = containers.filter(({ Service }) => serviceNames(workload).includes(Service));
   // Docker has no word for a pod that cannot start, or whose node is lost.
   const isCreated = own.some(({ State }) => State === "created");
-  const obstacle = pods.map((pod) => observedPod(pod)).find(({ tone, label }) => label === "Unreachable" || (isCreated && tone === "bad"));
-  if (obstacle || !own.length) return badge(obstacle ?? observedWorkload(workload));
-  const states = Map.groupBy(own.map(dockerStatus), ({ label }) => label);
-  return [...states].map(([label, same]) => h("div", null, badge({ ...same[0], label: own.length > 1 ? `${label} ×${same.length}` : label })));
+  const ofPods = pods.map((pod) => observedPod(pod));
+  const hasObstacle = ofPods.some(({ tone, label }) => label === "Unreachable" || (isCreated && tone === "bad"));
+  const statuses = hasObstacle ? ofPods : own.map(dockerStatus);
+  if (!statuses.length) return badge(observedWorkload(workload));
+  const states = Map.groupBy(statuses, ({ label }) => label);
+  return [...states].map(([label, same]) => h("div", null, badge({ ...same[0], label: statuses.length > 1 ? `${label} ×${same.length}` : label })));
 }
 
 /** @param {Project} project @param {KubeObject[]} workloads @param {KubeObject[]} pods @param {boolean} mayReadLogs */
@@ -58,7 +60,7 @@ export function servicesCard(project, workloads, pods, mayReadLogs) {
   const isMeasured = pods.filter(isPlaced).length <= MAX_PODS;
   /** @param {"cpu" | "memory"} field @param {(value: number) => string} format */
   const usage = (field, format) => (/** @type {KubeObject} */ workload) => {
-    const latest = (isMeasured && useUsage(placed(workload)).value?.flatMap(({ points }) => points.slice(-1))) || [];
+    const latest = (isMeasured && useUsage(placed(workload).filter(isReachable)).value?.flatMap(({ points }) => points.slice(-1))) || [];
     return latest.length ? format(latest.reduce((total, point) => total + (point[field] ?? 0), 0)) : "–";
   };
   /** @type {Column[]} */

@@ -49,8 +49,8 @@ function conditionsCard({ status }) {
   const conditions = Array.isArray(status?.conditions) ? status.conditions.filter(Boolean) : [];
   const text = (/** @type {unknown} */ value) => (typeof value === "string" ? value : "");
   return conditions.length > 0 && card("Conditions", table("conditions", [
-    { title: "Type", cell: (row) => text(row.type) },
-    { title: "Status", cell: (row) => text(row.status) },
+    { title: "Type", style: "minor", isFolded: true, cell: (row) => text(row.type) },
+    { title: "Status", style: "minor", isFolded: true, cell: (row) => text(row.status) },
     { title: "Reason", style: "wrap muted", cell: (row) => text(row.message) || text(row.reason) },
     { title: "Since", style: "minor number muted", cell: (row) => ago(text(row.lastTransitionTime)) },
   ], conditions));

@@ -8,6 +8,7 @@ import { chart } from "../../ui/chart.js";
 import { h } from "../../ui/dom.js";
 import { use } from "../../ui/runtime.js";
 import { card, empty, loading } from "../../ui/widgets.js";
+import { isReachable } from "../observed.js";
 
 /** @import { KubeObject } from "../../api/kinds.js" */
 
@@ -31,8 +32,9 @@ const CHARTS = [
 /** The charts of a project, with the CPU in percent of a core as in `docker stats`. */
 export const PROJECT_CHARTS = [{ ...CHARTS[0], format: cpuPercent, minimum: 10 }, ...CHARTS.slice(1)];
 
-/** @param {KubeObject} subject @param {KubeObject[]} measured The node or the pods whose usage is summed. */
-export function usageCard(subject, measured, charts = CHARTS) {
+/** @param {KubeObject} subject @param {KubeObject[]} objects The node or the pods whose usage is summed. */
+export function usageCard(subject, objects, charts = CHARTS) {
+  const measured = objects.filter(isReachable);
   if (!measured.length) return null;
   const state = use(`charts ${subject.metadata.uid}`, () => ({
     range: RANGES[0], pointer: {}, histories: /** @type {import("../../model/series.js").Point[][] | undefined} */ (undefined),
