@@ -53,7 +53,9 @@ fn browser_operates_a_project_and_its_data() {
         })
     };
     in_store("echo first > /data/note");
-    (0..REQUESTS).for_each(|_| visit_project());
+    for _ in 0..REQUESTS {
+        visit_project();
+    }
 
     let (_gateway, link) = serve(&cluster);
     let browser = Browser::start(cluster.directory());

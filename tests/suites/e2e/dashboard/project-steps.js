@@ -193,7 +193,7 @@ Object.assign(steps, {
   /** Returns the machine that has the data. */
   async beforeOutage() {
     await go(PROJECT_PAGE);
-    await until("the end of the backups", () => cardOf("Operations") && all(".badge.busy").length === 0);
+    await until("the end of the backups", () => cardOf("Operations")?.querySelector(".badge.busy") === null);
     return until("the machine with the data", () => cells("Data", CLAIM)[1]);
   },
 

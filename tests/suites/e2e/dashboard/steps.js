@@ -497,6 +497,7 @@ const steps = {
     await see("default:viewer", ".user");
     assert(!document.cookie && !JSON.stringify({ ...localStorage }).includes(token), "the token to be out of the page's reach");
     assertEqual((await fetch("/api/v1/namespaces/default/services/web/proxy/")).status, 401);
+    await go("overview");
     await until("the pods of the namespace", () => readyTiles() === 2);
     await go("secrets");
     await see("You do not have permission");

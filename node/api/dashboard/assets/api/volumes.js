@@ -2,6 +2,7 @@
 // The volumes that `quorate volume list` shows.
 
 import { usePoll } from "../ui/runtime.js";
+import { may } from "./access.js";
 import { command, json } from "./client.js";
 
 /**
@@ -75,17 +76,21 @@ const BACKUPS_INTERVAL = 60_000;
 const TIMEOUT = 15_000;
 
 /** @param {string} namespace */
-function useVolumeList(namespace) {
+export function useVolumeList(namespace) {
   return usePoll(`volume list ${namespace}`, POLL_INTERVAL, async () => {
     /** @type {{items: Volume[], unprotected?: UnprotectedData[] | null, standbys?: Standby[]}} */
     const { items, unprotected, standbys } = await json(`/dashboard/volumes?namespace=${encodeURIComponent(namespace)}`, { signal: AbortSignal.timeout(TIMEOUT) });
     return { volumes: new Map(items.map((volume) => [`${volume.namespace}/${volume.claim}`, volume])), unprotected, standbys };
-  }).value;
+  });
 }
 
+export const maySeeBackupTarget = () => may({ verb: "get", group: "quorate.dev", resource: "backuptargets" });
+
 /** @returns {{value?: Target | null, error?: any}} The value is null if no target is set. */
-export const useBackupTarget = () =>
-  usePoll("backup target", POLL_INTERVAL, async () => JSON.parse(await command({ backupTarget: {} }, AbortSignal.timeout(TIMEOUT))));
+export function useBackupTarget() {
+  if (!maySeeBackupTarget()) return {};
+  return usePoll("backup target", POLL_INTERVAL, async () => JSON.parse(await command({ backupTarget: {} }, AbortSignal.timeout(TIMEOUT))));
+}
 
 /** @param {string} namespace @param {"operations" | "snapshots"} action @param {number} interval */
 const useListing = (namespace, action, interval) =>
@@ -102,14 +107,14 @@ export const useBackups = (namespace) => useListing(namespace, "snapshots", BACK
  * @param {string} namespace An empty string stands for all namespaces.
  * @returns {UnprotectedData[]}
  */
-export const useUnprotected = (namespace) => useVolumeList(namespace)?.unprotected ?? [];
+export const useUnprotected = (namespace) => useVolumeList(namespace).value?.unprotected ?? [];
 
 /**
  * @param {{namespace: string, name: string}} project An empty name stands for the claims outside projects.
  * @param {string} scope The list to read, so that a page with many projects makes one request. @returns {Standby[]}
  */
 export function useStandbys({ namespace, name }, scope = namespace) {
-  const standbys = useVolumeList(scope)?.standbys ?? [];
+  const standbys = useVolumeList(scope).value?.standbys ?? [];
   return standbys.filter((standby) => standby.namespace === namespace && (standby.project ?? "") === name);
 }
 
@@ -120,6 +125,6 @@ export function useStandbys({ namespace, name }, scope = namespace) {
  * @returns {(claim?: {namespace?: string, name?: string}) => Volume | undefined}
  */
 export function useVolumes(namespace) {
-  const list = useVolumeList(namespace);
+  const list = useVolumeList(namespace).value;
   return (claim) => list?.volumes.get(`${claim?.namespace}/${claim?.name}`);
 }

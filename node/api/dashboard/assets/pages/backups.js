@@ -2,7 +2,7 @@
 // The page of backups: their target, the state of each application's, and the data that has none.
 
 import { useApplications } from "../api/projects.js";
-import { useBackupTarget } from "../api/volumes.js";
+import { maySeeBackupTarget, useBackupTarget, useVolumeList } from "../api/volumes.js";
 import { bytes } from "../model/format.js";
 import { oldestBackup } from "../model/outage.js";
 import { total } from "../model/series.js";
@@ -49,8 +49,7 @@ function worstVerification(application) {
 
 function targetCard() {
   const { value: target, error } = useBackupTarget();
-  // A user of one namespace still sees the backups of its applications.
-  if (error) return error.code !== 403 && card("Target", failure(error));
+  if (error) return card("Target", failure(error));
   if (target === undefined) return card("Target", loading());
   if (target === null) return card("Target", empty("Nothing is backed up", setUpBackupsButton()));
   return card("Target", h("div.row", null, facts([
@@ -77,10 +76,12 @@ export function backupsPage() {
     { title: "Actions", style: "number", cell: (row) => h("div.tools", null, backupButtons(row, "small")) },
   ];
   const rows = applications.filter((application) => withData(application).length > 0);
+  const { value: volumes, error } = useVolumeList(scope);
+  const state = informers.map(pending).find(Boolean) || (!volumes && (error ? failure(error) : loading()));
   return [
     pageHeader("Backups"),
-    targetCard(),
-    card("Applications", informers.map(pending).find(Boolean) || table("backups", columns, rows, { whenEmpty: empty("No application has data") })),
+    maySeeBackupTarget() && targetCard(),
+    card("Applications", state || table("backups", columns, rows, { whenEmpty: empty("No application has data") })),
     unprotectedCard(scope),
   ];
 }
