@@ -52,13 +52,14 @@ pub fn run_without_files<'a>(
     arguments: ComposeArgs,
 ) -> LocalBoxFuture<'a, Result<(), CliError>> {
     use ComposeCommand::{
-        Backup, Down, Ls, Move, Operation, Pause, Ps, Restart, Restore, Rollback, Start, Stop, Unpause,
+        Backup, Down, Failover, Ls, Move, Operation, Pause, Ps, Restart, Restore, Rollback, Start, Stop, Unpause,
     };
     Box::pin(async move {
         let needs_no_files = matches!(
             arguments.command,
             Backup(_)
                 | Down(_)
+                | Failover(_)
                 | Rollback(_)
                 | Ls(_)
                 | Move(_)
