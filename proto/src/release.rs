@@ -1,13 +1,13 @@
-//! Release numbers, and the rule that nodes and clients may be one release apart.
+//! Version numbers, and the rule that nodes and clients may be one version apart.
 //!
-//! The rule counts minor releases. A patch release changes no format and no protocol.
+//! The rule counts minor versions. A patch version changes no format and no protocol.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The number of a release, without the build that a version may name after it.
+/// The number of a version of Quorate, without the build that may follow it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Release {
     major: u32,
@@ -15,31 +15,31 @@ pub struct Release {
     patch: u32,
 }
 
-/// Two releases that cannot be in one running cluster.
+/// Two versions that cannot be in one running cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{newer} does not work beside {older}, because nodes may be only one release apart")]
 pub struct StepTooLong {
-    /// The older release.
+    /// The older version.
     pub older: Release,
-    /// The newer release.
+    /// The newer version.
     pub newer: Release,
 }
 
 impl Release {
-    /// The release of this program.
+    /// The version of this program.
     pub const CURRENT: Self = Self::new(
         number(env!("CARGO_PKG_VERSION_MAJOR")),
         number(env!("CARGO_PKG_VERSION_MINOR")),
         number(env!("CARGO_PKG_VERSION_PATCH")),
     );
 
-    /// Creates a release number.
+    /// Creates a version number.
     #[must_use]
     pub const fn new(major: u32, minor: u32, patch: u32) -> Self {
         Self { major, minor, patch }
     }
 
-    /// Reads the release from a version such as `0.3.0`, `v0.3.0+8cc39183b0dd` or `0.4.0-rc.1`.
+    /// Reads the number from a version such as `0.3.0`, `v0.3.0+8cc39183b0dd` or `0.4.0-rc.1`.
     #[must_use]
     pub fn parse(version: &str) -> Option<Self> {
         let version = version.strip_prefix('v').unwrap_or(version);
@@ -50,7 +50,7 @@ impl Release {
         numbers.next().is_none().then_some(Self { major, minor, patch })
     }
 
-    /// Returns the minor release that this one is or patches.
+    /// Returns the minor version that this version is or patches.
     #[must_use]
     pub const fn without_patch(self) -> Self {
         Self { patch: 0, ..self }
@@ -58,7 +58,7 @@ impl Release {
 }
 
 impl StepTooLong {
-    /// Compares two versions. One that names no release, as in a test, works beside any other.
+    /// Compares two versions as text. A text without a version number, as in a test, works beside any version.
     #[must_use]
     pub fn between(one: &str, other: &str) -> Option<Self> {
         Self::between_releases(Release::parse(one)?, Release::parse(other)?)
@@ -70,20 +70,20 @@ impl StepTooLong {
         Self::between_releases(Release::parse(version)?, Release::CURRENT)
     }
 
-    /// Compares two releases, in either order.
+    /// Compares two version numbers, in either order.
     #[must_use]
     pub fn between_releases(one: Release, other: Release) -> Option<Self> {
         let (older, newer) = (one.min(other), one.max(other));
         let is_one_step = match newer.major - older.major {
             0 => newer.minor - older.minor <= 1,
-            // Only the newer program can know which minor release was the last of its predecessor.
+            // Only the newer program can know which minor version was the last of its predecessor.
             1 => newer.minor == 0,
             _ => false,
         };
         (!is_one_step).then_some(Self { older, newer })
     }
 
-    /// Returns both ways in which a cluster of the older release reaches the newer one.
+    /// Returns both ways in which a cluster of the older version reaches the newer version.
     #[must_use]
     pub fn ways_forward(self) -> String {
         let next = Release::new(self.older.major, self.older.minor.saturating_add(1), 0);
@@ -94,7 +94,7 @@ impl StepTooLong {
         )
     }
 
-    /// Returns the remedy for a node of the older release, which may be the only one or stand for its cluster.
+    /// Returns the remedy for a node of the older version, which may be the only one or stand for its cluster.
     #[must_use]
     pub fn remedy(self) -> String {
         format!(

@@ -18,7 +18,8 @@ use tokio::{
 /// The line that separates a command's output from that of the shell's start-up files.
 const MARKER: &str = "quorate-output";
 
-/// A dead link ends a command after a minute. The others undo settings that are meant for interactive logins.
+/// The first two options end a command a minute after its link has died. The others undo settings that are meant for
+/// interactive logins.
 const OPTIONS: [&str; 6] = [
     "ServerAliveInterval=10",
     "ServerAliveCountMax=6",

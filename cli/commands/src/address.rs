@@ -97,7 +97,7 @@ impl AddressChange {
         Ok(session.warn(&warnings)?)
     }
 
-    /// Fails as soon as the nodes find the address in use. They probe only one that is set.
+    /// Fails as soon as the nodes find the address in use. The nodes probe an address only once it is set.
     async fn await_probes(&self, session: &Session<'_>) -> Result<(), ApiError> {
         let _progress = Progress::spinner("Checking that no other machine has the address");
         for _ in 0..PROBE_SECONDS {

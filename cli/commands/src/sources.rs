@@ -18,7 +18,7 @@ pub async fn list(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<Obj
     session.list(&CONFIGMAPS, &Filter { all_namespaces, ..Filter::labelled(LABEL) }).await
 }
 
-/// Stores the settings of a source, and gives it the user's rights. Returns whether they have changed.
+/// Stores the settings of a source, and gives it the user's rights. Returns whether the settings have changed.
 pub async fn register(session: &Session<'_>, name: &str, settings: &Settings, origin: &str) -> Result<bool, ApiError> {
     let data = json!({SETTINGS_KEY: BASE64.encode(json!(settings).to_string().as_bytes())});
     let (change, secret) = write(session, &SECRETS, name, data).await?;
@@ -38,7 +38,7 @@ pub async fn register(session: &Session<'_>, name: &str, settings: &Settings, or
     Ok(change != ChangeKind::Unchanged)
 }
 
-/// Merges `data` into one of a source's objects, and creates that if necessary.
+/// Merges `data` into one of a source's objects, and creates the object if necessary.
 async fn write(
     session: &Session<'_>,
     kind: &Kind,
@@ -51,7 +51,7 @@ async fn write(
     merge(session, kind, &manifest).await
 }
 
-/// Merges a manifest into its object, and creates that if necessary.
+/// Merges a manifest into its object, and creates the object if necessary.
 pub async fn merge(session: &Session<'_>, kind: &Kind, manifest: &Value) -> Result<(ChangeKind, Object), ApiError> {
     match session.patch(kind, manifest["metadata"]["name"].as_str().unwrap_or_default(), manifest, false).await {
         Err(error) if error.reason == Reason::NotFound => Ok((ChangeKind::Created, session.create(manifest).await?)),

@@ -24,11 +24,12 @@ pub(crate) struct Address {
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) user: Option<String>,
-    /// The address for `git`. For HTTPS it has no user, who is part of the token's header.
+    /// The address for `git`. For HTTPS it has no user name, because the user name is sent in the token's header.
     pub(crate) url: String,
 }
 
-/// The messages never repeat the input, which may contain a password.
+/// The reason why an address, a branch or a path is refused. No message repeats the input, which may contain a
+/// password.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub(crate) enum AddressError {
     #[error("the address must be https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH")]

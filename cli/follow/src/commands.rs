@@ -37,7 +37,8 @@ use crate::{
     setup::{self, StoredSource},
 };
 
-/// The time after which a request without an answer is checked against the problems, whose list lags by seconds.
+/// The time after which the problems are searched for the reason why a request has no answer. The list of problems lags
+/// by seconds.
 const PROBLEMS_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs `quorate follow`. Boxed, so that it is compiled here and not by the caller.
@@ -57,7 +58,7 @@ pub fn run<'a>(
             Some(FollowCommand::Set(arguments)) => {
                 select(session, &arguments.source).await?;
                 let source = Box::pin(setup::change(session, arguments, stdin)).await?;
-                // A new author or a new window must not undo a rollback.
+                // This requests only a check, because a new author or a new window must not undo a rollback.
                 Box::pin(run_stored(session, &source, CHECK_PREFIX, &arguments.settings)).await
             }
             Some(FollowCommand::Run { source, keep_directory, replace_directory, no_wait }) => {
@@ -200,7 +201,7 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
     drop(progress);
 
     let mut warnings = state.status.attempt.as_ref().map(|attempt| attempt.warnings.clone()).unwrap_or_default();
-    // The failure of a commit that the request has not deployed is not its result.
+    // A failed commit is the result of this request only if the request has deployed the commit.
     let is_own =
         |attempt: &Attempt| !request.starts_with(CHECK_PREFIX) || attempt.request == request && attempt.starts > 0;
     let failed = state.status.attempt.filter(|attempt| attempt.phase == Phase::Failed && is_own(attempt));

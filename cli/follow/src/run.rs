@@ -1,4 +1,5 @@
-//! One run of a source, in a process of its own: poll, ask for the release of what is new, and record its outcome.
+//! One run of a source, in a process of its own: it polls, requests a release for a new commit or image, and records
+//! the outcome.
 //!
 //! Invariants:
 //! - Nothing of a repository is read before [`Sandbox::enter`].
@@ -55,7 +56,7 @@ pub trait Sandbox {
     /// Prepares the call of a program without privileges.
     fn program(&self, name: &str) -> Program;
 
-    /// Gives up all privileges, and all files but the checkout. Returns the new path of that.
+    /// Gives up all privileges, and the access to all files but the checkout. Returns the new path of the checkout.
     fn enter(&self) -> io::Result<PathBuf>;
 }
 

@@ -44,7 +44,7 @@ const MAX_FILE_BYTES: usize = 256 << 10;
 pub(crate) struct StoredSource {
     pub(crate) name: String,
     pub(crate) has_changed: bool,
-    /// Whether its deploy key is new, so that the server cannot know it yet.
+    /// Whether the source's deploy key is new, so that the server cannot know the key yet.
     pub(crate) awaits_deploy_key: bool,
 }
 
@@ -162,7 +162,7 @@ async fn store(
     writeln!(session.console.err, "Source {name} in namespace {namespace} follows {origin}")?;
     if let Some(key) = deploy_key {
         writeln!(session.console.err, "Its deploy key, which the repository must allow to read:")?;
-        // A known key is a reminder, and the command may still fail.
+        // Only a new key goes to standard output. A known key is just a reminder, and the command may still fail.
         writeln!(if awaits_deploy_key { &mut session.console.out } else { &mut session.console.err }, "{key}")?;
     }
     if awaits_deploy_key {
@@ -179,7 +179,7 @@ fn defaults(url: &str) -> Repository {
     Repository { url, branch, interval_seconds: 60, wait_seconds: 300, ..Repository::default() }
 }
 
-/// Returns some settings with those that the flags name.
+/// Returns the settings with the changes that the flags make.
 fn with_flags(
     mut repository: Repository,
     flags: &SourceSettings,
@@ -256,7 +256,7 @@ fn read_signers(path: Option<&Path>, stdin: &mut dyn Read) -> Result<Option<Stri
     Ok(signers)
 }
 
-/// Reads a file without the marks that an editor adds.
+/// Reads a text file without the byte order mark and the surrounding white space that an editor may add.
 fn read_text(path: Option<&Path>, stdin: &mut dyn Read) -> Result<Option<String>, CliError> {
     let Some(path) = path else { return Ok(None) };
     let name = path.display().to_string();
@@ -299,7 +299,7 @@ pub(crate) async fn create_namespace(session: &Session<'_>) -> Result<(), ApiErr
     let manifest = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": session.namespace()}});
     match session.find(&NAMESPACES, session.namespace()).await {
         Ok(None) => session.create(&manifest).await.map(drop),
-        // A user whose rights are limited to the namespace may not be allowed to read it.
+        // A user whose rights are limited to the namespace may not be allowed to read the Namespace object.
         Err(error) if error.reason != Reason::Forbidden => Err(error),
         _ => Ok(()),
     }

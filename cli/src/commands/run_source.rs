@@ -67,7 +67,8 @@ struct MountSandbox {
 impl MountSandbox {
     fn create(socket: PathBuf) -> io::Result<Self> {
         prctl::set_no_new_privs()?;
-        // Git inherits it. A small repository can describe billions of files, and a small manifest millions of values.
+        // Git inherits this limit. A small repository can describe billions of files, and a small manifest millions of
+        // values.
         setrlimit(Resource::RLIMIT_DATA, MEMORY_LIMIT, MEMORY_LIMIT)?;
         umask(Mode::from_bits_truncate(0o022));
         unshare(CloneFlags::CLONE_NEWNS)?;

@@ -1,4 +1,4 @@
-//! The decision to store the cluster's release (pure).
+//! The decision to store the cluster's version (pure).
 //!
 //! It rests on the nodes' reports and not on the upgrade's record, because an upgrade by hand has no
 //! record, and may follow one that has stopped.
@@ -18,7 +18,7 @@ use quorate_proto::{
 
 use crate::{progress::NodeFacts, report::Stage};
 
-/// Returns the members and witnesses if their reports could let the cluster store this program's release.
+/// Returns the members and witnesses if their reports could let the cluster store this program's version.
 pub fn nodes_to_ask(snapshot: &Snapshot) -> Result<Option<Vec<NodeFacts>>, ApiError> {
     if ClusterRelease::read(snapshot)? >= Some(Release::CURRENT.without_patch()) {
         return Ok(None);
@@ -28,7 +28,7 @@ pub fn nodes_to_ask(snapshot: &Snapshot) -> Result<Option<Vec<NodeFacts>>, ApiEr
     Ok(replicas.iter().all(|node| is_current(&node.version())).then_some(replicas))
 }
 
-/// Returns the transaction that stores this program's release, if all members and witnesses have it for good.
+/// Returns the transaction that stores this program's version, if all members and witnesses have it for good.
 pub fn store(snapshot: &Snapshot, nodes: &[NodeFacts]) -> Result<Option<Txn>, ApiError> {
     let Some(cluster) = record::cluster_id(snapshot) else { return Ok(None) };
     let Some(replicas) = nodes_to_ask(snapshot)? else { return Ok(None) };
@@ -64,8 +64,8 @@ fn has_release_for_good(node: &NodeFacts) -> bool {
     is_current(&report.version) && !can_go_back
 }
 
-/// Returns whether an upgrade was left unfinished before the stopped cluster skipped a release. Its nodes
-/// can neither finish it nor roll it back.
+/// Returns whether an upgrade was left unfinished before the stopped cluster skipped a version. Its nodes can neither
+/// finish it nor roll it back.
 fn was_overtaken(upgrade: &Upgrade) -> bool {
     let has_ended = upgrade.is_rollback() || upgrade.phase == Phase::Finalized;
     !has_ended && StepTooLong::between_releases(upgrade.previous_release, Release::CURRENT).is_some()

@@ -1,4 +1,4 @@
-//! The keys whose releases a cluster accepts (pure).
+//! The keys with which the packages of a cluster's upgrades must be signed (pure).
 //!
 //! They are a record, which only those who may start an upgrade can change, and which a restore keeps.
 //! The member that starts an upgrade checks the signature. The other nodes need not, because they run

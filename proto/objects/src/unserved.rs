@@ -1,7 +1,7 @@
 //! The ports and Ingress hosts that do not serve their clients, as a node lists them in its conditions.
 //!
 //! The message of such a condition is a list of entries with spaces between them. A reader skips an entry that it
-//! cannot parse, and accepts one without its last fields, which is how release 0.5 writes it.
+//! cannot parse, and accepts one without its last fields, which is how version 0.5 writes it.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -46,7 +46,7 @@ pub enum Obstacle {
     /// This volume in place could no longer be used.
     #[error("claim {0} has a path that gives control of its node, or that is inside or around another volume")]
     Claim(String),
-    /// Nodes of the last release would ignore the exceptions.
+    /// Nodes of the previous version would ignore the exceptions.
     #[error("its volumes in place or its ports would stop working until `quorate upgrade finalize` has run")]
     NotFinalized,
 }
@@ -111,7 +111,7 @@ pub fn lacks_level(namespace: &Object, snapshot: &Snapshot) -> bool {
     !is_chosen && !namespace.is_terminating()
 }
 
-/// Returns whether all members honour exceptions. An unreadable release is reported elsewhere.
+/// Returns whether all members honour exceptions. An unreadable record of the cluster's version is reported elsewhere.
 #[must_use]
 pub fn is_enabled(snapshot: &Snapshot) -> bool {
     feature_gate::is_open(snapshot, Capability::PodSecurityExceptions) == Ok(true)

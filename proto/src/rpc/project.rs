@@ -185,7 +185,7 @@ pub struct ProjectOperation {
     pub requested: i64,
     /// How often a leader has started or continued it.
     pub starts: u32,
-    /// Whether the operation before it has asked for it.
+    /// Whether the previous operation has requested this operation, instead of a user.
     #[serde(default)]
     pub is_automatic: bool,
     /// How far it has come.
@@ -198,7 +198,8 @@ pub struct ProjectOperation {
 pub struct OperationProgress {
     /// Its stage.
     pub stage: Stage,
-    /// The end of its output. Only a user who may read the namespace's logs sees that of others.
+    /// The end of the operation's output. Only a user who may read the namespace's logs sees the output of other users'
+    /// operations.
     pub output: Vec<OutputLine>,
     /// The number of lines before [`Self::output`].
     pub dropped_lines: usize,
@@ -208,9 +209,9 @@ pub struct OperationProgress {
     pub is_under_way: bool,
     /// Whether it has begun to change the project.
     pub has_changed: bool,
-    /// Whether its release has failed, and it is about to ask for the return to an earlier one.
+    /// Whether the operation's release has failed, and the operation is about to request a rollback.
     pub will_return: bool,
-    /// Whether a user or the cluster has ended it before its result.
+    /// Whether a user or the cluster has ended the operation before it had a result.
     pub is_ended_early: bool,
     /// The errors with which it has ended.
     pub errors: Vec<ApiError>,
@@ -246,7 +247,7 @@ impl ProjectOperation {
         self.progress.stage == Stage::Ended
     }
 
-    /// Ends the operation from outside. One that has its result keeps that.
+    /// Ends the operation from outside. An operation that already has its result keeps the result.
     pub fn end(&mut self, cause: ApiError) {
         if self.progress.stage.is_active() {
             self.progress.errors = vec![cause];

@@ -1,7 +1,7 @@
 //! The record of a standby: a second node that keeps a copy of some claims, seconds behind.
 //!
-//! The leader's controller derives it from the claims' annotations, and the primary adds what it finds wrong. The lag
-//! itself is not stored, so an idle standby writes nothing. See `docs/decisions/0060-standby-copies.md`.
+//! The leader's controller derives the record from the claims' annotations, and the primary adds what it finds wrong.
+//! The lag itself is not stored, so an idle standby writes nothing. See `docs/decisions/0060-standby-copies.md`.
 //!
 //! Invariant: the term grows whenever an operation has replaced or moved the data, and no copy is overwritten from a lower
 //! term. The record outlasts a restore of the store, so that the nodes find their terms again.
@@ -57,11 +57,11 @@ pub struct Standby {
     pub name: String,
     /// The namespace of the claims.
     pub namespace: String,
-    /// The Compose project that they belong to.
+    /// The Compose project that the claims belong to.
     pub project: Option<String>,
     /// Counts the times at which an operation has replaced or moved the data.
     pub term: u64,
-    /// The last term that a restore or a failover has started. Only those may empty a volume.
+    /// The last term that a restore or a failover has started. Only such a term may begin with an emptied volume.
     pub restored_in: u64,
     /// The node that has the data.
     pub primary: NodeRef,
@@ -75,7 +75,8 @@ pub struct Standby {
     pub obstacle: Option<String>,
     /// What the primary has found.
     pub report: Report,
-    /// The seconds without the primary after which the standby takes over. `None` if the owner wants to decide that.
+    /// The seconds without the primary after which the standby takes over. `None` if the owner has chosen manual
+    /// failover.
     #[serde(default)]
     pub failover_seconds: Option<u64>,
     /// The reason why no lease could keep the primary from serving, or why a takeover would have no quorum.
@@ -113,7 +114,7 @@ pub struct StandbyVolume {
     pub volume: String,
     /// The place of its data, if it is a volume in place.
     pub in_place: Option<InPlace>,
-    /// The last marker that an operation has given its data. Another one starts a new term.
+    /// The last marker that an operation has given the volume's data. A new marker starts a new term.
     pub marker: Option<String>,
 }
 
@@ -125,10 +126,10 @@ pub struct Report {
     pub has_copy: bool,
     /// The reason why the copy is more than [`MAX_LAG`] behind.
     pub delay: Option<String>,
-    /// The Unix time at which a comparison has found a difference, for a day.
+    /// The Unix time at which a comparison has found a difference. It is cleared after a day.
     pub difference: Option<i64>,
-    /// The claim whose volume has lost all its files. It stays until a restore, because an application that starts on an
-    /// empty volume fills it again.
+    /// The claim whose volume has lost all its files. The field stays set until a restore, because an application that
+    /// starts on an empty volume fills it again.
     pub emptied: Option<String>,
     /// Whether the disk of a volume is not mounted.
     pub lacks_disk: bool,
@@ -194,7 +195,7 @@ impl Standby {
         self.volumes.iter().map(|volume| volume.claim.clone()).collect()
     }
 
-    /// Returns those of the copied claims that exist.
+    /// Returns the copied claims that still exist.
     #[must_use]
     pub fn claims<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a Stored> {
         let find =
@@ -230,7 +231,7 @@ impl Standby {
         self.failover_seconds.filter(|_| is_sound && is_possible).map(Duration::from_secs)
     }
 
-    /// Returns whether the loss of the primary needs no person.
+    /// Returns whether the standby would take over automatically after the loss of the primary.
     #[must_use]
     pub fn is_armed(&self) -> bool {
         self.arming.state != ArmingState::Disarmed && self.failover_delay().is_some()
@@ -283,7 +284,7 @@ impl Standby {
 pub struct LeftData<'a> {
     /// The node's name.
     pub node: &'a str,
-    /// Whether it is no longer at the volume's own path, which has had newer data since.
+    /// Whether the data has been moved away from the volume's own path, which has received newer data since.
     pub is_set_aside: bool,
 }
 
@@ -310,7 +311,7 @@ impl<'a> LeftData<'a> {
 /// When a standby takes over. The most cautious choice is the greatest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailoverChoice {
-    /// By itself, after this time without the primary.
+    /// Automatically, after this time without the primary.
     After(Duration),
     /// On request.
     Manual,

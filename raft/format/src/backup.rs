@@ -69,7 +69,7 @@ pub enum BackupError {
     /// The file format version is not supported.
     #[error("the file has format version {0}, but this binary reads only version {VERSION}")]
     Version(u8),
-    /// The rows use the data format of a newer release, or of a development build.
+    /// The rows use the data format of a newer version, or of a development build.
     #[error("the file was written by another version: {0}")]
     OtherFormat(String),
     /// The file is truncated.

@@ -1,8 +1,8 @@
 //! The changes of user keys at the compacted revision, so that a watch can start there, as in etcd.
 //!
-//! Physical compaction removes that revision's operations, and keeps the values that they wrote. So a
-//! compaction first copies the operations to one row. The row is in the `lease` column under the
-//! unused ID 0, where snapshots include it and the last release ignores it.
+//! Physical compaction removes that revision's operations, and keeps the values that they wrote. So a compaction first
+//! copies the operations to one row. The row is in the `lease` column under the unused ID 0, where snapshots include it
+//! and the previous version of Quorate ignores it.
 //!
 //! Invariant: the row is used only while it names the compacted revision.
 

@@ -46,9 +46,9 @@ pub(super) struct HistoryCheck {
 /// The votes under which this process has led.
 #[derive(Default)]
 struct OwnLeadership {
-    /// The last one under which it has searched its log for an earlier announcement.
+    /// The last vote under which this process has searched its log for an earlier announcement.
     searched: Option<Vote>,
-    /// The last one under which it has committed its own.
+    /// The last vote under which this process has committed its own announcement.
     announced: Option<Vote>,
 }
 
@@ -66,8 +66,8 @@ enum Relation {
 }
 
 impl Store {
-    /// Lets the store write log entries that the last release cannot read. Call it once every member has
-    /// this release for good. A store that has such entries does so by itself.
+    /// Lets the store write log entries that the previous version of Quorate cannot read. Call it once every member has
+    /// this version for good. A store that already has such entries enables itself.
     pub fn enable_new_state(&self) {
         self.inner.writes_new_state.store(true, Ordering::Relaxed);
     }
@@ -137,7 +137,8 @@ impl Inner {
             let theirs = match self.call_peer(peer, &RpcRequest::FindHead(head)).await {
                 Some(RpcResponse::HeadFound) => None,
                 Some(RpcResponse::HeadMissing(theirs)) => Some(theirs),
-                // The last release has no leaderships, and so only an older copy still runs it.
+                // The previous version of Quorate has no leaderships, and so only an older copy still runs that
+                // version.
                 Some(RpcResponse::Rejected(RpcRejection::Malformed(_))) => return vote.is_none(),
                 _ => return false,
             };

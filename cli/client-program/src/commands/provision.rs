@@ -171,7 +171,7 @@ fn all<T>(results: Vec<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
             Err(error) => return Err(error),
         }
     }
-    // The release's faults are the same for each machine.
+    // A fault of the package source is the same for each machine.
     errors.dedup();
     CliError::if_any(errors).map(|()| values)
 }

@@ -18,7 +18,7 @@ use super::{
 /// The shortage of room in a quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
-    /// There is none.
+    /// The quota has enough room.
     None,
     /// The history takes more than it leaves to the namespace's users.
     Crowded,
@@ -58,8 +58,8 @@ pub async fn room(session: &Session<'_>, kind: &Kind) -> Result<Option<Room>, Ap
     Ok(Some(Room { free: limit.saturating_sub(objects.len()), objects }))
 }
 
-/// Deletes the oldest revisions with their Secrets while those crowd a quota that is to take `wanted` more. The revision
-/// that `rollout undo` returns to goes only if they would not fit otherwise.
+/// Deletes the oldest revisions with their Secrets while a quota has too little room for `wanted` more Secrets. The
+/// revision that `rollout undo` returns to is deleted only if the new Secrets would not fit otherwise.
 pub async fn shorten_revisions(session: &Session<'_>, project: &str, wanted: usize) -> Result<(), ApiError> {
     while let Some(Room { free, .. }) = room(session, &SECRETS).await? {
         let held = Box::pin(SecretVersions::read(session, project)).await?.earlier().len();

@@ -33,7 +33,7 @@ pub struct SecretVersions {
 }
 
 impl SecretVersions {
-    /// Reads those of a project in the session's namespace. The kinds that the user may not list count as absent.
+    /// Reads the Secrets of a project in the session's namespace. The kinds that the user may not list count as absent.
     pub async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
         let list = async |kinds: &[&Kind]| {
             let mut objects = Vec::new();
@@ -54,7 +54,7 @@ impl SecretVersions {
     }
 
     /// Gives each Secret of a service's pods the name of the version with its contents, or else a name that is free.
-    /// With `is_one_off`, a new one belongs to a single pod, and has [`ONE_OFF_LABEL`].
+    /// With `is_one_off`, a new Secret belongs to a single pod, and has [`ONE_OFF_LABEL`].
     pub fn name(&self, service: &mut Service, is_one_off: bool) {
         let referenced = references(&service.workload.object["spec"]["template"]);
         let deployed = self.workloads.iter().find(|workload| service_of(workload) == Some(&service.name));

@@ -24,7 +24,7 @@ const DEFAULT_NAME: &str = "quorate-recovery.json";
 /// The format. It is the first field, so that someone who finds the file knows what it is.
 const FORMAT: &str = "Quorate recovery file 1";
 
-/// A backup target. Later releases may add fields.
+/// A backup target. Later versions may add fields.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
     format: String,

@@ -24,8 +24,8 @@ const CONFINED: &str = "The key is installed. It opens no shell, and reaches onl
 const UNCONFINED: &str = "the key is installed and opens no shell, but this server cannot confine it: every node can read and \
     change all files of that account, including ~/.ssh; give the backups an account of their own";
 
-/// Completes the credentials of an SFTP target, and returns whether its key is not known to work yet.
-/// `is_unconfirmed` says the same of a key that they have.
+/// Completes the credentials of an SFTP target, and returns whether its key is not known to work yet. `is_unconfirmed`
+/// means that the key in `credentials` is not known to work.
 pub(super) async fn complete(
     session: &mut Session<'_>,
     arguments: &BackupSetup,

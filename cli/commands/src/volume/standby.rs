@@ -29,8 +29,8 @@ pub async fn list(client: &Client, namespace: Option<&str>) -> Result<Vec<Standb
     volumes::request(client, request, "failed to list the standbys").await
 }
 
-/// Lists the standbys for a command that shows them besides its subject. A node of the last release, which has
-/// none, refuses the request as malformed.
+/// Lists the standbys for a command that shows them besides its subject. A node of the previous version has no
+/// standbys, and refuses the request as malformed.
 ///
 /// # Errors
 /// Fails if no node answers.

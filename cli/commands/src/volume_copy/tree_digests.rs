@@ -20,10 +20,10 @@ use crate::copy::with_path;
 /// The state of a directory with everything below it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TreeDigests {
-    /// Of the names, the modes and the contents of all entries.
+    /// The digest of the names, the modes and the contents of all entries.
     pub exact: String,
-    /// Of the names and the contents of the links and the files that are not empty. A node creates empty entries as mount
-    /// points, and many programs change owners and modes as they start, none of which is data.
+    /// The digest of the names and the contents of the links and the files that are not empty. A node creates empty
+    /// entries as mount points, and many programs change owners and modes as they start, none of which is data.
     pub contents: String,
     /// The last change of an entry that [`Self::contents`] covers, as a Unix timestamp. `None` if there is none.
     pub last_modified: Option<i64>,

@@ -1,4 +1,4 @@
-//! The trial of a release's pods, before the running ones stop for them.
+//! Dry runs of a release's pods, which find a refusal before the running pods are stopped.
 //!
 //! Admission judges only pods, so it accepts a workload whose pods it will never admit.
 
@@ -27,12 +27,12 @@ use serde_json::{Value, json};
 /// The words with which a quota refuses an object. Clients of Kubernetes rely on them too.
 pub(crate) const EXCEEDED_QUOTA: &str = "exceeded quota";
 
-/// Stand-ins for what the controller has yet to create.
+/// Placeholders for the UID and the template hash of a pod's owner, which the controller has not created yet.
 const TRIAL_OWNER_UID: &str = "00000000-0000-0000-0000-000000000000";
 const TRIAL_HASH: &str = "0000000000";
 
-/// Fails if the pods of one of the services would be refused. One that starts first stops first instead, if its quota
-/// has no room for both pods.
+/// Fails if the cluster would refuse the pods of one of the services. If a quota has no room for a service's old and
+/// new pod together, the service is changed to stop its old pod first.
 pub(crate) async fn check(session: &Session<'_>, services: Vec<&mut Service>) -> Result<(), CliError> {
     let mut errors = Vec::new();
     for service in services {
@@ -49,7 +49,8 @@ pub(crate) async fn check(session: &Session<'_>, services: Vec<&mut Service>) ->
             }
             continue;
         }
-        // A refusal of any pod has another cause, such as a user who may create workloads but no pods.
+        // If a minimal pod gets the same refusal, the service is not the cause. For example, the user may be allowed to
+        // create workloads but not pods.
         let plain = json!({"metadata": {}, "spec": {"containers": [{"name": "compose-trial", "image": "trial"}]}});
         if try_pod(session, service, &plain).await.err().is_none_or(|error| error.because != refusal.because) {
             errors.push(describe(service, &template, &refusal));
@@ -79,8 +80,8 @@ fn stop_first(service: &mut Service) {
     }
 }
 
-/// Returns whether the quotas admit a service's new pod once its present ones are gone. A service without any loses
-/// nothing by trying, and pruning may make room for it.
+/// Returns whether the quotas admit a service's new pod once its present pods are gone. A service without pods always
+/// passes, because it loses nothing by trying, and pruning may make room for it.
 async fn fits_quota_alone(session: &Session<'_>, service: &Service, template: &Value) -> Result<bool, ApiError> {
     let mut others = Snapshot::default();
     let mut has_pods = false;

@@ -37,7 +37,7 @@ pub async fn describe(session: &Session<'_>) -> Result<Vec<String>, ApiError> {
 
 async fn fetch(session: &Session<'_>, all_namespaces: bool) -> Result<Vec<Object>, ApiError> {
     let lists = [&DEPLOYMENTS, &STATEFULSETS, &DAEMONSETS, &INGRESSES, &SERVICES, &PODS].map(async |kind| {
-        // Pods are many, and mostly those of projects publish ports of their node.
+        // A cluster has many pods, and the pods that publish ports of their node mostly belong to projects.
         let labels = if kind == &PODS { PROJECT_LABEL } else { "" };
         // A site without a quorum still knows what it runs.
         session

@@ -1,8 +1,8 @@
 //! The rollback that follows a failed release of a source, if its file has `on-failure: rollback-with-data`.
 //!
-//! The operation of the release asks for it, so it depends neither on the source nor on its server.
+//! The release's own operation requests the rollback, so the rollback needs neither the source nor its Git server.
 //!
-//! Invariant: writes are given up only if the failed version has run, and only those of the last minutes.
+//! Invariant: writes are discarded only if the failed release has run, and only the writes of the last minutes.
 
 use std::time::Duration;
 
@@ -33,33 +33,33 @@ use crate::{
     status,
 };
 
-/// The time beyond a release's timeout for which its copy may still replace the data.
+/// The time beyond a release's timeout during which the copy from before the release may still be restored.
 const MARGIN: Duration = Duration::from_secs(60);
 
 /// The age in seconds up to which the copy of an earlier failed release may replace the data, whatever the timeout.
 const MAX_AGE_OF_EARLIER_COPY: i64 = (DEFAULT_TIMEOUT.as_secs() + MARGIN.as_secs()).cast_signed();
 
-/// What follows a release.
+/// Whether the project's current release is rolled back.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision<'a> {
-    /// It has not failed.
+    /// The release has not failed.
     Stay,
-    /// It has crashed once, and has failed for good only if that goes on.
+    /// The release has crashed once. It counts as failed only if it keeps crashing.
     Wait,
     /// A user must decide, for this reason.
     Refuse(&'static str),
-    /// The project returns to an earlier release, and to a copy from this Unix time if there is one.
+    /// The project returns to this earlier release. If the data returns too, this has the copy and its Unix time.
     Return(&'a Release, Option<(i64, DataCopy)>),
 }
 
-/// What an operation does about its release.
+/// What an operation does next about the rollback of its release.
 pub(crate) enum Next {
     Nothing,
     LookAgain,
     Ask(RollbackOrder),
 }
 
-/// Decides about the release of an operation, and says why.
+/// Decides whether an operation's release is rolled back, and prints the decision with its reason.
 pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Next, CliError> {
     let Some(timeout) = journal.notes.borrow().return_timeout else { return Ok(Next::Nothing) };
     let history = History::read(session, project).await?;
@@ -74,7 +74,8 @@ pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: 
             session.warn(&[format!("`on-failure` has no effect, because {because}")])?;
             Ok(Next::Nothing)
         }
-        // The correction gets its turn first, as it would have if the release had only waited for readiness.
+        // A newer commit may correct the failure, so it is deployed first. It would also go first if the failed release
+        // were still waiting for readiness.
         Decision::Return(_, Some(_)) if Box::pin(has_correction(session, &history)).await? => Ok(Next::LookAgain),
         Decision::Return(target, data) => {
             let loss = data.as_ref().map(|(time, copy)| rollback::describe_loss(*time, copy, session));
@@ -89,13 +90,14 @@ pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: 
 /// Returns whether the project's source is about to deploy another commit than that of the current release.
 async fn has_correction(session: &Session<'_>, history: &History) -> Result<bool, ApiError> {
     let stored = session.find(&CONFIGMAPS, &source::object_name(&history.project)).await?;
-    // A status that cannot be read is a problem of its own.
+    // A source whose status cannot be read is reported as a separate problem.
     let attempt = stored.and_then(|stored| State::read(&stored).ok()?.status.attempt);
     let failed = history.current().and_then(|current| current.commit.as_ref());
     Ok(attempt.is_some_and(|attempt| attempt.phase == Phase::Deploying && Some(&attempt.commit) != failed))
 }
 
-/// Asks for the rollback, which ends the operation that asks. A user's operation that has come first takes its place.
+/// Requests the rollback, which ends the calling operation. If a user has started another operation meanwhile, no
+/// rollback starts.
 pub(crate) async fn ask(session: &Session<'_>, project: &str, order: &RollbackOrder) -> Result<(), CliError> {
     let status = status::read(session, project, None).await?;
     let command = Command::new(project, OperationKind::Rollback, &json!(order));
@@ -103,7 +105,8 @@ pub(crate) async fn ask(session: &Session<'_>, project: &str, order: &RollbackOr
     Ok(())
 }
 
-/// `max_age` is the age in seconds up to which a copy may replace the data (pure).
+/// Decides whether the current release is rolled back (pure). `max_age` is the age in seconds up to which a copy may
+/// replace the data.
 fn decide<'a>(releases: &'a [Release], facts: &ProjectFacts, pods: &[Object], max_age: i64, now: i64) -> Decision<'a> {
     let Some((current, earlier)) = releases.split_last().filter(|(it, _)| it.outcome == Outcome::Failed) else {
         return Decision::Stay;
@@ -128,13 +131,13 @@ fn decide<'a>(releases: &'a [Release], facts: &ProjectFacts, pods: &[Object], ma
     if pods.iter().any(|pod| run_state::is_stopped(pod) && is_created_since(pod, current.time)) {
         return Decision::Refuse("a user has stopped a service of this release");
     }
-    // The pods of an earlier failure may be gone.
+    // An earlier failed release may have run even though its pods are gone.
     let may_have_run = failed.len() > 1 || pods.iter().any(|pod| has_run_since(pod, current.time));
     if !may_have_run || failed.iter().all(|release| release.data_before.is_none()) {
         return Decision::Return(target, None);
     }
     match rollback::data_of(releases, target) {
-        // An earlier failure may have had a shorter timeout, and left its writes for a user to decide.
+        // An earlier failed release may have had a shorter timeout, after which only a user may discard its writes.
         Ok((time, _)) if time < current.time && now.saturating_sub(time) > MAX_AGE_OF_EARLIER_COPY => {
             Decision::Refuse(COPY_IS_OLD)
         }

@@ -160,7 +160,7 @@ async fn foreign_architecture(session: &Session<'_>) -> Result<Option<String>, A
 
 fn select_architecture<'a>(own: &str, of_nodes: &[&'a str]) -> Option<&'a str> {
     let count = |name: &&str| of_nodes.iter().filter(|other| *other == name).count();
-    // A witness reports none.
+    // A witness reports no architecture.
     of_nodes.iter().copied().filter(|name| !name.is_empty()).max_by_key(count).filter(|_| !of_nodes.contains(&own))
 }
 
@@ -176,7 +176,8 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
     if is_loaded(loaded_images(session, vec![name.to_owned()]).await?) {
         return Ok(());
     }
-    // The node may have lost a layer since, or another node may have got the upload. The whole image needs neither.
+    // The partial upload fails if the node has lost a layer meanwhile, or if another node has received the upload. An
+    // upload of the whole image works in both cases.
     if let Err(error) = partial {
         writeln!(session.console.err, "note: failed to send only the new layers of {name}: {}", error.cause())?;
     }
@@ -193,7 +194,8 @@ pub(crate) async fn load(session: &mut Session<'_>, name: &str, id: &str) -> Res
     Ok(saved.map(drop)?)
 }
 
-/// Loads an image without the layers that the node has. Does nothing if it has none, or cannot tell.
+/// Loads an image without the layers that the node already has. Does nothing if the node has none of the layers, or
+/// cannot count them.
 async fn load_missing_layers(session: &mut Session<'_>, name: &str) -> Result<(), CliError> {
     let inspect = docker().args(["image", "inspect", "--format={{range .RootFS.Layers}}{{.}} {{end}}", "--", name]);
     let layers: Vec<String> =

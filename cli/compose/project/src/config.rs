@@ -70,7 +70,7 @@ fn names<'a>(arguments: &ComposeConfig, outline: &'a Outline, document: &'a Valu
     document[section].as_object().map(|definitions| definitions.keys().collect()).unwrap_or_default()
 }
 
-/// Writes the result to a file. A new one is private, because it has the values of all variables.
+/// Writes the result to a file. A new file is private, because the result has the values of all variables.
 fn save(path: &Path, text: &[u8]) -> Result<(), ApiError> {
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
     file.and_then(|mut file| file.write_all(text)).map_err(|error| {

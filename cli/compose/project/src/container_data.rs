@@ -1,8 +1,7 @@
 //! The protection of data that only a container holds.
 //!
-//! Release 0.2 and `quorate apply` mount nothing at an image's `VOLUME`, so its data is deleted with
-//! the pod. `up` moves that data into a claim. Until then, commands that keep a container under Docker
-//! must not delete the pod.
+//! Version 0.2 and `quorate apply` mount nothing at an image's `VOLUME`, so its data is deleted with the pod. `up`
+//! moves that data into a claim. Until then, commands that keep a container under Docker must not delete the pod.
 
 use std::path::Path;
 

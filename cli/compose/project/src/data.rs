@@ -52,8 +52,8 @@ use crate::{
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RestoreOrder {
     restoration: Restoration,
-    /// Whether the services that exist, or come from a site backup, are those of the current release. They are not if the
-    /// history has outlived `down`.
+    /// Whether the services that exist, or that a site backup brings back, belong to the current release. This is false
+    /// if `down` has removed the services and kept the history.
     matches_history: bool,
     /// Whether the command returns once the restores of the volumes are recorded.
     no_wait: bool,
@@ -79,7 +79,8 @@ pub(crate) async fn restore(
 ) -> Result<(), CliError> {
     let mut command =
         Command::new(project, OperationKind::Restore, &json!([arguments.snapshot, arguments.node, arguments.force]));
-    // Only the choice of the backups tells whether a lost node is given up, for which another operation may be waiting.
+    // Whether this restore gives up a lost node is known only once the backups are chosen. If it does, it must not wait
+    // for the active operation, which may itself be waiting for that node.
     let mut may_be_recovery = arguments.node.is_some();
     let id = loop {
         let turn = match may_be_recovery {
@@ -118,7 +119,8 @@ pub(crate) async fn fail_over(
     standbys.retain(|standby| standby.project.as_deref() == Some(project));
     let has_loss = standbys.iter().any(|standby| !standby.is_primary_ready);
     let primaries: Vec<String> = standbys.into_iter().map(|standby| standby.primary).collect();
-    // A switch that has lost its source is no operation to join.
+    // `has_loss` is part of the command's identity, so a failover after the loss of the primary does not join a move
+    // that began before the loss.
     let mut command = Command::new(project, OperationKind::Failover, &json!([options.force, has_loss]));
     let mut turn = command.look(session, None).await?;
     let id = loop {
@@ -127,7 +129,7 @@ pub(crate) async fn fail_over(
             Turn::Free(status) => status,
         };
         let standbys = Box::pin(due_standbys(session, project, &what)).await?;
-        // Another user's failover may have had the turn before this one, and a second one would undo it.
+        // Another user's failover may have run while this command waited. A second failover would undo it.
         if let Some(moved) = standbys.iter().find(|it| it.is_primary_ready && !primaries.contains(&it.primary)) {
             return Ok(writeln!(
                 session.console.out,
@@ -165,7 +167,7 @@ pub(crate) async fn fail_over(
     Box::pin(request::watch(session, project, &id, options.wait)).await
 }
 
-/// Returns the standbys of a project whose nodes are lost, or all of them if none is.
+/// Returns the standbys of a project whose primaries are not Ready, or all its standbys if every primary is Ready.
 async fn due_standbys(session: &Session<'_>, project: &str, what: &str) -> Result<Vec<StandbyStatus>, ApiError> {
     let mut standbys = standby::list(&session.client, Some(session.namespace())).await?;
     standbys.retain(|standby| standby.project.as_deref() == Some(project));
@@ -195,7 +197,7 @@ async fn make_order(
     Ok(RestoreOrder { restoration, matches_history, no_wait: arguments.wait.no_wait })
 }
 
-/// Names the release that will run on the restored data. Returns the value for [`RestoreOrder::matches_history`].
+/// Prints which release will run on the restored data. Returns the value for [`RestoreOrder::matches_history`].
 async fn show_release(
     session: &mut Session<'_>,
     project: &str,
@@ -224,7 +226,7 @@ fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
     ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
 }
 
-/// Takes the steps of a failover for which nobody has asked.
+/// Takes the steps of an automatic failover.
 pub(crate) async fn perform_takeover(
     session: &mut Session<'_>,
     journal: &Journal,
@@ -263,7 +265,7 @@ pub(crate) async fn perform_restore(
     let running = history.current().filter(|current| is_intact && current.outcome != Outcome::Deploying);
     let running = running.map(|current| current.id.clone());
     let found = history.releases.iter().find(|release| restoration.release.as_ref() == Some(&release.id)).cloned();
-    // A backup of an earlier release of Quorate names none.
+    // A backup that an earlier version of Quorate has made names no release.
     let mut keeps_services = restoration.release.is_none() || restoration.release == running;
     let mut earlier = None;
     if let Some(release) = found.as_ref().filter(|_| !keeps_services) {
@@ -271,7 +273,7 @@ pub(crate) async fn perform_restore(
             Ok(prepared) if prepared.is_current && running.is_some() => keeps_services = true,
             Ok(prepared) => earlier = Some((release.number, prepared)),
             Err(error) if error.is_interruption() => return Err(error),
-            // The data is worth restoring all the same.
+            // The data is worth restoring even if its release cannot be deployed.
             Err(error) => {
                 let (cause, hint) = (error.cause(), error.into_errors().into_iter().find_map(|error| error.hint));
                 let hint = hint.map(|hint| format!("; {hint}")).unwrap_or_default();
@@ -289,7 +291,7 @@ pub(crate) async fn perform_restore(
     if keeps_services {
         Box::pin(restore_data(session, journal, &order)).await?;
     } else {
-        // Another release could destroy the restored data again.
+        // The present services belong to another release, which could damage the restored data, so they stop.
         let replace = async |session: &mut Session<'_>| match restore_data(session, journal, &order).await {
             Err(CliError::Api(errors)) if restoration.is_atomic() && errors.iter().all(way_back::is_refusal) => {
                 Err(Failure::Unchanged(CliError::Api(errors)))
@@ -314,7 +316,7 @@ pub(crate) async fn perform_restore(
             let draft = Release { source: Source::Restore { to }, data_before, ..Release::default() };
             history.add(session, journal, earlier.contents(), draft).await?;
         }
-        // The replaced data needs its own release.
+        // The command that undoes the restore names the release that ran on the replaced data.
         if is_undoable {
             rollback::print_undo(session, &history)?;
         }
@@ -332,7 +334,7 @@ async fn restore_data(session: &mut Session<'_>, journal: &Journal, order: &Rest
     if order.no_wait && !journal.progress.borrow().is_under_way {
         let wait = OperationWaitArgs { no_wait: true, ..UNTIL_THE_END };
         let replaced = Box::pin(order.restoration.restore_data(session, wait, journal.key())).await?;
-        // This command does not see the end.
+        // With `--no-wait`, the client exits before the restore ends, so it gets the undo command now.
         replaced.iter().try_for_each(|part| print_undo(session, &part.claims, &part.id))?;
         journal.progress.borrow_mut().is_under_way = true;
         journal.save().await?;
@@ -346,15 +348,15 @@ async fn has_services(session: &Session<'_>, project: &str) -> Result<bool, ApiE
     Ok(!inventory::list(session, project, WORKLOAD_KINDS).await?.is_empty())
 }
 
-/// Replaces the restored files in the project's directory with those of the release that runs on the restored data. The
-/// next `up` there would otherwise start another version on it.
+/// Replaces the restored files in the project's directory with the files of the release that runs on the restored data.
+/// The next `up` in that directory would otherwise deploy other definitions on the data.
 async fn restore_files(
     session: &mut Session<'_>,
     journal: &Journal,
     history: &History,
     release: Option<&Release>,
 ) -> Result<(), CliError> {
-    // Whoever has forged a release must not get to write the files that the owner deploys.
+    // An unverified release may be forged, so its files must not replace the files that the owner deploys.
     let release = release.filter(|release| journal.facts.borrow().verified_releases.contains(&release.id));
     let because = match release {
         Some(release) => match Box::pin(write_files(session, history, release)).await {

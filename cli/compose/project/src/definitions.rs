@@ -37,7 +37,7 @@ pub(crate) const DEFINITIONS_KEY: &str = "definitions";
 pub(crate) struct Definitions {
     /// The project's name as Docker Compose normalises it.
     name: Option<String>,
-    /// By the name of the workload.
+    /// The definition of each service, by the name of its workload.
     services: BTreeMap<String, Definition>,
     /// The name in the file of each service, by its DNS label.
     service_names: BTreeMap<String, String>,
@@ -70,7 +70,8 @@ impl Origin {
 }
 
 impl Definitions {
-    /// Reads the record. Release 0.3 has none, but its last `up` has deleted the services of all other files.
+    /// Reads the record. Version 0.3 wrote no definitions, but its `up` deleted the services of all other files, so the
+    /// recorded files define every service.
     pub(crate) async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
         if let Some(stored) = record::read::<Option<Self>>(session, project, DEFINITIONS_KEY).await? {
             return Ok(stored);
@@ -120,7 +121,7 @@ impl Definitions {
         self.services.get(service).map(|definition| definition.dependencies.clone()).unwrap_or_default()
     }
 
-    /// Returns the files that a command works with. With only `-p`, those in the working directory may belong to
+    /// Returns the files that a command works with. With only `-p`, the files in the working directory may belong to
     /// another project, and the command then concerns all services.
     pub(crate) fn given_files(&self, options: &Options) -> Option<Vec<PathBuf>> {
         let files = quorate_compose::file_paths(options, &LocalFiles).ok()?;
@@ -164,7 +165,7 @@ impl Definitions {
         if let Some(name) = &self.name {
             return (*name != id.engine_name).then(|| name.clone());
         }
-        // Release 0.3 has recorded only the files, whose directory is the usual source of the name.
+        // Version 0.3 has recorded only the files, whose directory is the usual source of the name.
         let deployed = self.services.values().next()?.files.first().filter(|file| !files.contains(file))?;
         let directory = deployed.parent()?.file_name()?.to_str()?.to_lowercase();
         let is_valid = directory.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter));
@@ -191,7 +192,7 @@ pub(crate) async fn check_names(session: &Session<'_>, options: &Options, id: &P
         Ok::<_, ApiError>((definitions, objects))
     };
     let (definitions, objects) = match observed.await {
-        // Such a user can run only the commands that change nothing of the project.
+        // A user who may not read these objects can run only the commands that change nothing of the project.
         Err(error) if error.reason == Reason::Forbidden => return Ok(()),
         observed => observed?,
     };

@@ -1,9 +1,9 @@
 //! The directories that a client has shipped to the cluster in claims, and that follow their source.
 //!
-//! A changed directory gets a new claim, so the old version keeps its files until the new one is ready, and a rollback
-//! finds them. The claim's annotation has the digests of what was shipped.
+//! A changed directory gets a new claim, so the old pods keep their files until the new pods are ready, and a rollback
+//! finds the old files. The claim's annotation has the digests of what was shipped.
 //!
-//! Invariant: a claim to which a container has written gives way to another only if the user has asked for that.
+//! Invariant: a claim to which a container has written is replaced only if the user has asked for the replacement.
 
 use std::{
     collections::BTreeSet,
@@ -60,7 +60,7 @@ pub(crate) struct Shipment {
     contents: String,
     /// The user's answer to a conflict.
     winner: Option<Winner>,
-    /// Whether a container has written to the claim while its successor was filled. It then is never deleted by itself.
+    /// Whether a container has written to the claim while its successor was filled. Only a user deletes such a claim.
     has_late_writes: bool,
 }
 
@@ -73,7 +73,7 @@ enum Winner {
 }
 
 impl Shipment {
-    /// Release 0.5 has recorded none.
+    /// Reads the annotation of a claim. Version 0.5 did not write it.
     fn of(claim: &Object) -> Option<Self> {
         serde_json::from_str(claim.annotation(SHIPMENT)?).ok()
     }
@@ -95,14 +95,14 @@ pub(crate) struct Directory<'a> {
 pub(crate) struct Decision {
     /// The claim that the services mount now.
     pub(crate) claim: String,
-    /// Whether a new claim takes its place.
+    /// Whether a new claim replaces `claim`.
     pub(crate) is_replaced: bool,
     /// The annotation of the claim that the services will mount.
     pub(crate) shipment: Shipment,
 }
 
 impl Decision {
-    /// Returns whether the claim gives way only because no container has written to it so far.
+    /// Returns whether the claim is replaced only because no container has written to it so far.
     pub(crate) fn assumes_no_writes(&self) -> bool {
         self.is_replaced && self.shipment.winner.is_none()
     }
@@ -123,7 +123,7 @@ pub(crate) fn of<'a>(services: &[&'a Service]) -> Vec<Directory<'a>> {
 }
 
 impl Directory<'_> {
-    /// Returns what tells a repeated command from one that follows an edit.
+    /// Returns a fingerprint of the directory, which tells a repeated command from a command that follows an edit.
     pub(crate) fn stamp(&self) -> Option<String> {
         tree_digests::stamp(self.path).ok()
     }
@@ -180,7 +180,7 @@ pub(crate) async fn decide(
     (cluster, claims): (&Cluster, &[Object]),
     (updated, settings): (&[&Service], &UpSettings),
 ) -> Result<Option<Decision>, CliError> {
-    // The root of a commit is nowhere that a user knows.
+    // A commit is checked out in a temporary directory that the user does not know, so messages use relative paths.
     let in_commit = env::current_dir().ok().filter(|_| settings.commit.is_some());
     let relative = in_commit.and_then(|base| Some(Path::new(".").join(directory.path.strip_prefix(base).ok()?)));
     let (name, path) = (&directory.mount.claim, relative.as_deref().unwrap_or(directory.path).display());
@@ -238,7 +238,8 @@ pub(crate) async fn decide(
     let (spec, location) = (&directory.service.workload.object["spec"]["template"]["spec"], &directory.mount.location);
     let remote = Box::pin(read_claim(session, &project.id, spec, &directory.mount.container, name, location)).await;
     let Some(known) = known else {
-        // Only the times tell which side has changed. A live database may also be impossible to read as a whole.
+        // Without recorded digests, only the modification times tell which side has changed. Reading the claim may also
+        // fail, as with a live database.
         let created =
             stored.creation_timestamp().and_then(|time| time.parse::<Timestamp>().ok()).map(Timestamp::as_second);
         let is_unwritten = remote.as_ref().is_ok_and(|remote| remote.last_modified <= created);
@@ -261,7 +262,7 @@ pub(crate) async fn decide(
     Err(ApiError::new(Reason::Conflict, format!("failed to ship {path}"), because).hint(hint).into())
 }
 
-/// Gives a claim that is about to be replaced the user's answer too, because a rollback may mount it again.
+/// Records the user's answer on a claim that is about to be replaced, because a rollback may mount the claim again.
 pub(crate) async fn remember_answer(
     session: &Session<'_>,
     decision: &Decision,
@@ -282,7 +283,8 @@ async fn read_claim(
     claim: &str,
     location: &Location,
 ) -> Result<TreeDigests, CliError> {
-    // The other claims of a new spec may not exist yet, and this one may no longer be among them.
+    // The pod lists only this claim. The other claims of a new spec may not exist yet, and the new spec may no longer
+    // list this claim.
     let mut spec = spec.clone();
     spec["volumes"] = json!([{"persistentVolumeClaim": {"claimName": claim}}]);
     let copier = copy_pod(project, PodModel { spec: &spec, container, is_running: true }, &[claim]);
@@ -290,8 +292,8 @@ async fn read_claim(
     with_copy_pod(session, &copier, location, MIN_STEP_TIMEOUT, read).await
 }
 
-/// Keeps the claims to which a container has written between their comparison and its end, and returns an error for each.
-/// `replaced` are the claims that a release has replaced as unwritten.
+/// Marks the claims to which a container has written after they were compared, so that they are not deleted, and
+/// returns an error for each. `replaced` are the claims that a release has replaced as unwritten.
 pub(crate) async fn keep_late_writes(
     session: &mut Session<'_>,
     project: &Project,
@@ -358,7 +360,8 @@ pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Projec
     Ok(())
 }
 
-/// Deletes the earlier versions of a project's directories if a quota counts them, except those of the last good release.
+/// If a quota counts claims, deletes the earlier versions of a project's directories. The versions that the last good
+/// release or a later release mounts stay.
 pub(crate) async fn make_room(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
     let quotas = observed_storage::list_if_allowed(session, &RESOURCEQUOTAS).await?;
     let counts_claims = |key: &&str| key.ends_with("persistentvolumeclaims") || key.ends_with("requests.storage");
@@ -369,7 +372,7 @@ pub(crate) async fn make_room(session: &Session<'_>, project: &str) -> Result<()
     settle(session, project, &releases[releases.iter().rposition(Release::is_good).unwrap_or(0)..]).await
 }
 
-/// Records which version of each directory is mounted, and deletes those that none of these releases has.
+/// Records which version of each directory is mounted, and deletes the versions that none of `releases` mounts.
 pub(crate) async fn settle(session: &Session<'_>, project: &str, releases: &[Release]) -> Result<(), ApiError> {
     let claims = inventory::list(session, project, &[&PERSISTENTVOLUMECLAIMS]).await?;
     if claims.iter().all(|claim| first_version(claim.name()) == claim.name()) {

@@ -1,4 +1,4 @@
-//! Routing of the `quorate compose` subcommands, and those that need no module of their own.
+//! Routing of the `quorate compose` subcommands, and the subcommands that need no module of their own.
 
 use std::io::{self, Read};
 
@@ -147,8 +147,8 @@ async fn run_identified(
     Box::pin(run_on_project(session, &options, &id.name, command, stdin)).await
 }
 
-/// Fails if the cluster does not let a command change the project yet. One that starts containers waits while an operation
-/// may be replacing their data.
+/// Fails if the cluster does not let a command change the project yet. A command that starts or removes containers also
+/// waits while an operation may be replacing their data.
 async fn make_way(session: &mut Session<'_>, project: &str, command: &ComposeCommand) -> Result<(), CliError> {
     use ComposeCommand::{Down, Kill, Move, Pause, Restart, Restore, Rm, Rollback, Start, Stop, Unpause};
     match command {
@@ -159,7 +159,7 @@ async fn make_way(session: &mut Session<'_>, project: &str, command: &ComposeCom
         Down(_) | Kill(_) | Move(_) | Pause(_) | Restore(_) | Rollback(_) | Stop(_) | Unpause(_) => {
             Ok(status::ensure_cluster_owns_projects(session).await?)
         }
-        // Those that deploy check it themselves.
+        // The commands that deploy make this check themselves.
         _ => Ok(()),
     }
 }

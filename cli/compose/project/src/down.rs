@@ -51,21 +51,22 @@ pub(crate) async fn run(
     project: &str,
     arguments: &ComposeDown,
 ) -> Result<(), CliError> {
-    // These come first, so that an unreadable file changes nothing.
+    // The images are determined first, so that an unreadable file fails the command before it changes anything.
     let images = built_images(options, arguments)?;
     let mut status = request::await_rest(session, project, arguments.wait_timeout).await?;
     let plan = Box::pin(Plan::new(session, options, project, arguments)).await?;
-    // An operation that waits would go on to create services. It also observes those that stay.
+    // A waiting operation would go on to create services, so it is cancelled. After one cancellation, it still observes
+    // the services that stay.
     if status.active().is_some() || arguments.services.is_empty() {
         status = request::cancel(session, project, status).await?;
     }
     if arguments.services.is_empty() {
-        // This ends its observation too.
+        // The second cancellation also ends the operation's observation of its release.
         request::cancel(session, project, status).await?;
     }
     let deadline = Instant::now() + arguments.wait_timeout;
 
-    // The nodes of the claims in place are about to be forgotten.
+    // The nodes of the claims in place are read now, because the deletions below lose that information.
     let mounts = match plan.releases_record {
         true => observed_storage::storage(session, project).await?.record,
         false => None,
@@ -102,7 +103,7 @@ pub(crate) async fn run(
     Box::pin(remove_images(session, images, arguments)).await
 }
 
-/// Deletes the workloads, and waits for their pods. Returns the pods whose nodes do not confirm that they have stopped.
+/// Deletes the workloads, and waits for their pods. Returns the pods whose nodes have not confirmed their stop.
 async fn remove_services(
     session: &mut Session<'_>,
     project: &str,
@@ -129,8 +130,8 @@ async fn remove_services(
     }
 }
 
-/// Waits until the pods that are due are gone. Returns those whose nodes do not confirm it. `timeout` shortens their
-/// grace periods.
+/// Waits until the pods that `is_due` selects are gone. Returns the pods whose nodes have not confirmed their stop.
+/// `timeout` shortens the grace periods.
 async fn wait_for_pods(
     session: &Session<'_>,
     project: &str,
@@ -144,7 +145,7 @@ async fn wait_for_pods(
         pods.retain(is_due);
         if let Some(seconds) = timeout {
             for pod in pods.iter().filter(|pod| pod.is_terminating()) {
-                // Zero would also remove a pod whose node cannot confirm that it has stopped.
+                // A grace period of zero would also remove a pod whose node cannot confirm that the pod has stopped.
                 lifecycle::shorten_grace_period(session, pod, seconds.max(1)).await?;
             }
         }
@@ -184,13 +185,14 @@ async fn release_record(
         return record::delete(session, project).await;
     }
     match record::retain(session, project, &keys).await {
-        // Release 0.2 and `quorate apply` write no record.
+        // Version 0.2 and `quorate apply` write no record.
         Err(error) if error.reason == Reason::NotFound => Ok(()),
         retained => retained,
     }
 }
 
-/// Returns the images that `--rmi` removes. Others may be shared, and may exist in no registry.
+/// Returns the images that `--rmi` removes, which are the built ones. Other images may be shared, and may exist in no
+/// registry.
 fn built_images(options: &Options, arguments: &ComposeDown) -> Result<Vec<String>, CliError> {
     let Some(scope) = arguments.rmi else { return Ok(Vec::new()) };
     let outline = match arguments.services.is_empty() {

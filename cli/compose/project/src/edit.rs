@@ -99,7 +99,7 @@ pub fn deploy<'a>(
     })
 }
 
-/// Warns of each name under which other images have been loaded, such as those that a rollback has left.
+/// Warns of each image name that now refers to other loaded images than in the current release, as after a rollback.
 async fn warn_of_newer_images(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
     let contents = History::read(session, project).await?.current_contents(session).await?.unwrap_or_default();
     let images =

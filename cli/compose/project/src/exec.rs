@@ -63,7 +63,7 @@ pub(crate) async fn run(
     let connect = pod_selection::connect_request(session, &pod, Some(dns_label(service)), purpose);
     let summary = connect.failure_summary();
     let mut result = stream_io(session, connect, keyboard, (stdin, tty)).await;
-    // The node knows only the pod.
+    // The node's errors name the pod, so they are reworded to name the service.
     if let Err(CliError::Api(errors)) = &mut result {
         for error in errors.iter_mut().filter(|error| error.what == summary) {
             error.what = format!("failed to run a command in service {service}");

@@ -1,6 +1,7 @@
 //! The changes that wait for a service's new version, because its old one still serves.
 //!
-//! They concern its ports and its routes. If the service has been renamed, they also concern everything of the old name.
+//! The changes concern the service's ports and routes. If the service has been renamed, they also concern all objects
+//! of its old name.
 
 use quorate_client::output::object_name;
 use quorate_compose::Resource;
@@ -21,7 +22,7 @@ pub(crate) struct Handover {
 /// The moment of a [`Handover`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Moment {
-    /// Just before the service is written. Its old version stops then, and does not come back by itself.
+    /// Just before the service is written. Its old version stops then, and is not restarted automatically.
     Start,
     /// When its new version is ready.
     Readiness,

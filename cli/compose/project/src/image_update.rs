@@ -1,6 +1,6 @@
-//! A release that has new images behind the tags of the one before it.
+//! The update of images: a release that repeats the previous release with the new images behind its tags.
 //!
-//! Invariant: it has only what a user has deployed with rights of their own, and what follows from the new images.
+//! Invariant: an update has only what a user has deployed with their own rights, and what follows from the new images.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ const FAILED: &str = "failed to update the images";
 /// What an update of images asks the cluster for.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ImageOrder {
-    /// The ID of the release from which it was made.
+    /// The ID of the release on which the update is based.
     follows: String,
     services: Vec<ReleasedService>,
 }
@@ -54,7 +54,7 @@ pub struct RunningRelease {
     contents: Contents,
     /// The last release that has served.
     served: Contents,
-    /// The services that have not become ready since that.
+    /// The services that have changed since `served`, and have not become ready.
     broken: BTreeSet<String>,
     /// The services that are stopped or gone.
     stopped: BTreeSet<String>,
@@ -92,7 +92,8 @@ impl RunningRelease {
         Ok(Some(Self { history, contents, served, broken, stopped }))
     }
 
-    /// Returns the reference for each name whose tag is watched. Only an update or a user changes it, and no commit.
+    /// Returns the deployed reference of each image name whose tag is watched. Only an update or a user changes such a
+    /// reference, and a commit does not.
     pub(crate) fn watched_images(&self) -> BTreeMap<String, String> {
         let mut pinned = BTreeMap::new();
         for service in &self.contents.services {
@@ -111,7 +112,7 @@ impl RunningRelease {
         self.contents.images()
     }
 
-    /// Returns the image behind the tag of a deployed reference, if that is another one.
+    /// Returns the image behind the tag of a deployed reference, if it differs from the deployed image.
     pub async fn check(&self, session: &Session<'_>, deployed: &str) -> Result<Option<NewImage>, CliError> {
         Box::pin(updates::check(session, &self.history.project, deployed)).await
     }
@@ -125,7 +126,7 @@ impl RunningRelease {
         })
     }
 
-    /// Removes the updates that must wait, which are by container, and returns the reasons.
+    /// Removes the updates that must wait from `updates`, which has an image for each container. Returns the reasons.
     pub fn hold_back(&self, updates: &mut BTreeMap<String, String>) -> BTreeSet<String> {
         let service_of = |container: &str| {
             let mut services = self.contents.services.iter();
@@ -148,7 +149,7 @@ impl RunningRelease {
         reasons
     }
 
-    /// Fails unless a user has deployed the release that has served, and nobody can have changed it since.
+    /// Fails unless a user has deployed the last release that has served, and nobody can have changed it since.
     pub async fn check_author(&self, session: &Session<'_>, watch: &ImageWatch) -> Result<(), ApiError> {
         let verified = status::read(session, &self.history.project, None).await?.facts.verified_releases;
         let served = self.history.releases.iter().rfind(|release| release.has_served());
@@ -161,7 +162,8 @@ impl RunningRelease {
         Err(error.hint("deploy all its services once with `quorate compose up`"))
     }
 
-    /// Asks for the release with other images, which are by container. Returns the ID of its operation, which gets `tag`.
+    /// Requests a release with `images`, which has the new image of each container. Returns the ID of the operation,
+    /// which is tagged with `tag`.
     pub fn ask<'a>(
         &'a self,
         session: &'a mut Session<'_>,
@@ -217,8 +219,9 @@ impl RunningRelease {
     }
 }
 
-/// Gives each service of `next` that has a new image what follows from that, such as its health check. The files may have
-/// changes that nobody has deployed, so they count only for a service that they give as it runs.
+/// Gives each service of `next` that has a new image the settings that follow from the image, such as its health check.
+/// The files may have changes that nobody has deployed, so a service takes its settings from the files only if they
+/// define it exactly as it runs.
 fn adopt(
     session: &mut Session<'_>,
     running: &Contents,

@@ -1,4 +1,5 @@
-//! The source that looks for new images of a project, and the notes about the source that follows its repository.
+//! Maintenance of the source that looks for a project's new images, and notes for the user about the source that
+//! follows the project's repository.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +67,7 @@ pub(crate) async fn update(
 /// Ends the updates of a project that has no service left.
 pub(crate) async fn after_down(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
     let existing = match Existing::read(session, project).await {
-        // Such a user could not remove a source either.
+        // A user who may not list the sources could not remove a source either.
         Err(error) if error.reason == Reason::Forbidden => return Ok(()),
         read => read?,
     };

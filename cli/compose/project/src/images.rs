@@ -1,8 +1,8 @@
 //! The resolution of a project's image names, once for all nodes.
 //!
-//! The record's key `images` plays the part of Docker's image cache: `pull` updates it, and `up` uses
-//! it. An image from a registry is named by digest. Any other keeps its name, and is loaded into the
-//! cluster if it comes from this machine's engine.
+//! The record's key `images` plays the part of Docker's image cache: `pull` updates it, and `up` uses it. An image from
+//! a registry is named by digest. Any other image keeps its name, and is loaded into the cluster if it comes from this
+//! machine's engine.
 
 mod engine;
 mod entry;
@@ -38,7 +38,7 @@ use crate::{build, release::LoadedName};
 /// The key of the record that maps names to entries.
 const RECORD_KEY: &str = "images";
 
-/// The number of entries above which those of names that the project no longer uses are dropped.
+/// The number of entries above which the record drops the image names that the project no longer uses.
 const MAX_ENTRIES: usize = 200;
 
 /// An image of the selected services.
@@ -164,7 +164,8 @@ impl Resolver {
     }
 
     async fn read_loaded(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
-        // A refusal does not mean that no image is loaded. That would replace the pods of an unchanged project.
+        // A user who may not list the loaded images gets the recorded IDs. Assuming that no image is loaded would
+        // replace the pods of an unchanged project.
         let last_known = self.saved.iter().flat_map(|(name, entry)| {
             let name = name.parse::<ImageName>().map(|name| name.to_string()).unwrap_or_default();
             entry.loaded_ids.iter().map(move |id| LoadedImage { name: name.clone(), id: id.clone(), nodes: Vec::new() })
@@ -235,7 +236,8 @@ impl Resolver {
         Ok(())
     }
 
-    /// Provides an image for `up`. Without its description, the data in a `VOLUME` would get no claim.
+    /// Builds or obtains an image for `up`. The conversion needs the image's description, because the data in a
+    /// `VOLUME` would otherwise get no claim.
     pub(crate) async fn build_or_obtain(
         &mut self,
         session: &mut Session<'_>,
@@ -339,8 +341,8 @@ impl Resolver {
         Ok(())
     }
 
-    /// Returns the digest reference that the running pods of a name are pinned to. Release 0.2 kept no
-    /// record, and its projects must not change their images by being deployed again.
+    /// Returns the digest reference that the running pods of a name are pinned to. Version 0.2 kept no record, and its
+    /// projects must not change their images by being deployed again.
     fn pinned_source(&self, name: &str) -> Option<String> {
         self.deployed.iter().find_map(|set| {
             let mut containers = set.as_workload().pod_spec().containers();
@@ -440,7 +442,7 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
         Err(Failure::Unobtainable(error)) if is_pinned => {
             Err(error.hint(format!("node {node} needs it, so no service was changed; {IMAGE_GONE}")).into())
         }
-        // The node then obtains it when the pod starts, by means that only a pod has.
+        // The node tries again when the pod starts, with means that only a pod has.
         Ok(_) | Err(Failure::Unobtainable(_) | Failure::Forbidden(_)) => Ok(()),
         Err(Failure::Other(error)) => {
             Ok(session.warn(&[format!("node {node} may lack {reference}: {}", error.cause())])?)
@@ -448,7 +450,8 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
     }
 }
 
-/// Returns a recorded entry with the current configuration of its image, which only a digest fixes.
+/// Returns a recorded entry with the current configuration of its image. The configuration can have changed unless the
+/// entry names a digest.
 async fn refresh(session: &Session<'_>, name: &str, entry: &Entry) -> Result<Entry, Failure> {
     if entry.origin == Origin::Registry {
         return Ok(entry.clone());

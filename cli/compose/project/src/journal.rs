@@ -37,11 +37,12 @@ const OUTPUT_DELAY: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Notes {
-    /// The ID of the operation. A new one starts with the notes of the one before it.
+    /// The ID of the operation. A new operation starts with the notes of the previous operation.
     operation: String,
-    /// The ID of the release that is observed: its own, or until then that of an earlier operation.
+    /// The ID of the observed release. Until this operation has recorded a release, it is the release of an earlier
+    /// operation.
     pub(crate) release: Option<String>,
-    /// Whether that release has services of an unverified one, which this operation does not write.
+    /// Whether the observed release takes over services from an unverified release, without writing them again.
     pub(crate) inherits_unverified: bool,
     /// Whether the server has admitted every object of the operation, except for those of the handovers.
     pub(crate) has_written_all: bool,
@@ -55,7 +56,8 @@ pub(crate) struct Notes {
     pub(crate) has_data: bool,
     /// The data that a restore has replaced.
     pub(crate) replaced_data: Vec<CopyPart>,
-    /// The timeout of its release, while a failure of that would lead back to an earlier one without a user.
+    /// The timeout of the operation's release. It is set only while a failure of the release would cause an automatic
+    /// rollback.
     pub(crate) return_timeout: Option<Duration>,
     /// The changes that wait for their service to become ready.
     pub(crate) handovers: Vec<Handover>,
@@ -93,7 +95,8 @@ impl Journal {
             "" => Notes::default(),
             text => serde_json::from_str(text).map_err(|error| invalid(error.to_string()))?,
         };
-        // If this operation changes nothing, the services of the earlier one may still become ready.
+        // The release and the handovers are kept. If this operation changes nothing, the services of the previous
+        // operation may still become ready.
         if notes.operation != operation.id {
             let Notes { release, handovers, .. } = notes;
             notes = Notes { operation: operation.id.clone(), release, handovers, ..Notes::default() };
@@ -123,7 +126,7 @@ impl Journal {
         }
     }
 
-    /// Returns the end of the names that the operation chooses. It is the same after an interruption.
+    /// Returns the suffix of the names that the operation chooses. It is the same after an interruption.
     pub(crate) fn suffix(&self) -> &str {
         suffix_of(&self.id)
     }
@@ -133,7 +136,7 @@ impl Journal {
         RequestId(self.id.bytes().fold(0, |key, byte| key << 8 | u128::from(byte)))
     }
 
-    /// Stores the present state, unless the cluster has it.
+    /// Stores the present state, unless the cluster already has the same state.
     pub(crate) async fn save(&self) -> Result<(), ApiError> {
         let Some(Store { client, namespace, project, saved }) = &self.store else { return Ok(()) };
         let mut saved = saved.lock().await;
@@ -149,7 +152,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Stores new output soon after it is printed, until that fails.
+    /// Stores new output soon after it is printed. Returns only if storing fails.
     pub(crate) async fn save_output(&self) -> Result<!, ApiError> {
         loop {
             self.has_output.notified().await;
@@ -185,7 +188,7 @@ impl Journal {
     }
 }
 
-/// Returns the end of the names that the operation with this ID chooses, such as the ID of its release.
+/// Returns the suffix of the names that the operation with this ID chooses, such as the ID of its release.
 pub(crate) fn suffix_of(operation: &str) -> &str {
     &operation[..operation.floor_char_boundary(8)]
 }

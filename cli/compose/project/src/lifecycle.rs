@@ -1,8 +1,8 @@
 //! `quorate compose stop`, `start`, `restart` and `kill`.
 //!
-//! A stopped service keeps its pods, and with them its containers' files. Its workload has the same
-//! annotation as they, so the state survives reboots and failovers. A service that is about to be
-//! deleted is stopped as a workload that runs no pods, and so is one that release 0.3 has stopped.
+//! A stopped service keeps its pods, and with them its containers' files. Its workload has the same annotation as its
+//! pods, so the state survives reboots and failovers. A service that is about to be deleted is stopped differently: its
+//! workload runs no pods. Version 0.3 stopped all services in that way.
 //!
 //! Invariant: a running pod is never deleted while its controller would replace it, because the
 //! replacement would open the same data before the old process has exited.
@@ -149,8 +149,8 @@ pub(crate) async fn restart(
     renewed
 }
 
-/// Stops all services of a project until they are written or started again, also the pods that replace theirs. It deletes
-/// the pods of `run`, which could reach the next release's data over the network.
+/// Stops all services of a project, and any pods that replace their pods, until the services are written or started
+/// again. It deletes the pods of `run`, which could reach the next release's data over the network.
 pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
     // A user who may not keep new pods stopped must not get as far as replacing their data.
     stop_new_pods(session, journal, project).await?;
@@ -172,15 +172,15 @@ pub(crate) async fn await_end_of_runs(session: &Session<'_>, project: &str) -> R
         .iter()
         .filter(|pod| scheduled_service::is_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost())
     {
-        // It may finish before the cluster has deleted it.
+        // The run may finish before the cluster has deleted it.
         inventory::delete(session, run, Propagation::Background).await?;
         inventory::wait_until_gone(session, run, Instant::now() + STOP_MARGIN).await?;
     }
     Ok(())
 }
 
-/// Lets the pods of a project keep running, but no pod that replaces one of them. The project's status names the services
-/// first, so that they never pass for ones that a user has stopped.
+/// Lets the present pods of a project keep running, but keeps their replacements stopped. The services are recorded in
+/// the project's status first, so that they are never mistaken for services that a user has stopped.
 pub(crate) async fn stop_new_pods(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
     let mut running = unfinished_services(session, project).await?;
     running.retain(|service| stop_in_place_patch(&service.workload).is_some());
@@ -193,7 +193,7 @@ pub(crate) async fn stop_new_pods(session: &mut Session<'_>, journal: &Journal, 
     Ok(())
 }
 
-/// Returns the services of a project besides the finished tasks, for which a stop would prepare another run.
+/// Returns the services of a project except the finished tasks, because stopping such a task would make it run again.
 async fn unfinished_services(session: &mut Session<'_>, project: &str) -> Result<Vec<DeployedService>, CliError> {
     let options = Options { ignores_files: true, ..Options::default() };
     let mut services = DeployedProject::load(session, &options, project).await?.services;
@@ -206,7 +206,7 @@ async fn unfinished_services(session: &mut Session<'_>, project: &str) -> Result
     Ok(services)
 }
 
-/// Starts those of the services that an operation has stopped which are not among `earlier`.
+/// Starts the services that an operation has stopped, except for the services in `earlier`.
 pub(crate) async fn start_again(
     session: &mut Session<'_>,
     journal: &Journal,
@@ -229,7 +229,7 @@ fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedSer
     services.iter().copied().filter(|service| is_active(&service.workload)).collect()
 }
 
-/// Lets the new pods of a stopped workload run. Those that it has kept wait for [`start_pods`].
+/// Lets the new pods of a stopped workload run. The stopped pods that it has kept wait for [`start_pods`].
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
     let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null});
@@ -267,8 +267,8 @@ pub(crate) async fn start_written_pods(
     }
 }
 
-/// Removes the stopped pods of a Deployment's other definitions, which must not open the data again. Returns its other
-/// stopped pods, or `None` if it is no Deployment or has no stopped pod.
+/// Removes the stopped pods of a Deployment's earlier templates, which must not open the data again. Returns the
+/// stopped pods of its present template, or `None` if the workload is no Deployment or has no stopped pod.
 pub(crate) async fn remove_earlier_pods(
     session: &Session<'_>,
     workload: &Object,
@@ -283,7 +283,7 @@ pub(crate) async fn remove_earlier_pods(
         if is_same_template(template(set), template(workload)) {
             own.extend(of_set.map(|pod| (*pod).clone()));
         } else if of_set.count() > 0 {
-            // While the set has replicas, it would replace a lost pod with one that runs.
+            // While the ReplicaSet has replicas, it would replace a lost pod with a pod that runs.
             session.patch(&REPLICASETS, set.name(), &json!({"spec": {"replicas": 0}}), false).await?;
         }
     }
@@ -399,7 +399,7 @@ async fn stop_in_order(
             };
             let Some(patch) = patch else { continue };
             match session.patch(kind_of(workload), workload.name(), &patch, false).await {
-                // The right to patch pods suffices for those that exist.
+                // The right to patch pods is enough to stop the pods that exist.
                 Err(error) if error.reason == Reason::Forbidden && mode == StopMode::KeepPods => {
                     let name = object_name(workload);
                     writeln!(
@@ -410,7 +410,7 @@ async fn stop_in_order(
                 patched => drop(patched?),
             }
         }
-        // All of them get their signal before the first is awaited.
+        // All services of this group get their signal before the first one is awaited.
         for service in &now {
             pods_to_stop(session, project, service, timeout, mode).await?;
         }
@@ -460,7 +460,7 @@ async fn wait_until_stopped(
         let remedy = "raise its `stop_grace_period` to give it longer";
         writeln!(session.console.err, "warning: {display_name} is killed after at most {grace} s ({remedy})")?;
     }
-    // Zero would also remove a pod whose node cannot confirm that it has stopped.
+    // A grace period of zero would also remove a pod whose node cannot confirm that the pod has stopped.
     let shorter_grace = timeout.filter(|seconds| *seconds < grace).map(|seconds| seconds.max(1));
     let deadline = Instant::now() + Duration::from_secs(grace.into()) + STOP_MARGIN;
     let pace = Pace::start();
@@ -500,8 +500,8 @@ pub(crate) async fn shorten_grace_period(session: &Session<'_>, pod: &Object, se
     session.delete_if_exists(&PODS, pod.name(), Some(seconds), Propagation::Background).await
 }
 
-/// Starts services in their order, and waits until they satisfy `goal`. Those in `requested` also run
-/// again if they have finished.
+/// Starts services in their order, and waits until they satisfy `goal`. The services in `requested` also run again if
+/// they have finished.
 async fn start_services(
     session: &mut Session<'_>,
     project: &str,

@@ -1,7 +1,7 @@
 //! One run of an operation on a project, as the leader starts it with the rights of the user who has asked.
 //!
-//! A run takes the steps of its order from the beginning. Each step is skipped or harmless if an interrupted run has taken
-//! it. Once the operation has its result, short runs observe whether its release is good.
+//! A run takes the steps of its order from the beginning. Each step is skipped or harmless if an interrupted run has
+//! already taken it. Once the operation has its result, short runs observe whether its release is good.
 //!
 //! Invariant: the steps read no file and no variable of the machine that runs them.
 

@@ -2,7 +2,8 @@
 //!
 //! An operation executes it, and a dry run prints it.
 //!
-//! Invariant: what a serving pod uses stays as it is until the pod's successor is ready, or until the pod must stop for it.
+//! Invariant: the objects that a serving pod uses stay as they are until the pod's successor is ready, or until the pod
+//! must stop for its successor.
 
 mod handover;
 
@@ -40,7 +41,7 @@ pub(crate) struct Target {
     pub(crate) project: Project,
     /// The release, which has the IDs of the loaded images.
     pub(crate) contents: Contents,
-    /// The current release, or else what runs without one.
+    /// The contents of the current release, or the running services if the project has no release.
     pub(crate) current: Option<Contents>,
     pub(crate) settings: UpSettings,
     /// The services on the command line.
@@ -82,18 +83,19 @@ impl Observed {
 /// The steps of a deployment, in the order of the fields.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The images that each node must have before a pod stops for them, as pairs of node and image.
+    /// The images that each node must have before its old pods stop, as pairs of node and image.
     pub(crate) fetches: BTreeSet<(String, String)>,
     pub(crate) copy: Option<CopyPlan>,
-    /// The workloads that nothing replaces. They go first, because they may hold ports that new ones need.
+    /// The workloads that nothing replaces. They are deleted first, because they may hold ports that new workloads
+    /// need.
     pub(crate) obsolete_workloads: Vec<Object>,
     pub(crate) volumes: Vec<Change>,
-    /// The workloads that run a container of another one, such as a Job that becomes a Deployment. They stay until the
-    /// population has saved the data in their containers.
+    /// The workloads whose container moves to another workload, such as a Job that becomes a Deployment. They stay
+    /// until the population has saved the data in their containers.
     pub(crate) predecessors: Vec<Object>,
     pub(crate) obsolete_routes: Vec<Object>,
     pub(crate) services: Vec<ServicePlan>,
-    /// The other obsolete objects. More Secrets join them as the earlier pods go.
+    /// The other obsolete objects. More Secrets become obsolete as the earlier pods are deleted.
     pub(crate) leftovers: Vec<Object>,
 }
 
@@ -174,7 +176,7 @@ impl Plan {
         })
     }
 
-    /// Iterates over the writes that may change something. Those of the handovers are not among them.
+    /// Iterates over the writes that may change something, except for the writes of the handovers.
     pub(crate) fn changes(&self) -> impl Iterator<Item = &Change> {
         let of_services = self.services.iter().flat_map(|service| service.resources.iter().chain([&service.workload]));
         self.volumes.iter().chain(of_services).filter(|change| change.effect != Effect::None)
@@ -206,7 +208,7 @@ pub(crate) fn obsolete(target: &Target, observed: &Observed, kinds: &[&Kind]) ->
         let is_same =
             |it: &Resource| it.object["kind"] == stored.kind() && it.object["metadata"]["name"] == stored.name();
         let is_updated = |service: &str| !project.is_skipped(service) && !target.spared.contains(service);
-        // The earlier pods of a service that stays, and a return to them, need their Secrets.
+        // A service that stays needs its earlier Secrets, for its earlier pods and for a rollback to them.
         let is_needed = stored.kind() == SECRETS.kind
             && observed.needed_secrets.contains(stored.name())
             && project.services.iter().any(|service| service_of(stored) == Some(&service.name));
@@ -216,7 +218,7 @@ pub(crate) fn obsolete(target: &Target, observed: &Observed, kinds: &[&Kind]) ->
     observed.of_kinds(kinds).filter(is_obsolete).cloned().collect()
 }
 
-/// Returns whether a stored workload is not that of a service, but runs one of its containers.
+/// Returns whether a stored workload runs one of a service's containers, but is not the service's own workload.
 fn is_predecessor(stored: &Object, service: &Service) -> bool {
     let desired = &service.workload.object;
     let is_same = desired["kind"] == stored.kind() && desired["metadata"]["name"] == stored.name();
@@ -230,7 +232,7 @@ fn fetches(target: &Target, observed: &Observed) -> BTreeSet<(String, String)> {
         let current = target.current.as_ref().and_then(|current| current.service(&service.name));
         let is_new = current.is_none_or(|current| !current.has_same_images(next));
         let stops_first = service.update_order.stops_first_because.is_some();
-        // A pod that cannot pull the same image shows that its successor could not either.
+        // If a pod cannot pull an unchanged image, its successor could not pull the image either.
         let needs_image = |pod: &&Object| if is_new { stops_first } else { readiness::fails_to_pull(pod) };
         let pods = readiness::pods(&observed.objects, Some(&service.name)).filter(needs_image).map(Object::as_pod);
         let containers = service.workload.object["spec"]["template"]["spec"]["containers"].as_array();

@@ -22,8 +22,9 @@ use crate::{
     write::{changes_cluster_ip, holds_data},
 };
 
-/// Fails if an object is none that a Compose file creates. A client can put anything into an order, and an editor could
-/// into a release of 0.5, while an operation may write releases and may have an administrator's rights.
+/// Fails if the project has an object that no Compose file creates. A client can put anything into an order, and an
+/// editor could put anything into a release that version 0.5 has stored. An operation may write releases and may have
+/// an administrator's rights, so it must not write such objects.
 pub(crate) fn check_kinds(project: &Project, namespace: &str) -> Result<(), ApiError> {
     let is_allowed = |resource: &Resource, kinds: &[&Kind]| {
         let (object, metadata) = (&resource.object, &resource.object["metadata"]);
@@ -46,8 +47,8 @@ pub(crate) fn check_kinds(project: &Project, namespace: &str) -> Result<(), ApiE
     Err(error.hint("if a stored release has been edited, run `quorate compose up` with the files"))
 }
 
-/// Checks that the project owns every object that it would overwrite, and that the server accepts
-/// the others, so that a mistake in the file changes nothing.
+/// Checks that the project owns every object that it would overwrite, and that the server accepts the writes, so that a
+/// mistake in the file changes nothing.
 pub(crate) async fn check(session: &Session<'_>, project: &Project, plan: &Plan) -> Result<(), CliError> {
     let mut errors = Vec::new();
     let waiting = plan.services.iter().flat_map(|service| &service.handover).flat_map(|handover| &handover.writes);
@@ -87,7 +88,7 @@ fn can_adopt(stored: &Object) -> bool {
     is_restored_claim(stored) && stored.annotation(HOLD).is_none()
 }
 
-/// Says what to do about an object that has the name of one of the project's.
+/// Says what to do about a foreign object that has the same name as an object of the project.
 fn conflict_hint(stored: &Object) -> &'static str {
     if is_restored_claim(stored) {
         "the project adopts it once its restore has succeeded; see `quorate volume operations`"
@@ -98,7 +99,7 @@ fn conflict_hint(stored: &Object) -> &'static str {
     }
 }
 
-/// Returns whether a refusal stays when obsolete objects are pruned. An exceeded quota may not.
+/// Returns whether a refusal remains after the obsolete objects are pruned. Pruning may make room in an exceeded quota.
 fn outlasts_pruning(error: &ApiError) -> bool {
     matches!(error.reason, Reason::Forbidden | Reason::Invalid | Reason::TooLarge)
         && !error.because.contains(EXCEEDED_QUOTA)

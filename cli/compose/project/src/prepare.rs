@@ -42,8 +42,8 @@ pub(crate) fn draft(options: &Options) -> Result<Project, ApiError> {
 /// Like [`draft`], with another view of the files.
 pub(crate) fn draft_from(options: &Options, files: &dyn FileSystem) -> Result<Project, ApiError> {
     let mut options = options.clone();
-    // Without its image, a service mounts every anonymous volume that it has ever had. Those of earlier
-    // images may be on other nodes, so only the final conversion can tell a conflict.
+    // Without its image, a service mounts every anonymous volume that it has ever had. The volumes of earlier images
+    // may be on other nodes, so only the final conversion can tell a conflict.
     for claim in options.site.cluster.iter_mut().flat_map(|cluster| cluster.claims.values_mut()) {
         if matches!(claim.role, Some(ClaimRole::Anonymous { .. })) {
             claim.node = None;
@@ -99,7 +99,7 @@ pub(crate) fn deselect_dependencies(project: &mut Project, names: &[String]) {
     }
 }
 
-/// Returns whether the command line names a service. One without names stands for all services.
+/// Returns whether the command line names a service. A command line without names selects all services.
 pub(crate) fn is_named(service: &Service, names: &[String]) -> bool {
     names.is_empty() || names.iter().any(|name| runs(service, name))
 }

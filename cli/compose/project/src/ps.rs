@@ -72,7 +72,7 @@ const UNHEALTHY: &str = "unhealthy";
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Entry {
-    /// The name in the files if they are readable, and otherwise that of the container.
+    /// The service's name in the files if they are readable, and otherwise the name of the container.
     pub(crate) service: String,
     #[serde(skip)]
     pub(crate) container: String,
@@ -152,7 +152,7 @@ pub(crate) async fn list(
 ) -> Result<Vec<Entry>, ApiError> {
     let objects = inventory::list(session, project, &[ROUTING_KINDS, WORKLOAD_KINDS, &[&PODS]].concat()).await?;
     let mut entries = entries(&objects, session.clock.wall());
-    // The cluster has only DNS labels. Without readable files, as with -p alone, these are shown.
+    // The cluster has only the services' DNS labels. Without readable files, as with -p alone, the labels are shown.
     let defined = deployed::full_outline(options).map(|outline| outline.services).unwrap_or_default();
     for name in names {
         let is_deployed = entries.iter().any(|entry| entry.container == dns_label(name));
@@ -253,7 +253,7 @@ async fn print_containers(session: &mut Session<'_>, project: &str, entries: &[E
             let [name, mut ready, mut status, restarts, age, node] =
                 columns.map(|column| column.and_then(|at| pod.cells.get(at)).cloned().unwrap_or_default());
             if let Some(lost) = entry.pod.as_ref().filter(|pod| pod.as_pod().is_lost()) {
-                // The statuses of its containers are those of its node's last report.
+                // The statuses of a lost pod's containers come from its node's last report, and are out of date.
                 ready = format!("0/{}", lost.as_pod().spec().containers().count());
             } else if entry.health == UNHEALTHY {
                 status = format!("{status} ({UNHEALTHY})");

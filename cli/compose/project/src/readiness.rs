@@ -56,14 +56,14 @@ impl Phase {
     }
 }
 
-/// A phase, and the obstacle to the next one if there is any.
+/// A phase, and the problem that keeps the service from the next phase, if there is any.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct State {
     pub(crate) phase: Phase,
     pub(crate) problem: Option<String>,
 }
 
-/// Returns the pods of a service that are not terminating. Those of `compose run` are not the service's.
+/// Returns the pods of a service that are not terminating. The pods of `compose run` do not count.
 pub(crate) fn pods<'a>(objects: &'a [Object], service: Option<&'a str>) -> impl Iterator<Item = &'a Object> + Clone {
     let own = objects.iter().filter(move |pod| pod.kind() == PODS.kind && service_of(pod) == service);
     own.filter(|pod| !pod.is_terminating() && pod.label(ONE_OFF_LABEL).is_none())
@@ -104,7 +104,7 @@ pub(crate) fn state(workload: &Object, objects: &[Object]) -> State {
         let updated = status(set.updated_replicas());
         (spec(set.replicas()), updated, status(set.status_replicas()), status(set.available_replicas()))
     };
-    // Until then, it may be a pod of the earlier version.
+    // Until the rollout is complete, a failed task may be a pod of the earlier version.
     let is_rolled_out = updated >= desired && total <= updated;
     if is_rolled_out && has_failed_task {
         return State { phase: Phase::Failed, problem };
@@ -136,7 +136,8 @@ pub(crate) enum HealthWaiter {
     Dependent,
 }
 
-/// Fails a service at the point where Docker Compose stops waiting for its health. `pods` are those of this attempt.
+/// Fails a service at the point where Docker Compose stops waiting for its health. `pods` are the pods that this
+/// command has started.
 pub(crate) fn with_health<'a>(
     state: State,
     mut pods: impl Iterator<Item = &'a Object>,

@@ -39,7 +39,7 @@ use crate::journal::Journal;
 /// The number of releases in the history.
 const HISTORY_LENGTH: usize = 10;
 
-/// Every this many releases, the backup target is asked which of the archived ones it still names.
+/// The interval, in releases, at which the backup target is asked which archived releases its backups still name.
 const ARCHIVE_CHECK_INTERVAL: u32 = 5;
 
 /// The releases of a project in the session's namespace.
@@ -59,7 +59,7 @@ impl History {
         self.releases.last()
     }
 
-    /// Returns whether the current release is that of an operation, which an earlier run of it has recorded.
+    /// Returns whether the journal's operation has recorded the current release, possibly in an interrupted run.
     pub(crate) fn ends_with_own(&self, journal: &Journal) -> bool {
         self.current().is_some_and(|current| current.id.ends_with(journal.suffix()))
     }
@@ -79,7 +79,8 @@ impl History {
         }
     }
 
-    /// Returns the contents of the current release. One that cannot be read must not block the next one.
+    /// Returns the contents of the current release. Unreadable contents cause only a warning, because they must not
+    /// block the next release.
     pub(crate) async fn current_contents(&self, session: &mut Session<'_>) -> Result<Option<Contents>, CliError> {
         let Some(current) = self.current() else { return Ok(None) };
         match self.contents(session, current).await {
@@ -91,8 +92,8 @@ impl History {
         }
     }
 
-    /// Records the next release. `draft` has its source, its outcome so far, and its copy of the data with the
-    /// time at which that was begun.
+    /// Records the next release. `draft` has the release's source, its outcome so far, its copy of the data, and the
+    /// time at which the copy began.
     pub(crate) async fn add(
         &mut self,
         session: &Session<'_>,
@@ -126,14 +127,14 @@ impl History {
         summary["data"] = json!({SUMMARY_KEY: json!(release).to_string()});
         let written = async {
             match store::write(session, &self.project, &release, contents).await {
-                // No quota may block a way back, and the release that it repeats has the same contents.
+                // No quota may block a rollback. The contents can be read from the release that this one repeats.
                 Err(error) if error.reason == Reason::Forbidden && release.source.repeats().is_some() => {}
                 written => written?,
             }
             store::create_once(session, &summary).await
         };
         if let Err(error) = written.await {
-            // What a quota has let through would take the place of the project's own Secrets.
+            // The Secrets that were written before the refusal would use up quota that the project's own Secrets need.
             if error.reason == Reason::Forbidden {
                 match store::remove_unused(session, &self.project, &self.releases).await {
                     Err(other) if other.reason != Reason::Forbidden => return Err(other),
@@ -170,8 +171,8 @@ impl History {
         update(session, &self.project, current).await
     }
 
-    /// Makes the project's claims name the current release, which their next backups then record, and the copy that a
-    /// rollback from it needs.
+    /// Annotates the project's claims with the current release, which their next backups then record, and with the copy
+    /// of the data that a rollback from the release needs.
     pub(crate) async fn mark_claims(&self, session: &Session<'_>) -> Result<(), ApiError> {
         self.mark_claims_with(session, self.current().map(|current| current.id.as_str())).await
     }
@@ -200,7 +201,8 @@ impl History {
         let Some(mut ended) = self.current().cloned() else { return Ok(()) };
         let objects = inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
         ended.finished_tasks = Some(observation::finished_tasks(ended.finished_tasks.as_ref(), &objects));
-        // A repeated `up` has not waited, or has met a later fault, which is not the release's.
+        // A release that was ready stays ready. A repeated `up` may not have waited, or may have met a later fault that
+        // the release has not caused.
         if ended.outcome != Outcome::Ready {
             ended.outcome = outcome;
             ended.ready_at = (outcome == Outcome::Ready).then(|| session.clock.wall().as_second());
@@ -237,7 +239,7 @@ impl History {
             || parts.any(|part| part.kind == CopyKind::Backup);
         let named = match has_backups {
             false => BTreeSet::new(),
-            // That takes seconds on a slow link.
+            // Listing the backups takes seconds on a slow link, so it is not done for every release.
             true if self.next_number().is_multiple_of(ARCHIVE_CHECK_INTERVAL) => {
                 release_copy::backed_up_releases(session, |_| true).await?
             }
@@ -279,8 +281,8 @@ impl History {
     }
 }
 
-/// Returns the indexes from the last good release to the one with the copy of its data. A rollback needs them even
-/// after ten failures in a row.
+/// Returns the indexes from the last good release to the later release that has the copy of its data. A rollback needs
+/// these releases even after ten failures in a row.
 fn needed_for_rollback(releases: &[Release]) -> Range<usize> {
     let Some(last_good) = releases.iter().rposition(Release::is_good) else { return 0..0 };
     let holder = (last_good + 1..releases.len()).find(|index| releases[*index].data_before.is_some());

@@ -1,6 +1,6 @@
 //! `quorate compose rm`.
 //!
-//! Removing a single service deletes its workload. Its names keep their addresses for the next `up`.
+//! Removing a single service deletes its workload. Its Service objects keep their addresses for the next `up`.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 

@@ -33,7 +33,8 @@ pub(crate) fn input_version(stored: &Object) -> &str {
     stored.annotation(INPUTS).or_else(|| stored.text(&["metadata", "resourceVersion"])).unwrap_or_default()
 }
 
-/// Removes from a manifest that an operation has written what `desired`, which comes from the file, cannot have.
+/// Removes from a written manifest the fields that an operation adds, so that the manifest can be compared with
+/// `desired`, which comes from the file.
 pub(crate) fn remove_additions(written: &mut Object, desired: &Object) {
     written.unset(TEMPLATE_INPUTS);
     let annotations = &TEMPLATE_INPUTS[..TEMPLATE_INPUTS.len() - 1];
@@ -59,7 +60,7 @@ pub(crate) async fn copies(
     let Some(files) = definitions.given_files(options) else { return Ok(()) };
     let mut options = Box::pin(prepare::open(session, options)).await?;
     options.profiles = vec!["*".to_owned()];
-    // The result then has a copy for every mount that may be deployed as one.
+    // Without host paths, the conversion yields a copy for every mount that may have been deployed as a copy.
     options.site.forbids_host_paths = true;
     options.site.has_docker_node = None;
     let converted = match prepare::draft(&options) {
@@ -83,7 +84,7 @@ pub(crate) async fn copies(
             let desired = &manifest.object;
             let stored = inventory::find(session, desired).await?;
             let Some(stored) = stored.filter(|stored| stored.label(PROJECT_LABEL) == Some(project)) else {
-                // An earlier release has deployed the copy as a ConfigMap.
+                // An earlier version of Quorate has deployed the copy as a ConfigMap.
                 session.warn(&[format!("{}: {ONLY_UP}", resource.location)])?;
                 continue;
             };

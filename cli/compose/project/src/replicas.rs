@@ -75,7 +75,7 @@ pub(crate) async fn select_one(
         let status = container_status(pod, &container);
         !pod.as_pod().is_lost() && status.is_some_and(|status| status.state().running().is_some())
     };
-    // If none runs, the node explains the state of the first.
+    // If the service runs in no pod, the oldest pod is returned, and its node explains its state.
     let position = pods.iter().position(is_running).unwrap_or_default();
     Ok(pods.swap_remove(position))
 }

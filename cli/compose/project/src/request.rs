@@ -51,28 +51,28 @@ pub(crate) enum OrderType {
 pub(crate) struct Command<'a> {
     project: &'a str,
     pub(crate) kind: OperationKind,
-    /// Equal for a repetition of the command.
+    /// A digest of the command, which is the same when the command is repeated.
     digest: String,
     /// See [`StartOperation::tag`].
     pub(crate) tag: String,
 }
 
-/// The end of the wait for other operations.
+/// The result of asking whether a command may start its operation.
 pub(crate) enum Turn {
     /// The user has given the same command before, and this is its operation.
     Joined(String),
-    /// An operation may follow this state.
+    /// The command joins no operation. A new operation must be based on this status.
     Free(ProjectStatus),
 }
 
 impl<'a> Command<'a> {
-    /// `essence` has everything that decides what the command does.
+    /// `identity` has everything that decides what the command does.
     pub(crate) fn new(project: &'a str, kind: OperationKind, essence: &Value) -> Self {
         let digest = HEXLOWER.encode(digest(&SHA256, json!([kind.name(), essence]).to_string().as_bytes()).as_ref());
         Self { project, kind, digest, tag: String::new() }
     }
 
-    /// Returns the project's status, and the ID of the operation that the command repeats.
+    /// Returns the ID of the active operation if this command repeats it, and otherwise the project's status.
     pub(crate) async fn look(&self, session: &mut Session<'_>, known: Option<Revision>) -> Result<Turn, CliError> {
         let action = ProjectAction::Status { known, command: Some(self.digest.clone()) };
         let status = exchange(session, self.project, action).await?;
@@ -84,7 +84,7 @@ impl<'a> Command<'a> {
         Ok(Turn::Joined(own.id.clone()))
     }
 
-    /// Waits until the last operation has ended or gives way. A `timeout` of zero has no end.
+    /// Waits until the last operation has ended, or lets this command replace it. A `timeout` of zero has no end.
     pub(crate) async fn await_turn(&self, session: &mut Session<'_>, timeout: Duration) -> Result<Turn, CliError> {
         let mut wait = Wait::new(self.project, timeout);
         loop {
@@ -99,7 +99,7 @@ impl<'a> Command<'a> {
         }
     }
 
-    /// Asks for the operation, and returns its ID. Returns `None` if another one has begun since `after`.
+    /// Requests the operation, and returns its ID. Returns `None` if another operation has begun since `after`.
     pub(crate) async fn start(
         &self,
         session: &Session<'_>,
@@ -120,7 +120,7 @@ impl<'a> Command<'a> {
         let earlier = start.after.clone();
         match exchange(session, self.project, ProjectAction::Start(start)).await {
             Err(error) if error.reason == Reason::Conflict => Ok(None),
-            // A later operation may already have followed this one.
+            // A later operation may already have followed the new operation, so the last ID may be the wrong one.
             started => {
                 let ids: Vec<String> = started?.operations.into_iter().map(|operation| operation.id).collect();
                 let own = ids.iter().position(|id| Some(id) == earlier.as_ref()).map_or(0, |index| index + 1);
@@ -166,7 +166,7 @@ impl<'a> Wait<'a> {
         Self { project, deadline: deadline(timeout), known: None, announced: None }
     }
 
-    /// Says for whom the command waits, and fails at the deadline.
+    /// Prints which operation the command waits for, and fails at the deadline.
     fn go_on(
         &mut self,
         session: &mut Session<'_>,
@@ -206,8 +206,8 @@ pub(crate) async fn await_rest(
     }
 }
 
-/// Ends the last operation of a status, unless it has ended. Returns the status after that. An operation that has
-/// changed something goes on observing its release, which a second cancellation ends.
+/// Ends the last operation of a status, unless it has ended. Returns the new status. An operation that has changed
+/// something goes on observing its release, which a second cancellation ends.
 pub(crate) async fn cancel(
     session: &Session<'_>,
     project: &str,
@@ -278,7 +278,7 @@ pub(crate) async fn watch(
         };
         Ok(Step::Pending(state.to_owned()))
     };
-    // Each request waits for a change.
+    // No pause is needed, because each request waits for a change.
     let interval = |_| Duration::ZERO;
     let is_transient = |error: &ApiError| is_retryable(error) || error.reason == Reason::TooManyRequests;
     match (Follower { deadline: deadline(wait.timeout), interval, is_transient, progress: Some(&bar) })

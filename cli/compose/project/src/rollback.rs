@@ -1,7 +1,7 @@
 //! `quorate compose rollback`: deploy an earlier release again, with or without its data.
 //!
-//! Invariant: the services run until the data has been fetched. From its replacement on, only the release of that data
-//! opens it.
+//! Invariant: the services run until the data has been fetched. Once the data is replaced, only the release that has
+//! written it opens it.
 
 use std::{
     io::{self, IsTerminal as _, Read},
@@ -45,12 +45,12 @@ pub(crate) struct RollbackOrder {
     data: Data,
     data_copy: DataCopyFlag,
     wait_timeout: Duration,
-    /// The Unix time after which the order no longer gives up writes, if no user has confirmed that.
+    /// The Unix time after which the order must not discard writes. It is set only for an automatic rollback.
     expires: Option<i64>,
 }
 
 impl RollbackOrder {
-    /// Returns the order for a return without a user. `data` is a copy with the time until which it may be restored.
+    /// Returns the order for an automatic rollback. `data` is a copy with the time until which it may be restored.
     pub(crate) fn automatic(target: &Release, data: Option<(DataCopy, i64)>, wait_timeout: Duration) -> Self {
         let (data, expires) = data.map_or((Data::Present, None), |(copy, time)| (Data::Copy(copy), Some(time)));
         Self { release: target.id.clone(), data, data_copy: DataCopyFlag::Auto, wait_timeout, expires }
@@ -61,9 +61,9 @@ impl RollbackOrder {
 #[derive(Debug, Serialize, Deserialize)]
 enum Data {
     Present,
-    /// That of a copy.
+    /// The data in this copy.
     Copy(DataCopy),
-    /// That which an earlier rollback has begun to bring back.
+    /// The data that an earlier rollback has begun to restore.
     Begun,
 }
 
@@ -80,7 +80,7 @@ pub(crate) async fn run(
     command.run(session, OrderType::Rollback, arguments.wait_timeout, UNTIL_THE_END, make).await
 }
 
-/// Chooses the release and its data, and asks the user. Returns `None` if they are already back.
+/// Chooses the release and its data, and asks the user. Returns `None` if the project already runs both.
 async fn make_order(
     session: &mut Session<'_>,
     project: &str,
@@ -195,7 +195,7 @@ pub(crate) async fn perform(
     Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await
 }
 
-/// Names the command that undoes the return to earlier data with which the history ends.
+/// Prints the command that undoes the last release, which must be a return to earlier data.
 pub(crate) fn print_undo(session: &mut Session<'_>, history: &History) -> io::Result<()> {
     let Some(replaced) = history.releases.iter().rev().nth(1) else { return Ok(()) };
     writeln!(session.console.err, "note: `quorate compose rollback {} --data` undoes this", replaced.number)
@@ -212,7 +212,7 @@ fn restored_release(releases: &[Release], target: u32) -> Option<(&Release, &Dat
 fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<&Release, ApiError> {
     let missing = |because: String| ApiError::new(Reason::NotFound, FAILED, because).hint(HISTORY_HINT);
     let (current, earlier) = releases.split_last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
-    // Without its data, a release that a good one merely repeats is no way back.
+    // If the data stays, returning to a release that a good release merely repeats would change nothing.
     let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
     let earlier = &earlier[..earlier.len().saturating_sub(repetitions)];
     // Repeating the command must not return to the release that it has just left.
@@ -284,7 +284,7 @@ async fn replace_data(
         id: operation.id.clone(),
         claims: operation.claims.clone(),
     };
-    // The restores end even if the operation is cancelled, so the way back is recorded first.
+    // The restores finish even if the operation is cancelled, so the release that can undo them is recorded first.
     if !history.ends_with_own(journal) {
         let data_before =
             Some(DataCopy { parts: operations.iter().map(replaced).collect(), left_out: data.left_out.clone() });
@@ -293,7 +293,7 @@ async fn replace_data(
     history.mark_claims(session).await?;
 
     match follow::follow(session, operations, UNTIL_THE_END).await {
-        // A restore that has failed has replaced nothing, but one on another node may have.
+        // A failed restore has replaced nothing. With several parts, a restore on another node may have succeeded.
         Err(CliError::Api(errors)) if is_single && errors.iter().all(|error| error.reason == Reason::Conflict) => {
             history.discard_current(session).await?;
             Err(Failure::Unchanged(CliError::Api(errors)))

@@ -56,7 +56,7 @@ pub(crate) async fn read_cluster(session: &Session<'_>, target: &Target) -> Resu
     Ok(Observed { objects, claims, needed_secrets: Box::pin(SecretVersions::read(session, name)).await?.needed() })
 }
 
-/// Brings each new image to the nodes of the pods that stop for it.
+/// Fetches each new image on the nodes whose old pods must stop before the new pods start.
 pub(crate) async fn fetch_images(session: &mut Session<'_>, plan: &Plan) -> Result<(), CliError> {
     for (node, image) in &plan.fetches {
         Box::pin(images::fetch_on(session, node, image)).await?;

@@ -1,7 +1,7 @@
 //! `quorate compose run`: run a command in a new pod of a service.
 //!
-//! The pod's node waits with the container's start until this command has attached, so the output
-//! is complete and unchanged. If the container starts without it, the log has to serve.
+//! The pod's node waits with the container's start until this command has attached, so the output is complete and
+//! unchanged. If the container starts before this command has attached, its log is printed instead.
 //!
 //! Invariant: the pod is deleted if it does not start or the user interrupts it, but not if only the
 //! connection is lost, because a migration may be running in it.
@@ -235,7 +235,7 @@ async fn create_pod(
     write(session, WriteMode::Create, &objects::pod(service, settings)).await
 }
 
-/// Makes the cluster delete objects with the pod, whichever command deletes that.
+/// Makes the cluster delete objects together with the pod, whichever command deletes the pod.
 async fn tie_to_pod(session: &Session<'_>, objects: &[(&Kind, &String)], pod: &Object) -> Result<(), ApiError> {
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": pod.name(), "uid": pod.uid()});
     let patch = json!({"metadata": {"ownerReferences": [owner]}});
@@ -300,7 +300,7 @@ async fn abandon(session: &mut Session<'_>, one_off: &OneOff, error: CliError) -
     Err(error)
 }
 
-/// Waits until the container has started. Returns the connection to it if that was made in time.
+/// Waits until the container has started. Returns the connection to the container if it was made before the start.
 async fn wait_for_start(
     session: &mut Session<'_>,
     one_off: &OneOff,

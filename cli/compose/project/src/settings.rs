@@ -26,7 +26,8 @@ pub(crate) struct UpSettings {
     pub(crate) import_volumes: bool,
     pub(crate) no_import_volumes: bool,
     pub(crate) shares_data: bool,
-    /// The mounted directories whose data in the cluster stays, and those whose data gives way to their files.
+    /// The mounted directories whose data in the cluster stays, and the directories whose local files replace that
+    /// data.
     pub(crate) kept_directories: Vec<PathBuf>,
     pub(crate) replaced_directories: Vec<PathBuf>,
     pub(crate) waits_for_health: bool,
@@ -53,7 +54,7 @@ pub(crate) struct UpSettings {
     pub(crate) replicas: BTreeMap<String, u16>,
     /// The commit that has the files, if `quorate follow` deploys them.
     pub(crate) commit: Option<String>,
-    /// Whether a source has asked, so that no user is there to decide about a failure.
+    /// Whether a source has requested the deployment, so that no user is there to decide about a failure.
     pub(crate) is_unattended: bool,
     /// The references that some names of images keep, whatever their tags have now.
     #[serde(skip)]
@@ -63,12 +64,12 @@ pub(crate) struct UpSettings {
 /// The finished tasks that a deployment runs again.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) enum Tasks {
-    /// All of them, as with Docker Compose.
+    /// All finished tasks run again, as with Docker Compose.
     #[default]
     All,
-    /// Not even one whose definition changes.
+    /// No finished task runs again, even if its definition changes.
     None,
-    /// Only those whose definition changes.
+    /// Only the finished tasks whose definition changes run again.
     Changed {
         /// The services that have finished with their new definition before.
         except: BTreeSet<String>,
@@ -81,7 +82,7 @@ impl UpSettings {
         self.one_off.is_none() && !self.no_start
     }
 
-    /// Returns the command that takes the answer to a conflict in a directory.
+    /// Returns the command with which a user resolves a conflict in a directory.
     pub(crate) fn answering_command(&self, project: &ProjectId) -> String {
         match self.commit {
             Some(_) => format!("quorate follow run {} -n {}", project.name, project.namespace),

@@ -58,15 +58,16 @@ pub(crate) async fn check_other_projects(
     CliError::if_any(errors)
 }
 
-/// How the directory of a new service is that of an existing one.
+/// How the directory of a new service matches the directory of an existing service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relation {
     Same,
-    /// The other one has vanished. A container that runs has followed it to its new name.
+    /// The existing service's directory has vanished. A running container has followed it to its new name.
     Renamed,
 }
 
-/// Only on the node of the paths can `is_local` be set, and the disk be asked.
+/// Returns how two directories match, if they do. `is_local` may be set only on the node that has the paths, because it
+/// makes this function read the disk.
 fn relate(own: &Path, other: &Path, is_local: bool) -> Option<Relation> {
     if own == other || (is_local && resolve(own) == resolve(other)) {
         return Some(Relation::Same);

@@ -42,7 +42,8 @@ pub(crate) async fn read(
     exchange(session, project, ProjectAction::Status { known, command: None }).await
 }
 
-/// Fails until the cluster has finalized its upgrade. Meanwhile, only the command of the last release changes a project.
+/// Fails until the cluster has finalized its upgrade. Until then, only the client of the previous version of Quorate
+/// can change a project.
 pub(crate) async fn ensure_cluster_owns_projects(session: &Session<'_>) -> Result<(), ApiError> {
     if node_summary(session).await?.owns_projects {
         return Ok(());

@@ -125,7 +125,7 @@ pub(crate) async fn place_claims(session: &Session<'_>, project: &Project, deadl
     Ok(())
 }
 
-/// Deletes the claims in place whose directories the file now excludes. They go when their last pod does.
+/// Deletes the claims in place whose directories the file now excludes. Each claim disappears with its last pod.
 pub(crate) async fn release_claims(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
     let cluster = observed_storage::storage(session, &project.id.name).await?;
     for name in &project.storage.released {
@@ -248,7 +248,7 @@ fn guarantee(choice: FailoverChoice, manual_because: Option<&str>) -> String {
     format!("a second node keeps a copy of the data; {failover}")
 }
 
-/// Returns false if that is not known, as for a user who may not list the nodes.
+/// Returns whether the cluster has two nodes that are no witnesses. Returns false if the nodes cannot be listed.
 async fn has_second_node(session: &Session<'_>) -> bool {
     let nodes = session.list(&NODES, &Filter { stale: true, ..Filter::default() }).await;
     nodes.is_ok_and(|nodes| nodes.iter().filter(|node| !node_role::is_witness(node)).count() > 1)

@@ -100,9 +100,9 @@ impl Container {
         let RestartPolicy { name, maximum_retry_count } = &self.host_config.restart_policy;
         let returns = match name.as_str() {
             "always" => true,
-            // `docker stop` leaves such a code too, unless the program handles the signal.
+            // `docker stop` leaves a nonzero exit code too, unless the program handles the signal.
             "on-failure" => self.state.exit_code != 0,
-            // It has failed to start, so nobody has stopped it.
+            // A container with an error has failed to start, so nobody has stopped it.
             "unless-stopped" => !self.state.error.is_empty(),
             _ => false,
         };
@@ -193,7 +193,7 @@ pub(crate) async fn prepare(
     Ok(())
 }
 
-/// `project` is the name in Docker Compose's labels.
+/// Returns how a container conflicts with a project, if it does. `project` is the name in Docker Compose's labels.
 fn find_conflict<'a>(container: &Container, project: &str, paths: &'a [WrittenPath]) -> Option<Conflict<'a>> {
     let writable = container.mounts.iter().filter(|mount| mount.is_writable);
     let sources: Vec<PathBuf> = writable.map(|mount| resolve(&mount.source)).collect();

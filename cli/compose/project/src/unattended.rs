@@ -33,19 +33,20 @@ use crate::{
 
 /// The files of a commit, and the way to deploy them.
 pub struct Commit {
-    /// Its ID.
+    /// The commit's ID.
     pub id: String,
-    /// The options for its files. [`Self::open`] names the project in them.
+    /// The options for the commit's files. [`Self::open`] sets the project's name and namespace in them.
     pub options: Options,
-    /// The time for its services to become ready.
+    /// The time that the commit's services get to become ready.
     pub wait_timeout: Duration,
     /// A user's answers to conflicts.
     pub directories: DirectoryChoices,
 }
 
 impl Commit {
-    /// Converts the commit, and thereby asks `files` for every path that its deployment uses. Returns two descriptions of
-    /// its release: what it is made from, which outlasts an upgrade, and what it makes, which outlasts a new comment.
+    /// Converts the commit, and thereby asks `files` for every path that its deployment uses. Returns two descriptions
+    /// of its release. The first has the inputs, which an upgrade of Quorate does not change. The second has the
+    /// resulting objects, which a new comment in a file does not change.
     pub fn open<'a>(
         &'a mut self,
         session: &'a mut Session<'_>,
@@ -65,7 +66,7 @@ impl Commit {
                 // `up` warns of a directory that it cannot read.
                 trees.push(tree_digests::of_directory(directory.path).ok().map(|digests| digests.exact));
             }
-            // What the cluster has must not count, because each release changes it.
+            // The description ignores the state of the cluster, because each release changes that state.
             let plain =
                 prepare::draft_from(&Options { site: Site::default(), ..options.clone() }, files).unwrap_or(draft);
             let services = prepare::selected(&plain).into_iter().map(|it| ReleasedService::new(it, Vec::new()));
@@ -76,7 +77,7 @@ impl Commit {
         })
     }
 
-    /// Asks for the release as `up` does, and returns the ID of its operation, which gets `tag`.
+    /// Requests the release as `up` does. Returns the ID of the operation, which is tagged with `tag`.
     pub fn ask<'a>(
         &'a self,
         session: &'a mut Session<'_>,
@@ -120,15 +121,15 @@ fn check_deployable(draft: &Project) -> Result<(), ApiError> {
 /// The state of an operation.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The ID of the operation that has steps left: this one, or the return that follows its failure.
+    /// The ID of the operation that has steps left: the reported operation, or the rollback that follows its failure.
     pub active: Option<String>,
     /// Whether nothing can change the outcome any more.
     pub is_final: bool,
-    /// Whether it has begun to change the project.
+    /// Whether the operation has begun to change the project.
     pub has_changed: bool,
-    /// Whether a user or the cluster has ended it before its result.
+    /// Whether a user or the cluster has ended the operation before it had a result.
     pub is_ended_early: bool,
-    /// The causes of its failure.
+    /// The causes of the operation's failure.
     pub errors: Vec<ApiError>,
 }
 
@@ -167,7 +168,7 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
         errors: operation.map(|operation| operation.progress.errors.clone()).unwrap_or_default(),
     };
     let Some(release) = release else { return Some(report) };
-    // A slow release can become ready after its operation has given up. A single crash is no failure of the source's.
+    // A slow release can become ready after its operation has timed out. A single crash does not fail the source.
     if release.has_served() && way_back.is_none() {
         report.errors.clear();
         return Some(report);
@@ -192,7 +193,7 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
         }
         (error, _) => failure("the return has failed too".to_owned(), error.map_or("", |error| &error.because)),
     };
-    // A problem shows only the start of a long cause.
+    // The outcome of the rollback comes first, because a problem shows only the start of a long cause.
     report.errors.insert(0, outcome);
     Some(report)
 }
@@ -215,7 +216,7 @@ pub async fn print_addresses(session: &mut Session<'_>, project: &str) -> Result
     Box::pin(up::print_addresses(session, project, services.iter().map(String::as_str), &[])).await
 }
 
-/// Returns the state of a project by which a later command of a user is noticed.
+/// Returns a project's last operation and its running services. A change of either shows that a user has run a command.
 pub async fn mark(session: &Session<'_>, project: &str) -> Result<ProjectMark, ApiError> {
     let operation = status::read(session, project, None).await?.operations.pop().map(|operation| operation.id);
     let mut workloads = inventory::list(session, project, WORKLOAD_KINDS).await?;
@@ -224,7 +225,7 @@ pub async fn mark(session: &Session<'_>, project: &str) -> Result<ProjectMark, A
     Ok(ProjectMark { operation, services })
 }
 
-/// Returns a project's last operation if that is a return for which no user has asked.
+/// Returns a project's last operation if it is an automatic rollback.
 pub async fn last_return(session: &Session<'_>, project: &str) -> Result<Option<ProjectOperation>, ApiError> {
     Ok(status::read(session, project, None).await?.operations.pop().filter(|operation| operation.is_automatic))
 }

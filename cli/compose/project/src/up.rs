@@ -64,7 +64,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: 
     Ok(())
 }
 
-/// Converts a project, and asks for its deployment. `tag` is that of the operation.
+/// Converts a project, and requests its deployment. The operation is tagged with `tag`.
 pub(crate) async fn ask(
     session: &mut Session<'_>,
     options: &Options,
@@ -90,7 +90,8 @@ pub(crate) async fn ask(
             Turn::Free(status) => status,
         };
         if is_same_state(&seen, &status) {
-            // A release that the cluster will refuse must not end the one that waits.
+            // The order is checked first, because a release that the cluster will refuse must not end the active
+            // operation.
             if status.active().is_some() {
                 let journal = Journal::detached(session.client.request_id(), status.facts.clone());
                 Box::pin(Box::pin(Deployment::read(session, &journal, &order)).await?.check(session)).await?;
@@ -138,9 +139,9 @@ pub(crate) async fn describe(
     Ok(lines)
 }
 
-/// Deploys the services that `options.services` selects, and switches the session to their namespace.
-/// Returns the project as it was finally converted. For `run`, which makes no release and ends with
-/// its client, and so takes the steps itself. All output goes to stderr.
+/// Deploys the services that `options.services` selects, and switches the session to their namespace. Returns the
+/// project as it was finally converted. This is for `run`, which makes no release and ends with its client, so the
+/// client takes the steps itself. All output goes to stderr.
 pub(crate) async fn bring_up(
     session: &mut Session<'_>,
     options: &Options,
@@ -203,7 +204,7 @@ impl<'a> Converter<'a> {
         Ok(Self { options, settings, resolver, overlay, has_warned: false })
     }
 
-    /// The files of a release are not on this machine, whatever node they once were on.
+    /// Returns whether the files are on this machine. The stored files of a release never count as local.
     const fn is_local(&self) -> bool {
         self.options.recorded_files.is_none()
     }
@@ -262,7 +263,8 @@ async fn check_data(
     Box::pin(check_new_volumes(project, options, settings)).await
 }
 
-/// Fails if a new volume would start without the data that Docker has for it, unless the user has decided about that.
+/// Fails if a new volume would start without the data that Docker has for it, unless a flag says whether to import the
+/// data.
 async fn check_new_volumes(project: &Project, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
     let is_decided = settings.import_volumes || settings.no_import_volumes;
     if is_decided || options.recorded_files.is_some() || !options.site.may_take_over() {
@@ -311,7 +313,7 @@ async fn obtain_images(
             Some(reference) => Box::pin(resolver.pin(session, reference)).await?,
             None => Box::pin(resolver.build_or_obtain(session, &image, mode, settings.quiet_build)).await?,
         }
-        // A later failure must not cost this pull.
+        // The result is saved after each image, so that a later failure does not cause this pull to be repeated.
         resolver.save(session, project).await?;
     }
     Ok(resolver)

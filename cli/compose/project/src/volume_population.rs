@@ -192,7 +192,7 @@ pub(crate) async fn run(
         Box::pin(populator.populate_service(session, service, &plan, &pods)).await?;
     }
     if side == Side::Client {
-        // This follows all populations, which take any file in a claim for the user's data.
+        // The additions follow all populations, because a population takes any file in a claim for the user's data.
         for service in services {
             Box::pin(populator.add_to_claims(session, service, &claims, &pods)).await?;
         }
@@ -207,7 +207,7 @@ pub(crate) async fn run(
 struct ClaimProgress {
     /// Detects that another command has replaced the claim.
     uid: String,
-    /// The populations that have yet to run. Those that follow a copy with files are dropped.
+    /// The number of populations that have yet to run. It becomes zero once a population has copied files.
     remaining_populations: usize,
     is_started: bool,
 }
@@ -226,7 +226,7 @@ pub(crate) async fn with_copy_pod<T>(
         inventory::delete(session, pod, Propagation::Background).await?;
         inventory::wait_until_gone(session, pod, Instant::now() + step_timeout).await
     };
-    // Release 0.2 gives its pod the same name, but not the annotation.
+    // The copy pod of version 0.2 has the same name, but not the annotation.
     if let Some(leftover) = inventory::find(session, &manifest.object).await?.filter(|pod| !pod.is_owned()) {
         remove(session, &leftover).await?;
     }

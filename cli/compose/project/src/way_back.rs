@@ -61,7 +61,7 @@ const FAILED: &str = "failed to roll back";
 pub(crate) struct Recall {
     pub(crate) data_copy: DataCopyFlag,
     pub(crate) wait_timeout: Duration,
-    /// Whether it runs on the present data.
+    /// Whether the release runs on the present data instead of restored data.
     pub(crate) keeps_data: bool,
 }
 
@@ -102,7 +102,7 @@ impl EarlierRelease {
         Ok(earlier)
     }
 
-    /// Like [`Self::prepare`], for a release with other images. A task that changes runs.
+    /// Like [`Self::prepare`], for a release with other images. A finished task runs again if its image changes.
     pub(crate) async fn with_images(
         session: &mut Session<'_>,
         journal: &Journal,
@@ -187,7 +187,7 @@ impl EarlierRelease {
             .hint("bring it back with `quorate compose restore`, or run `quorate compose up` with the earlier files"))
     }
 
-    /// Copies the data and records the release, unless an interrupted run has.
+    /// Copies the data and records the release, unless an interrupted run has already recorded it.
     pub(crate) async fn record(
         &self,
         session: &mut Session<'_>,
@@ -215,7 +215,7 @@ impl EarlierRelease {
         mark_kept_files(session, &self.target.project.id.name, &files).await
     }
 
-    /// Deploys the release without an automatic rollback, which would start the one that it replaces on this data.
+    /// Deploys the release without an automatic rollback, which would start the replaced release on the restored data.
     pub(crate) async fn deploy_on_restored_data(
         mut self,
         session: &mut Session<'_>,
@@ -230,7 +230,7 @@ impl EarlierRelease {
         Box::pin(self.deploy(session, journal, history)).await
     }
 
-    /// Deploys the release, with which the history must end.
+    /// Deploys the release. The last release in `history` must have its services.
     pub(crate) async fn deploy(
         &self,
         session: &mut Session<'_>,
@@ -303,7 +303,8 @@ pub(crate) async fn note_stopped_services(
     Ok(())
 }
 
-/// Names the `files` in the root of each of a project's volumes in place on its claim.
+/// Annotates the claim of each of a project's volumes in place with those `files` that are in the volume's root. A
+/// restore leaves the annotated files as they are.
 async fn mark_kept_files(session: &Session<'_>, project: &str, files: &BTreeSet<&Path>) -> Result<(), ApiError> {
     for claim in inventory::list(session, project, &[&PERSISTENTVOLUMECLAIMS]).await? {
         let Ok(Some(InPlace { directory, files: None })) = InPlace::of(&claim) else { continue };
@@ -348,8 +349,8 @@ pub(crate) const fn is_refusal(error: &ApiError) -> bool {
     matches!(error.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid | Reason::Forbidden)
 }
 
-/// Lets `replace` restore a project's data, unless an interrupted run has. The pods run until the data is fetched, and
-/// their successors wait for the release that belongs to it.
+/// Lets `replace` restore a project's data, unless an interrupted run has already restored it. The pods run until the
+/// data is fetched, and their successors stay stopped until the release that belongs to the data is deployed.
 pub(crate) async fn replace_data(
     session: &mut Session<'_>,
     journal: &Journal,
@@ -413,7 +414,8 @@ fn finished_tasks(release: &Release, contents: &Contents, is_current: bool, obje
     contents.services.iter().filter(has_finished).map(|service| service.name.clone()).collect()
 }
 
-/// Replaces each name under which other images have been loaded since with the one that has kept the release's.
+/// If other images have been loaded under an image name since the release, replaces the name with the alias that has
+/// retained the release's images.
 async fn name_exact_images(
     session: &mut Session<'_>,
     project: &mut Project,

@@ -29,7 +29,7 @@ pub(crate) async fn create_namespace(session: &mut Session<'_>, project: &Projec
     let manifest = compose::to_manifest(&project.namespace, "create")?;
     match inventory::find(session, &manifest.object).await {
         Ok(None) => send(session, WriteMode::Create, &manifest).await.map(drop),
-        // A user whose rights are limited to the namespace may not be allowed to read it.
+        // A user whose rights are limited to the namespace may not be allowed to read the Namespace object.
         Err(error) if error.reason != Reason::Forbidden => Err(error.into()),
         _ => Ok(()),
     }

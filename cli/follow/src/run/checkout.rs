@@ -1,6 +1,7 @@
 //! The files of a commit, with a record of those that its conversion uses.
 //!
-//! `NAME.age` becomes `NAME` when that is first asked for. A file for another site becomes one that cannot be read.
+//! `NAME.age` is decrypted to `NAME` when `NAME` is first requested. If the file is encrypted for another site, `NAME`
+//! is created as an unreadable file.
 
 use std::{
     cell::RefCell,
@@ -44,10 +45,11 @@ pub(super) struct Checkout {
 struct Usage {
     /// The paths without links, and the links that lead to them. They are relative to the root.
     paths: BTreeSet<PathBuf>,
-    /// The paths that have been prepared, and the directories that have been with everything below them.
+    /// The paths that have been prepared. `trees` has the directories that have been prepared with everything below
+    /// them.
     files: BTreeSet<PathBuf>,
     trees: BTreeSet<PathBuf>,
-    /// The decrypted files under each name that leads to one, with the variables that they define.
+    /// The variables that each decrypted file defines, under every path that leads to the file.
     decrypted: BTreeMap<PathBuf, BTreeSet<String>>,
     /// The values of each decrypted file.
     values: Vec<BTreeSet<String>>,
@@ -104,14 +106,14 @@ impl Checkout {
         }
         let entry = self.resolve(parent, &mut 0).join(name);
         let (real, encrypted) = (self.resolve(&entry, &mut 0), entry.with_added_extension("age"));
-        // A directory that is there may only be on the way to what is used.
+        // An existing directory does not count as used, because it may only be the parent of a used path.
         if !real.is_dir() {
             self.note(&real);
         }
         if encrypted.is_symlink() {
             self.note(&self.resolve(&encrypted, &mut 0));
         }
-        // A link may lead to another one, beside which the encrypted file is.
+        // A link may lead to another link, and the encrypted file may be beside that second link.
         let target = fs::read_link(&entry).ok().filter(|_| !encrypted.is_file());
         let origin = target.map_or_else(|| entry.clone(), |target| entry.with_file_name(target));
         if origin != path {
@@ -126,7 +128,7 @@ impl Checkout {
         }
     }
 
-    /// Returns a path without links, even if it does not exist. `links` counts those that have been followed.
+    /// Returns a path without links, even if it does not exist. `links` counts the links that have been followed.
     fn resolve(&self, path: &Path, links: &mut usize) -> PathBuf {
         let mut real = PathBuf::new();
         for component in path.components() {
@@ -200,7 +202,7 @@ impl Checkout {
         Ok(())
     }
 
-    /// Returns the used paths that Git has not written. A conversion that has missed one counts for nothing.
+    /// Returns the used paths that Git has not written. If there are any, the result of the conversion is invalid.
     pub(super) fn missing_paths(&self) -> BTreeSet<String> {
         self.paths_not_below(&Vec::from_iter(self.fetched.iter().map(String::as_str)))
     }
@@ -218,7 +220,7 @@ impl Checkout {
                 outermost.push(path);
             }
         }
-        // The whole repository stands for a name that no pattern of Git can have.
+        // If no pattern of Git can express a path, the empty path is used, which fetches the whole repository.
         let pattern =
             |path: &Path| path.to_str().filter(|it| !it.contains(char::is_control)).unwrap_or_default().to_owned();
         outermost.into_iter().map(pattern).collect()
@@ -233,7 +235,8 @@ impl Checkout {
         self.usage.borrow().decrypted.clone()
     }
 
-    /// Returns the values in the decrypted files. Only the first ones are kept, so those of a long list come last.
+    /// Returns the values in the decrypted files. Only a limited number of values is stored, so the files with the most
+    /// values come last.
     pub(super) fn values(&self) -> Vec<String> {
         let mut of_files = self.usage.borrow().values.clone();
         of_files.sort_by_key(BTreeSet::len);
@@ -251,7 +254,7 @@ impl Checkout {
         CliError::if_any(Vec::from_iter(failure))
     }
 
-    /// Names the files that stay encrypted in an error that they may have caused.
+    /// If an error may be caused by files that could not be decrypted, adds their names to the error.
     pub(super) fn explain(&self, mut error: CliError, source: &str) -> CliError {
         let is_named = |error: &ApiError, file: &String| {
             let plain = Path::new(file).file_stem().unwrap_or_default();

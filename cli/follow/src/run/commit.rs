@@ -1,6 +1,6 @@
 //! The run of a followed repository.
 //!
-//! Invariant: without a user's request, a commit that gives the same release as the last one changes nothing.
+//! Invariant: without a user's request, a commit that gives the same release as the last commit changes nothing.
 
 use std::{
     collections::BTreeSet,
@@ -104,7 +104,8 @@ async fn due_retry(run: &mut Run<'_>) -> Result<Option<Retry>, ApiError> {
     let mut mark = run.mark().await?;
     // The cluster forgets the operations of a project that has no release.
     mark.operation = mark.operation.or_else(|| retry.project.operation.clone());
-    // The return from an earlier commit changes the project too, and leaves it in need of this one.
+    // The automatic rollback of an earlier commit changes the project too, but the project still needs this commit, so
+    // the retries continue.
     match unattended::last_return(&run.session, &run.project).await? {
         Some(way_back) if way_back.progress.stage.is_active() => return Ok(None),
         Some(way_back) if retry.project.operation.as_ref() != Some(&way_back.id) => {
@@ -160,7 +161,7 @@ async fn observe_release(run: &mut Run<'_>) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Deploys a commit or asks for that, unless it gives the same release as the last one.
+/// Applies a commit's manifests or requests its release, unless it gives the same release as the last commit.
 async fn deploy(
     run: &mut Run<'_>,
     repository: &Repository,
@@ -177,13 +178,13 @@ async fn deploy(
     if let Some(last) = last.take_if(has_changed) {
         run.status().previous = Some(last);
     }
-    // What is left has failed without a change, so another try can do no harm.
+    // An attempt that is still in `last` has failed without changing anything, so another try can do no harm.
     last.take_if(|last| last.request != run.tracker.state.request || retry.is_some());
 
     let converted = match (run.begin(&commit, retry).await?, refusal) {
         (Err(error), _) => Err(error),
         (Ok(()), Some(because)) => {
-            // One of them may be what is too large, and the next commit need not use it.
+            // One of the other paths may be what is too large, and the next commit need not use that path.
             run.status().other_paths.clear();
             Err(refuse(because).into())
         }
@@ -229,7 +230,7 @@ async fn deploy(
     run.record(result.map_err(|error| checkout.explain(error, &run.project))).await
 }
 
-/// Lets the commit that has begun stand for an earlier one with the same release.
+/// Gives the new commit the outcome of an earlier commit that has the same release, instead of deploying it.
 fn keep(run: &mut Run<'_>, earlier: Attempt) -> Result<(), CliError> {
     let (commit, is_running) = (run.attempt().commit.clone(), run.status().commit.as_ref() == Some(&earlier.commit));
     run.resume(earlier);
@@ -283,7 +284,8 @@ async fn convert(
     Ok((Converted::Project(Box::new(commit)), digests))
 }
 
-/// Viewers read the digests, and could guess a password from them. The key is therefore one that only editors know.
+/// Returns a keyed digest of each description. Viewers can read the digests, and could guess a password from a plain
+/// hash, so the key is a value that only editors know.
 async fn digests(run: &Run<'_>, descriptions: &[Value]) -> Result<BTreeSet<String>, ApiError> {
     let name = source::object_name(&run.tracker.name);
     let settings = run.session.get(&SECRETS, &name, ReadConsistency::Linearizable).await?;
@@ -302,7 +304,7 @@ fn project_directory(checkout: &Checkout, path: &str) -> Result<PathBuf, ApiErro
 
 fn compose_options(repository: &Repository, working_directory: PathBuf) -> Options {
     let mut environment = repository.variables.clone();
-    // Without it, `${PWD}/data` would be the path `/data` of a node.
+    // Without a value for `PWD`, `${PWD}/data` would be the path `/data` of a node.
     environment.entry("PWD".to_owned()).or_insert_with(|| ".".to_owned());
     Options { working_directory, environment, ..Options::default() }
 }

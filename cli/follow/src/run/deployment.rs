@@ -30,7 +30,7 @@ use quorate_proto::{
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-/// The number of interrupted runs after which a deployment has failed. It may be what ends them.
+/// The number of interrupted runs after which a deployment has failed. The deployment itself may be what ends the runs.
 const MAX_STARTS: u32 = 5;
 
 /// Maximum size of the stored output, in bytes.
@@ -42,7 +42,7 @@ const MAX_CAUSE_BYTES: usize = 2000;
 /// Maximum number of stored warnings.
 const MAX_WARNINGS: usize = 10;
 
-/// The time between two looks for a user's request, while a run watches an operation.
+/// The time between two checks for a user's request, while a run watches an operation.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The output of a run, from both streams.
@@ -70,7 +70,7 @@ pub(super) struct Run<'a> {
     /// The values that are removed from every stored text.
     secrets: DecryptedValues,
     log: Log,
-    /// The time of the next poll, for which the run leaves an operation that has not ended.
+    /// The time of the next poll. The run stops watching an unfinished operation then.
     next_poll: Instant,
 }
 
@@ -82,13 +82,14 @@ impl<'a> Run<'a> {
         settings: &Settings,
         log: Log,
     ) -> Result<Self, ApiError> {
-        // No run lasts longer than this, and a larger interval could overflow.
+        // No run lasts longer than an hour, and a larger interval could overflow.
         let next_poll = Instant::now() + source_schedule::interval(settings).min(Duration::from_hours(1));
         let project = tracker.name.trim_end_matches(IMAGES_SUFFIX).to_owned();
         let secrets = session.find(&SECRETS, DecryptedValues::SECRET).await?;
         let secrets = secrets.as_ref().map(DecryptedValues::read).unwrap_or_default();
         let mut run = Self { session, tracker, project, may_deploy: false, secrets, log, next_poll };
-        // The last run may have ended just before it asked, or just after.
+        // The last run may have ended just before or just after it requested the operation, so the operation may not
+        // exist.
         if let Some(name) = run.tracker.state.status.operation() {
             run.attempt().operation = unattended::find(&run.session, &run.project, name).await?;
         }
@@ -153,14 +154,15 @@ impl<'a> Run<'a> {
         Ok(if starts > MAX_STARTS { Err(ApiError::new(Reason::Invalid, "gave up", because).into()) } else { Ok(()) })
     }
 
-    /// Puts an earlier deployment in the place of the one that has begun, and drops the output of that.
+    /// Replaces the attempt that has just begun with an earlier attempt, and drops the output so far.
     pub(super) fn resume(&mut self, earlier: Attempt) {
         let Attempt { commit, request, .. } = std::mem::take(self.attempt());
         *self.attempt() = Attempt { commit, request, starts: 0, ..earlier };
         self.log.0.borrow_mut().clear();
     }
 
-    /// Returns a tag for the deployment's operation, by which the next run finds it if this one does not learn its ID.
+    /// Stores and returns a tag for the deployment's operation. If this run ends before it learns the operation's ID,
+    /// the next run finds the operation by the tag.
     pub(super) async fn announce_operation(&mut self) -> Result<String, ApiError> {
         let tag = self.session.client.request_id().to_string();
         self.attempt().operation = Some(tag.clone());
@@ -169,7 +171,7 @@ impl<'a> Run<'a> {
     }
 
     /// Records how far a deployment has come: to an operation with this ID, to its end, or to a failure. If the cluster
-    /// itself was unavailable, the run fails instead, and the next one continues.
+    /// itself was unavailable, the run fails instead, and the next run continues.
     pub(super) async fn record(&mut self, result: Result<Option<String>, CliError>) -> Result<(), CliError> {
         let errors = match result {
             Err(error) if error.is_interruption() => return Err(error),
@@ -207,7 +209,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Returns the state of the project. Manifests have none.
+    /// Returns the project's last operation and running services. The result is empty for a source of manifests.
     pub(super) async fn mark(&self) -> Result<ProjectMark, ApiError> {
         match self.tracker.state.status.contents {
             Some(Contents::Compose) => unattended::mark(&self.session, &self.project).await,
@@ -215,7 +217,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Watches the deployment's operation until it ends, or until something newer may take its place.
+    /// Watches the deployment's operation until it ends, a user makes a new request, or the next poll is due.
     pub(super) async fn watch(&mut self) -> Result<(), CliError> {
         let Some(id) = self.tracker.state.status.operation().map(str::to_owned) else { return Ok(()) };
         let (mut out, mut err) = (Escaping::new(io::sink()), Escaping::new(io::sink()));

@@ -1,7 +1,7 @@
 //! The calls of `git`: the head of a branch, its files, and its signature.
 //!
-//! Invariant: Git reads no configuration but the one from here, so it runs no hook, filter or other program, and
-//! connects only to addresses that have passed the policy for registries.
+//! Invariant: Git reads no configuration except what this module writes, so it runs no hook, filter or other program,
+//! and connects only to addresses that have passed the policy for registries.
 
 use std::{
     collections::BTreeSet,
@@ -89,7 +89,7 @@ pub(super) struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// `paths` are those that a checkout has, with everything below them.
+    /// Prepares the calls of Git. A checkout gets `paths`, with everything below them.
     pub(super) async fn open(
         repository: &'a Repository,
         paths: &BTreeSet<String>,
@@ -151,12 +151,12 @@ impl<'a> Remote<'a> {
         })
     }
 
-    /// Writes the files of the branch's newest commit if it has the signature that it needs, and returns its ID. `head` is
-    /// the last known one.
+    /// Writes the files of the branch's newest commit if the commit has the required signature, and returns the
+    /// commit's ID. `head` is the last known commit.
     pub(super) async fn check_out(&self, head: &str) -> Result<String, GitError> {
         Box::pin(self.connected(async {
             if self.is_partial {
-                // Some servers leave files out on request, and then refuse to send single ones.
+                // Some servers leave files out on request, and then refuse to send single files.
                 match Box::pin(self.fetch_and_write(head, true)).await {
                     Err(GitError::Incomplete(_)) => fs::remove_dir_all(self.sandbox.scratch().join(GIT_DIRECTORY))?,
                     result => return result,
@@ -211,7 +211,7 @@ impl<'a> Remote<'a> {
         }
     }
 
-    /// Returns the refusal of a commit for which Git has failed at a limit.
+    /// Returns the refusal of a commit if Git has failed at the limit of memory or disk space.
     fn excess(&self, error: &ProgramError) -> io::Result<Option<GitError>> {
         let stderr = if let ProgramError::Failed { stderr, .. } = error { stderr.as_str() } else { "" };
         // The server's own failures are no limit of this node.
@@ -229,10 +229,10 @@ impl<'a> Remote<'a> {
     }
 
     fn program(&self, name: &str) -> Program {
-        // In this process's group, the programs end with it.
+        // The programs share this process's group, so that they end with this process.
         let scratch = self.sandbox.scratch();
         let program = self.sandbox.program(name).isolate_env().current_dir(scratch).share_process_group();
-        // GnuPG 2.4 sets up a home directory that it creates itself for a daemon.
+        // The directory must exist, because GnuPG 2.4 configures a home that it creates itself for a daemon.
         program.envs([("HOME", scratch), ("GNUPGHOME", scratch)])
     }
 
@@ -320,12 +320,12 @@ fn ssh_settings(
     sandbox: &dyn Sandbox,
 ) -> Result<[(&'static str, String); 2], GitError> {
     require("ssh")?;
-    // `ssh` takes one address, and a site without IPv6 may still resolve some.
+    // `ssh` takes one address. IPv4 is preferred, because a site without IPv6 may still resolve IPv6 addresses.
     let target = targets.iter().map(SocketAddr::ip).min_by_key(IpAddr::is_ipv6);
     let target = target.ok_or_else(|| GitError::Unreachable(format!("{} has no address", address.host)))?;
     let key = sandbox.write_private("key", &format!("{}\n", repository.ssh_key.as_deref().unwrap_or_default()))?;
     let known_hosts = sandbox.write_private("known_hosts", repository.known_hosts.as_deref().unwrap_or_default())?;
-    // Git passes this to a shell. The host's name has no quote.
+    // Git passes this command to a shell. The host's name cannot contain a quote.
     let command = format!(
         "ssh -F /dev/null -i {} -o IdentitiesOnly=yes -o BatchMode=yes -o StrictHostKeyChecking=yes \
          -o UserKnownHostsFile={} -o GlobalKnownHostsFile=/dev/null -o UpdateHostKeys=no -o CheckHostIP=no \

@@ -74,8 +74,8 @@ async fn ask(
     release.ask(&mut run.session, updates, &tag).await
 }
 
-/// Asks the registries for the images that are due, and returns those to deploy by their container. None of them comes
-/// from the status, which an editor can write.
+/// Asks the registries for the images whose check is due, and returns the images to deploy, by container. No returned
+/// image comes from the status, which an editor can write.
 async fn check_tags(
     run: &mut Run<'_>,
     watch: &ImageWatch,
@@ -93,7 +93,7 @@ async fn check_tags(
         if !is_requested && !is_check_due(policy, known, now) {
             continue;
         }
-        // This comes first, so that neither a refusal nor a crash makes the source ask again at once.
+        // The time is saved before the check, so that neither a refusal nor a crash makes the source ask again at once.
         run.status().images.entry(container.clone()).or_default().checked = now.as_second();
         run.save().await?;
         if !answers.contains_key(&running) {
@@ -135,7 +135,7 @@ fn next_status(
 ) -> ImageStatus {
     let current = ImageStatus { checked: known.checked, running, ..ImageStatus::default() };
     let Some(NewImage { reference, new_volume }) = answer else {
-        // A user may still roll it back.
+        // The update stays marked as tried, because a user may still roll it back.
         let runs_update = known.is_tried && known.available.as_ref() == Some(&current.running);
         return ImageStatus {
             available: runs_update.then(|| current.running.clone()),

@@ -45,7 +45,7 @@ const MAX_TOTAL_BYTES: u64 = 16 << 20;
 /// The files that mark the input of another tool.
 const TEMPLATE_FILES: [&str; 3] = ["Chart.yaml", "kustomization.yaml", "kustomization.yml"];
 
-/// An object that a commit has had. It is a stored format.
+/// An object that a commit has contained. It is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ListedObject {
@@ -56,7 +56,7 @@ struct ListedObject {
     name: String,
 }
 
-/// Returns the manifests below a directory, relative to it. Hidden files, such as a CI workflow, are none.
+/// Returns the manifests below a directory, relative to it. Hidden files, such as a CI workflow, are not manifests.
 pub(super) fn find(checkout: &Checkout, directory: &Path) -> Result<Vec<PathBuf>, ApiError> {
     let is_visible = |path: &Path| path.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."));
     let all = list_files(directory, &is_visible).map_err(|error| refuse(error.to_string()))?;

@@ -26,7 +26,7 @@ pub(super) fn endangers_data(manifest: &Object) -> Option<&'static str> {
     deletes_claims(manifest, "whenScaled").then_some("`whenScaled: Delete` would let a commit delete claims")
 }
 
-/// Fails if a manifest would scale down a StatefulSet that a user has set to delete its claims then.
+/// Fails if a manifest would scale down a StatefulSet that a user has set to delete its claims when it is scaled down.
 pub(super) async fn check_scaling(session: &Session<'_>, manifest: &Object) -> Result<(), ApiError> {
     if manifest.is_custom() || manifest.kind() != STATEFULSETS.kind {
         return Ok(());

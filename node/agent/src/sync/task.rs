@@ -149,7 +149,7 @@ pub(crate) struct RuntimeEvents {
 }
 
 impl Task for RuntimeEvents {
-    /// It does not grow: without a stream, container exits are noticed only every [`RESYNC_INTERVAL`].
+    /// The delay does not grow, because without a stream, container exits are noticed only every [`RESYNC_INTERVAL`].
     const RETRY: Backoff = Backoff::fixed(RUNTIME_RETRY_DELAY);
     const FAILS_ROUTINELY: bool = true;
 

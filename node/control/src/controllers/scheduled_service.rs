@@ -48,7 +48,7 @@ pub(crate) fn reconcile(
     let namespace = workload.namespace().unwrap_or_default();
     let is_resting = service.is_resting(state.objects.list_in(&DEPLOYMENTS, namespace).map(|other| &other.object));
     let operation = active_operation(state.objects, workload);
-    // A release leaves a run alone, as it does one of `compose run`.
+    // A release does not end a scheduled run, just as it does not end a pod of `compose run`.
     let must_end =
         is_resting || operation.is_some_and(|kind| !matches!(kind, OperationKind::Release | OperationKind::Creation));
     let pods: Vec<&Stored> = state.objects.list_in(&PODS, namespace).map(AsRef::as_ref).collect();

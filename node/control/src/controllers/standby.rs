@@ -37,7 +37,7 @@ use crate::{
 /// Creates, updates and deletes the records of all standbys.
 pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>, fit_nodes: FitNodes) -> Decision {
     let (objects, mut decision) = (state.objects, Decision::default());
-    // An unreadable record is a problem, and may be that of any claim.
+    // An unreadable record is reported as a problem. It may cover any claim, so nothing is changed.
     let Ok(records) = Record::<Standby>::list(objects).collect::<Result<Vec<_>, _>>() else { return decision };
     let mut asking: Vec<&Stored> = objects.list(&PERSISTENTVOLUMECLAIMS).map(AsRef::as_ref).collect();
     asking.retain(|claim| standby::choice_of(&claim.object) == Some(true) && !claim.object.is_terminating());
@@ -95,10 +95,11 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
         before.any(|before| before.volume == volume.volume && before.marker != volume.marker)
     };
     let replaced: Vec<&StandbyVolume> = group.volumes.iter().filter(is_replaced).collect();
-    // A move, which also starts a term if it fails, repairs nothing.
+    // A move also starts a term, even if it fails, but only a restore repairs a damaged volume.
     let mut restored = replaced.clone();
     restored.retain(|volume| volume.marker.as_deref().is_some_and(markers::is_restored));
-    // If it has failed with its primary, that term waits. It would disarm the standby, whose copy is then needed.
+    // If a move has failed because its primary is lost, the new term is deferred. The term would disarm the standby,
+    // whose copy is then needed.
     let is_lost = !group.primary.as_node().is_ready() && restored.is_empty() && !replaced.is_empty();
     let waiting = earlier.filter(|earlier| is_lost && earlier.primary == NodeRef::new(group.primary));
     let term = earlier.map_or(1, |earlier| earlier.term + u64::from(!replaced.is_empty() && waiting.is_none()));
@@ -109,7 +110,8 @@ fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Stan
     if !restored.is_empty() {
         (restored_in, report.lacks_disk, report.is_outdated) = (term, false, false);
     }
-    // With the revision, a standby that is turned on again does not meet the terms of its predecessor.
+    // The name includes the claim's revision, so a standby that is turned on again does not find the terms of its
+    // predecessor on the nodes.
     let new_name = || format!("{:.8}-{}", asking.object.uid(), asking.modified.0);
     // A takeover is reported for as long as its writes are set aside.
     let is_remembered = |earlier: &&Standby| {

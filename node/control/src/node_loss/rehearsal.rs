@@ -122,7 +122,7 @@ impl<'a> Rehearsal<'a> {
             reconnected_at: &BTreeMap::new(),
             stuck: &BTreeSet::new(),
             leading_since: Instant::default(),
-            // Without one, the controllers would wait for the nodes to boot.
+            // Without a previous leader, the controllers would wait for the nodes to boot.
             previous_leader: Some(("", Instant::default())),
             settings: &Settings::default(),
             recommendations: &Recommendations::default(),

@@ -27,7 +27,7 @@ use super::{filter::node_constraints::NodeConstraints, node_info::RegisteredNode
 
 /// Number of nodes that should have each image.
 const COPIES: usize = 2;
-/// Number of nodes that may receive one image. The later ones stand in for those that fail.
+/// Number of nodes that may receive one image. The later candidates stand in for nodes that fail.
 const MAX_CANDIDATES: usize = 3;
 
 /// An image that needs a standby copy.
@@ -108,7 +108,7 @@ pub fn standby_images(objects: &Snapshot) -> BTreeSet<StandbyImage> {
     needed
 }
 
-/// Returns the images of the pods whose claims have a standby, each for the node that keeps it.
+/// Returns the images of the pods whose claims have a standby, each with the standby node as its only candidate.
 fn for_standby_nodes(objects: &Snapshot, loaded: &BTreeSet<String>) -> BTreeSet<StandbyImage> {
     let mut needed = BTreeSet::new();
     for (_, standby) in Standby::readable(objects) {

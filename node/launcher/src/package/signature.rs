@@ -1,7 +1,7 @@
-//! The signature of a release's `SHA256SUMS`, as `ssh-keygen -Y sign` writes it with an Ed25519 key.
+//! The signature of a version's `SHA256SUMS`, as `ssh-keygen -Y sign` writes it with an Ed25519 key.
 //!
-//! The format is that of OpenSSH's `PROTOCOL.sshsig`. Nearly every machine has `ssh-keygen`, so
-//! `install.sh` can verify a release before it installs anything. A node does not depend on it.
+//! The format is that of OpenSSH's `PROTOCOL.sshsig`. Nearly every machine has `ssh-keygen`, so `install.sh` can verify
+//! a download before it installs anything. A node does not depend on it.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ use thiserror::Error;
 
 use super::listed_files;
 
-/// The file with the key that has signed the release beside it.
+/// The file with the key that has signed the packages beside it.
 pub const KEY_FILE: &str = "release-key.pub";
 
 /// The file that holds the signature of the checksums beside it.
@@ -31,7 +31,7 @@ const KEY_TYPE: &str = "ssh-ed25519";
 const MAGIC: &[u8] = b"SSHSIG";
 const VERSION: [u8; 4] = 1_u32.to_be_bytes();
 
-/// The public key of someone who signs releases.
+/// The public key of someone who signs the packages of Quorate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReleaseKey([u8; ED25519_PUBLIC_KEY_LEN]);
 

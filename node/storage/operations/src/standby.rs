@@ -57,7 +57,8 @@ async fn read_term(host: &VolumeHost, name: &str) -> Result<u64, VolumeError> {
     .await
 }
 
-/// Records that this node is the primary in `term` or a later one, and returns the highest.
+/// Records that this node is the primary in `term`, unless a later term is recorded. Returns the higher of the two
+/// terms.
 async fn raise_term(host: &VolumeHost, name: &str, term: u64) -> Result<u64, VolumeError> {
     let stored = read_term(host, name).await?;
     if term > stored {

@@ -1,4 +1,4 @@
-//! What a node has in memory of its standbys: the keepers of its copies, and the ways to its primaries.
+//! What a node has in memory of its standbys: the keepers of its copies, and the channels to its primaries' tasks.
 
 pub(crate) mod pool;
 pub(crate) mod process;
@@ -22,24 +22,25 @@ use self::pool::Keeper;
 #[derive(Clone, Default)]
 pub struct Standbys(pub(crate) Arc<Mutex<Registry>>);
 
-/// Each map is by the name of the record.
+/// The state behind [`Standbys`]. The key of each map is the name of the standby's record.
 #[derive(Default)]
 pub(crate) struct Registry {
     keepers: BTreeMap<String, Arc<tokio::sync::Mutex<Keeper>>>,
     /// The last round of each whole copy. Its time also counts the rounds that found nothing.
     pub rounds: BTreeMap<String, Round>,
-    /// The way to each primary's task.
+    /// The channel to each primary's task.
     pub primaries: BTreeMap<String, mpsc::Sender<LastRound>>,
     /// What each primary's task has found, whether or not the record has it yet.
     pub reports: BTreeMap<String, Report>,
     /// The time of the last lease that this node may have granted for each of its copies.
     pub grants: BTreeMap<String, Instant>,
-    /// Whether the cluster would lose its quorum with this node.
+    /// Whether the cluster would lose its quorum without this node.
     pub is_needed_for_quorum: bool,
 }
 
 impl Standbys {
-    /// Records whether the cluster would lose its quorum with this node, whose copies then never take over by themselves.
+    /// Records whether the cluster would lose its quorum without this node. If so, the node's copies never take over
+    /// automatically.
     pub fn set_needed_for_quorum(&self, is_needed: bool) {
         self.0.lock().is_needed_for_quorum = is_needed;
     }

@@ -14,7 +14,8 @@ const MAX_ATTRIBUTE: usize = 64 << 10;
 /// Returns the names and the values, sorted.
 pub(crate) fn read(path: &Path) -> io::Result<Vec<(Bytes, Bytes)>> {
     let mut attributes = Vec::new();
-    // Most entries have none, and need no buffers. Any name is too long for this one.
+    // Most entries have no attributes, and need no buffers. A buffer of one byte is too short for any name, so the call
+    // fails with `ERANGE` if there is an attribute.
     match listxattr(path, &mut [0_u8; 1][..]) {
         Ok(_) | Err(Errno::OPNOTSUPP) => return Ok(attributes),
         Err(Errno::RANGE) => {}
@@ -32,8 +33,8 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<(Bytes, Bytes)>> {
     Ok(attributes)
 }
 
-/// Gives a file the ACLs and the users' attributes of another, if its file system has such. Security labels belong to a
-/// file's place, and stay as they are.
+/// Copies the ACLs and the `user.` attributes from one file to another, if the target's file system supports them.
+/// Security labels belong to a file's location, and stay as they are.
 ///
 /// # Errors
 /// Fails if an attribute cannot be read or written.

@@ -26,7 +26,7 @@ const CHUNK_BLOCKS: usize = 64;
 /// A file of up to this many bytes has one hash, and is sent whole.
 pub(crate) const SMALL_FILE: u64 = 64 << 10;
 
-/// The hash of a block of zeros. A list of hashes therefore has holes where its file has.
+/// The hash of a block of zeros. It is zero, so a file of hashes has holes where the hashed file has holes.
 pub(crate) const ZEROS: u64 = 0;
 
 /// A hash function. Its seed is random, so no file can be made to collide with another.

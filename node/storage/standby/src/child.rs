@@ -1,4 +1,4 @@
-//! The child processes of a standby. Each answers requests until its input ends or one has failed.
+//! The child processes of a standby. Each answers requests until its input ends or a request has failed.
 
 use std::{
     fs::{self, File},

@@ -43,11 +43,11 @@ pub struct Pool {
     round: Option<Round>,
     journal_bytes: u64,
     hasher: Hasher,
-    /// The part of the description that has not been requested yet.
+    /// The file with the pool's description, positioned at the part that has not been requested yet.
     description: Option<File>,
 }
 
-/// Reads the round that the pool in a directory has, or has once it is recovered.
+/// Reads the last committed round of the pool in a directory, even if the pool must first be recovered to have it.
 ///
 /// # Errors
 /// Fails if its file is unreadable.
@@ -68,7 +68,8 @@ pub fn invalidate(directory: &Path) -> io::Result<()> {
 }
 
 impl Pool {
-    /// Opens or creates a pool. It completes a round that was committed, and gives up the journal of any other.
+    /// Opens or creates a pool. It completes a round that was committed, and discards the journal of an uncommitted
+    /// round.
     ///
     /// # Errors
     /// Fails if its files cannot be read or written.
@@ -145,7 +146,7 @@ impl Pool {
     fn append(&mut self, segment: &[u8]) -> io::Result<()> {
         let journal = File::options().append(true).create(true).open(self.directory.join(JOURNAL))?;
         let (mut writer, mut editor) = (BufWriter::new(&journal), Editor::new(&self.new));
-        // Most operations concern the same file as the last one.
+        // Most operations concern the same file as the previous operation, so the last lookup is cached.
         let mut last: Option<(Id, bool)> = None;
         for operation in frames::read::<Operation>(segment) {
             let operation = operation?;
@@ -216,7 +217,7 @@ impl Pool {
         if_exists(fs::remove_file(self.directory.join(JOURNAL))).map(drop)
     }
 
-    /// One call for the file system costs less than one for each file of a round.
+    /// Syncs the whole file system, which costs less than a sync of each file of a round.
     fn sync(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(File::open(&self.directory)?)?)
     }

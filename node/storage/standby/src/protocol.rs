@@ -1,6 +1,7 @@
 //! The requests that a daemon sends to the child processes of a standby, and their replies.
 //!
-//! Those of a pool also travel between nodes, so append new variants only. The daemons do not look into `Bytes`.
+//! A pool's requests and replies also travel between nodes, so append new variants only. The daemons do not look into
+//! `Bytes`.
 
 use std::{collections::BTreeSet, path::PathBuf};
 
@@ -17,11 +18,11 @@ pub const MAX_SEGMENT: usize = 3 << 20;
 /// A volume that a source reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
-    /// Its name in the copy.
+    /// The volume's name in the copy.
     pub name: String,
-    /// Its directory.
+    /// The volume's directory on this node.
     pub directory: PathBuf,
-    /// The relative paths that belong to it. `None` for the whole directory.
+    /// The relative paths that belong to the volume. `None` for the whole directory.
     pub files: Option<Vec<String>>,
 }
 
@@ -30,11 +31,11 @@ pub struct Volume {
 pub struct SourceSettings {
     /// The volumes.
     pub volumes: Vec<Volume>,
-    /// Names the node and its term. Files keep their identities for as long as it stays the same.
+    /// Names the node and its term. Files keep their identities for as long as the origin stays the same.
     pub origin: String,
     /// The seed of the hashes, which the pool was opened with.
     pub seed: u64,
-    /// Whether it may trace the writes to the volumes' disks.
+    /// Whether the source may trace the writes to the volumes' disks.
     pub tracks_writes: bool,
     /// Whether the data has been replaced since the pool's last round, so that a volume may have become empty.
     pub is_restored: bool,
@@ -43,9 +44,9 @@ pub struct SourceSettings {
 /// The entries that a pass examines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
-    /// All of them.
+    /// All entries of the volumes.
     All,
-    /// Those that have changed recently.
+    /// The entries that have changed recently.
     Busy,
 }
 
@@ -58,18 +59,19 @@ pub enum SourceRequest {
     Start(SourceSettings),
     /// Finds changes.
     Pass(Scope),
-    /// Checks that nothing has changed outside the scope `Busy`. A pass of that scope is then as good as one of all.
+    /// Checks that nothing has changed outside the scope `Busy`. A pass with `Busy` is then as good as a pass with
+    /// `All`.
     Confirm,
     /// Says that the pool has committed all segments.
     Committed,
     /// Reads the next share of the volumes from their disks. Its segments are for [`PoolRequest::Compare`].
     Compare {
-        /// The number of requests that may be needed for everything.
+        /// The maximum number of requests over which the comparison of all data is spread.
         shares: u64,
     },
 }
 
-/// A source's reply. Any number of segments precede the last one.
+/// A source's reply. Any number of `Segment` replies precede the final `Done` or `Failed`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SourceReply {
     /// Something to send to the pool.
@@ -85,11 +87,11 @@ pub enum SourceReply {
 pub struct Findings {
     /// The number of entries that a pass has examined.
     pub entries: u64,
-    /// The bytes of files that it has read.
+    /// The bytes of files that the source has read.
     pub read_bytes: u64,
-    /// The number of large files whose changes it has found by their written ranges.
+    /// The number of large files whose changes the source has found by their written ranges.
     pub tracked_files: u64,
-    /// Why it could not trace the writes to a disk.
+    /// Why the source could not trace the writes to a disk.
     pub tracking_error: Option<String>,
     /// A volume that is missing, or is empty although its copy is not.
     pub emptied: Option<String>,
@@ -99,7 +101,7 @@ pub struct Findings {
     pub is_complete: bool,
 }
 
-/// The point in time of which a pool has the data. It is stored as JSON, so fields can be added.
+/// A committed state of the copy. It is stored as JSON, so fields can be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Round {
@@ -107,7 +109,7 @@ pub struct Round {
     pub cluster: String,
     /// The term of the data.
     pub term: u64,
-    /// The Unix time in milliseconds up to which it has every write.
+    /// The Unix time in milliseconds up to which the copy has every write.
     pub time: i64,
     /// The names of the volumes.
     pub volumes: BTreeSet<String>,
@@ -127,11 +129,11 @@ pub enum PoolRequest {
         /// The seed of the hashes.
         seed: u64,
     },
-    /// Asks for the next part of the description. The last one is empty.
+    /// Asks for the next part of the description. An empty part marks the end.
     Describe,
     /// Adds a segment to the next round.
     Append(Bytes),
-    /// Makes the segments so far the copy.
+    /// Commits the segments since the last round, which then are part of the copy.
     Commit(Round),
     /// Compares a source's segment with the disk.
     Compare(Bytes),
@@ -139,7 +141,7 @@ pub enum PoolRequest {
     Discard,
     /// Creates the tree of a volume, whose files are hard links into the pool.
     Stage {
-        /// The volume's name. One that the copy lacks gets an empty directory.
+        /// The volume's name. A volume that the copy lacks gets an empty directory.
         volume: String,
         /// The new directory, on the pool's file system.
         directory: PathBuf,

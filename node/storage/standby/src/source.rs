@@ -1,7 +1,8 @@
 //! The primary's side of a standby: what the pool has, and the passes that find how the volumes differ from it.
 //!
-//! Its notes are on disk, except for those of the directories that have changed recently, so its memory does not grow
-//! with files that do not change. They do not outlast the process. The next one starts from the pool's description.
+//! The source's notes are on disk, except for the notes on directories that have changed recently, so its memory does
+//! not grow with files that do not change. The notes do not outlast the process. The next process starts from the
+//! pool's description.
 //!
 //! Invariant: the notes describe the pool as it will be once it has all segments that were sent.
 
@@ -33,7 +34,7 @@ use crate::{
     tree::{Id, Operation},
 };
 
-/// The directory that a file system check fills. It does not make a volume count as used.
+/// The directory that a file system check fills. A volume that has only this directory counts as empty.
 const LOST_AND_FOUND: &[u8] = b"lost+found";
 
 /// The reader of some volumes.
@@ -55,7 +56,7 @@ struct State {
     buffer: Buffer,
     /// The number of the current or last pass.
     pass: u64,
-    /// The size of all files at the last pass of them, each counted as at least a block.
+    /// The total size of the entries at the last pass with the scope `All`. Each entry counts as at least a block.
     total_bytes: u64,
     /// Whether an entry has gone since the last commit.
     needs_sweep: bool,
@@ -142,7 +143,7 @@ impl Source {
         Ok(findings)
     }
 
-    /// Follows the pool's sweep. A later file with the same ID must not count as known.
+    /// Removes the notes on what the pool's sweep has deleted. A later file with the same ID must not count as known.
     fn forget_deleted(&mut self) -> Result<(), StandbyError> {
         if std::mem::take(&mut self.state.needs_sweep) {
             let remaining = self.state.notes.sweep()?;
@@ -161,7 +162,7 @@ impl Source {
         Ok(())
     }
 
-    /// Returns `None` if the notes lack the volume.
+    /// Returns whether the notes have files in a volume, or `None` if they lack the volume.
     fn has_files(&self, volume: &Volume) -> Result<Option<bool>, StandbyError> {
         let notes = &self.state.notes;
         let Some(root) = notes.read(Id::TOP)?.get(volume.name.as_bytes()).map(|root| root.held.id) else {

@@ -20,13 +20,13 @@ pub(crate) use self::extents::write_back;
 use self::{extents::Extents, trace::Trace};
 use crate::{ranges::Ranges, tree::Id};
 
-/// The number of passes after which a file that has not changed is no longer tracked. They take about a day.
+/// The number of passes after which a file that has not changed is no longer tracked. These passes take about a day.
 const TRACKED_PASSES: u64 = 25_000;
 
 /// The number of passes after which a disk that could not be traced is tried again.
 const RETRY_PASSES: u64 = 1000;
 
-/// Maximum number of suspects in a file. One suffices to show a fault.
+/// Maximum number of suspect blocks in a file. One such block suffices to show a fault.
 const MAX_SUSPECTS: usize = 1024;
 
 /// A part of the method that a test removes, to show that it is needed.
@@ -44,7 +44,7 @@ pub(crate) struct Tracker {
     /// Makes the names of the traces unique.
     seed: u64,
     pass: u64,
-    /// By the device of their file system.
+    /// The state of each disk's trace, by the device number of its file system.
     disks: BTreeMap<u64, Disk>,
     files: BTreeMap<Id, TrackedFile>,
     pub(crate) removed: Option<Safeguard>,
@@ -68,8 +68,8 @@ struct TrackedFile {
 /// What the tracker knows of a file.
 #[derive(Default)]
 pub(crate) struct Observation {
-    /// The blocks that have data. The others must count as zeros, even if a write has reached them since: the next
-    /// observation could not tell if that were undone.
+    /// The blocks that have data. The other blocks must count as zeros, even if a write has reached them since, because
+    /// the next observation would not notice if that write were undone.
     pub(crate) data: Option<Ranges>,
     /// The blocks that may have changed since the last observation.
     pub(crate) written: Option<Ranges>,
@@ -132,9 +132,9 @@ impl Tracker {
         }
     }
 
-    /// Makes blocks of a file that has just been read candidates again: those that `differed`, and those that have moved
-    /// since its observation. Ranges can be shifted or cloned and then put back without any write, so what a read has
-    /// seen in between counts only once the next one has confirmed it.
+    /// Marks blocks of a file that has just been read to be read again in the next pass: the blocks that `differed`,
+    /// and the blocks that have moved since the file was observed. Ranges can be shifted or cloned and then put back
+    /// without any write, so what a read has seen in between counts only once the next read has confirmed it.
     pub(crate) fn review_read(&mut self, id: Id, file: &File, differed: &Ranges) -> io::Result<()> {
         let Some(mut tracked) = self.files.remove(&id) else { return Ok(()) };
         let Some(extents) = Extents::read(file)? else { return Ok(()) };
@@ -151,8 +151,8 @@ impl Tracker {
         self.files.retain(|id, _| keeps(*id));
     }
 
-    /// Returns the parts of a file that its caller must read next. It starts to track one that `is_busy`. `directory` has
-    /// the file.
+    /// Returns the parts of a file that the caller must read next. Starts to track the file if it `is_busy`.
+    /// `directory` contains the file.
     pub(crate) fn observe(
         &mut self,
         id: Id,
@@ -182,7 +182,7 @@ impl Tracker {
         }
         let Disk::Traced { trace, .. } = disk else { return Ok(Observation::default()) };
 
-        // Only what has reached the disk is in the trace, so the order matters.
+        // The trace shows only what has reached the disk, so the file is written back before the trace is read.
         if has(Safeguard::WriteBack) {
             write_back(file)?;
         }

@@ -19,14 +19,14 @@ pub(crate) type Name = Bytes;
 pub(crate) enum Kind {
     Directory,
     File,
-    /// A symbolic link, a device, a pipe or a socket. Its entry has everything.
+    /// A symbolic link, a device, a pipe or a socket. It has no contents besides its entry.
     Special,
 }
 
 /// The identity of a file or a directory. An inode that is used again is the same file with other contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Id {
-    /// Stands for the volume, its file system, its node and its term.
+    /// A hash of the volume, its file system, its node and its term.
     pub(crate) origin: u64,
     pub(crate) inode: u64,
     pub(crate) kind: Kind,
@@ -116,7 +116,7 @@ pub(crate) enum Operation {
         file: Id,
         predecessor: Id,
     },
-    /// Makes the commit delete what no entry leads to.
+    /// Makes the commit delete the files and directories that cannot be reached from the top.
     Sweep,
 }
 
@@ -148,7 +148,8 @@ pub(crate) struct HeldEntry {
     pub(crate) hash: u64,
     /// The hash of a small file.
     pub(crate) contents: Option<u64>,
-    /// Whether the copy had it in a whole round when the source started, so that a successor may inherit from it.
+    /// Whether the entry was part of a committed round when the source started, so that a successor may inherit its
+    /// contents.
     pub(crate) is_inheritable: bool,
 }
 
@@ -177,7 +178,7 @@ pub(crate) fn hash_directory<'a>(hasher: Hasher, entries: impl Iterator<Item = (
     entries.fold(0, |sum, (name, hash)| sum ^ Hasher(hasher.0 ^ hash).bytes(name))
 }
 
-/// Returns everything to which entries lead from the top.
+/// Returns the IDs of all files and directories that can be reached from the top.
 pub(crate) fn reachable(mut children: impl FnMut(Id) -> io::Result<Vec<Id>>) -> io::Result<BTreeSet<Id>> {
     let (mut found, mut pending) = (BTreeSet::new(), vec![Id::TOP]);
     while let Some(id) = pending.pop() {

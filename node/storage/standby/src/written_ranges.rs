@@ -23,7 +23,7 @@ pub struct WrittenRanges {
 /// What is known of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Knowledge {
-    /// Nothing, and nothing will be known in the next pass.
+    /// The file is not tracked. Any byte may have changed, and the same holds in the next pass.
     Untracked,
     /// Any byte may have changed, but the file is tracked from now on.
     Started,
@@ -32,7 +32,7 @@ pub enum Knowledge {
 }
 
 impl WrittenRanges {
-    /// Creates a tracker. `name` must differ from that of any other on this machine.
+    /// Creates a tracker. `name` must differ from that of any other tracker on this machine.
     #[must_use]
     pub const fn new(name: u64) -> Self {
         Self { tracker: Tracker::new(true, name), pass: 0 }
@@ -44,7 +44,8 @@ impl WrittenRanges {
         self.tracker.begin_pass(self.pass);
     }
 
-    /// Observes a file before it is read. `key` tells its copies apart, and `directory` is on its file system.
+    /// Observes a file before it is read. `key` distinguishes several copies of the same file, and `directory` must be
+    /// on the file's file system.
     ///
     /// # Errors
     /// Fails if the file cannot be written back or mapped.

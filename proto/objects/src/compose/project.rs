@@ -2,7 +2,8 @@
 //!
 //! Both can quote passwords, so the store encrypts them like Secrets.
 //!
-//! Invariant: a project has at most one operation with steps left, and an order exists exactly as long as that.
+//! Invariant: a project has at most one operation with steps left, and an order exists exactly as long as such an
+//! operation does.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -26,7 +27,7 @@ use crate::{
 pub const BEFORE_FINALIZATION: &str =
     "run `quorate upgrade finalize` once all nodes are upgraded; until then, use the command of release 0.5";
 
-/// The number of operations in a record. The client of an earlier one may not have read its result yet.
+/// The number of operations in a record. The client of an earlier operation may not have read its result yet.
 const KEPT_OPERATIONS: usize = 4;
 
 /// The seconds after the start of a later operation for which an earlier one is kept.
@@ -56,9 +57,9 @@ pub struct ProjectRecord {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Requester {
-    /// One whose credential is checked again for each step.
+    /// A user whose credential is checked again for each step.
     Author(Author),
-    /// One who has presented a token, which may expire before the operation ends. The user's roles still count.
+    /// A user who has presented a token, which may expire before the operation ends. The user's roles still count.
     Identity(Identity),
 }
 
@@ -166,7 +167,7 @@ fn record_name(namespace: &str, project: &str) -> String {
 }
 
 impl ProjectRecord {
-    /// Reads the record of a project. That of an earlier namespace of the same name counts as absent.
+    /// Reads the record of a project. The record from an earlier namespace of the same name counts as absent.
     ///
     /// # Errors
     /// Fails if it exists and cannot be decoded.
@@ -191,7 +192,8 @@ impl ProjectRecord {
         self.status.operations.last()
     }
 
-    /// Returns the transaction that appends an operation with its order. It ends the last one, and takes over its notes.
+    /// Returns the transaction that appends an operation with its order. It ends the previous operation, and takes over
+    /// its notes.
     ///
     /// # Errors
     /// Fails if the project's name cannot be part of a key.

@@ -27,11 +27,11 @@ pub const SUMMARY_KEY: &str = "release";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Release {
-    /// The number and a random suffix. Numbers start again after `down -v`, while backups outlive that.
+    /// The number and a random suffix. Numbers start again after `down -v`, while backups from before it remain.
     pub id: String,
-    /// Its place in the project's history, from 1.
+    /// The release's position in the project's history, from 1.
     pub number: u32,
-    /// Its start, as a Unix timestamp.
+    /// The start of the release, as a Unix timestamp.
     pub time: i64,
     /// The user who has made it.
     pub author: String,
@@ -47,15 +47,16 @@ pub struct Release {
     pub outcome: Outcome,
     /// The time at which all its services were first seen to be ready, as a Unix timestamp.
     pub ready_at: Option<i64>,
-    /// The claims that its services mount. `None` if release 0.5 has recorded it.
+    /// The claims that its services mount. `None` if version 0.5 has recorded the release.
     pub claims: Option<BTreeSet<String>>,
     /// Why it has failed.
     pub cause: Option<String>,
-    /// The project's data from just before it. `None` if it has started no new pod and no task.
+    /// The project's data from just before the release. `None` if the release has started no new pod and no task.
     pub data_before: Option<DataCopy>,
     /// Whether it has the services and files of the release before it, and exists only for its copy of the data.
     pub is_repetition: bool,
-    /// The services that had finished as tasks when it last ran. `None` if release 0.5 has recorded it.
+    /// The services that had finished as tasks when the release last ran. `None` if version 0.5 has recorded the
+    /// release.
     pub finished_tasks: Option<BTreeSet<String>>,
     /// Whether it has left the history, and remains only for the backups that name it.
     pub is_archived: bool,
@@ -68,7 +69,7 @@ pub enum Source {
     /// `up`, from the project's files.
     #[default]
     Up,
-    /// None. It describes what was running before the project's first release.
+    /// No command. The release describes what was running before the project's first recorded deployment.
     Found,
     /// A scheduled update of images.
     ImageUpdate,
@@ -85,7 +86,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// Returns the number of the earlier release that it returns to, if it is a way back.
+    /// Returns the number of the earlier release that a rollback or a restore returns to.
     #[must_use]
     pub const fn repeats(self) -> Option<u32> {
         match self {
@@ -140,12 +141,12 @@ pub enum CopyKind {
     Backup,
     /// On the node of the claims.
     Checkpoint,
-    /// On that node too, as the data that a restore has replaced.
+    /// On the node of the claims, as the data that a restore has replaced.
     Replaced,
 }
 
 impl Release {
-    /// Reads the summary in a ConfigMap. Returns `None` if that is no release.
+    /// Reads the summary in a ConfigMap. Returns `None` if the ConfigMap belongs to no release.
     #[must_use]
     pub fn read(config_map: &Object) -> Option<serde_json::Result<Self>> {
         config_map.label(RELEASE)?;
@@ -164,7 +165,7 @@ impl Release {
         self.is_good() || self.ready_at.is_some()
     }
 
-    /// Names the kinds of rollback from it.
+    /// Returns the commands that roll this release back, for a hint.
     #[must_use]
     pub fn rollback_hint(&self, project: &str, namespace: &str) -> String {
         let command = format!("quorate compose -p {project} -n {namespace} rollback");

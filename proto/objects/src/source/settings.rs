@@ -76,7 +76,7 @@ impl Settings {
     /// Reads the settings in a Secret.
     ///
     /// # Errors
-    /// Fails if it has none, or those of a later release.
+    /// Fails if the Secret has no settings, or has settings that only a later version of Quorate can read.
     pub fn read(secret: &Object) -> serde_json::Result<Self> {
         serde_json::from_slice(&secret_value(secret, SETTINGS_KEY).unwrap_or_default())
     }

@@ -45,7 +45,7 @@ pub struct State {
     pub last_pause: String,
     /// The ID of the last request to run.
     pub request: String,
-    /// That request's answers to conflicts.
+    /// The last request's answers to conflicts.
     pub directories: DirectoryChoices,
     /// The result of its runs.
     pub status: Status,
@@ -54,9 +54,9 @@ pub struct State {
 /// The answers for mounted directories that both a commit and a container have changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryChoices {
-    /// Those whose data in the cluster stays.
+    /// The directories whose data in the cluster stays.
     pub kept: Vec<PathBuf>,
-    /// Those whose data gives way to the commit's files.
+    /// The directories whose data is replaced by the commit's files.
     pub replaced: Vec<PathBuf>,
 }
 
@@ -66,19 +66,19 @@ pub struct DirectoryChoices {
 pub struct Status {
     /// The last request whose run has ended.
     pub answered: String,
-    /// What keeps it from running.
+    /// The fault that keeps the source from running.
     pub obstacle: Option<Obstacle>,
-    /// The last deployment that it has begun.
+    /// The last deployment that the source has begun.
     pub attempt: Option<Attempt>,
-    /// The last deployment before that which has changed something.
+    /// The last deployment before `attempt` that has changed something.
     pub previous: Option<Attempt>,
     /// The paths outside the followed directory that the last commit has used.
     pub other_paths: BTreeSet<String>,
-    /// What its path holds, once a commit has shown that.
+    /// What the followed path holds, once a commit has shown it.
     pub contents: Option<Contents>,
     /// The commit that runs.
     pub commit: Option<String>,
-    /// The ID of the project's release when `commit` was set. Another one means that a user has deployed since.
+    /// The ID of the project's release when `commit` was set. Another ID means that a user has deployed since.
     pub release: Option<String>,
     /// The last check of each container's image.
     pub images: BTreeMap<String, ImageStatus>,
@@ -102,17 +102,19 @@ pub struct Attempt {
     pub commit: String,
     /// How far it has come.
     pub phase: Phase,
-    /// The number of runs that have begun it. It is zero if the commit gives the release of an earlier one.
+    /// The number of runs that have begun the deployment. It is zero if the commit gives the same release as an earlier
+    /// commit.
     pub starts: u32,
     /// Why it has failed.
     pub cause: Option<String>,
-    /// The remedy for that.
+    /// The remedy for the failure.
     pub hint: Option<String>,
     /// The warnings that `up` would have printed.
     pub warnings: Vec<String>,
-    /// The source's request when it began.
+    /// The source's request when the deployment began.
     pub request: String,
-    /// Two commits give the same release if they share one of these. `None` if Quorate 0.5 has recorded it.
+    /// The digests of the release. Two commits give the same release if they share a digest. `None` if version 0.5 has
+    /// recorded the deployment.
     pub digests: Option<BTreeSet<String>>,
     /// The ID or the tag of its operation on the project, until the cluster has observed the outcome.
     pub operation: Option<String>,
@@ -120,7 +122,7 @@ pub struct Attempt {
     pub has_changed: bool,
     /// Whether the cluster is returning to an earlier release.
     pub is_returning: bool,
-    /// Its next try, if it has failed without a change for a cause that can pass.
+    /// The next try, if the deployment has failed without changing anything, and for a cause that can pass.
     pub retry: Option<Retry>,
 }
 
@@ -130,7 +132,7 @@ pub struct Attempt {
 pub struct Retry {
     /// The number of failures so far.
     pub failures: u32,
-    /// The time of the last one, as a Unix timestamp.
+    /// The time of the last failure, as a Unix timestamp.
     pub failed_at: i64,
     /// The source's last pause at that time.
     pub last_pause: String,
@@ -187,17 +189,17 @@ pub enum ObstacleKind {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImageStatus {
-    /// Its time, as a Unix timestamp.
+    /// The time of the check, as a Unix timestamp.
     pub checked: i64,
     /// The image that the container had.
     pub running: String,
-    /// The other image that its tag had.
+    /// The newer image that the container's tag had, if any.
     pub available: Option<String>,
-    /// Whether the last deployment has that image.
+    /// Whether the last deployment includes the `available` image.
     pub is_selected: bool,
-    /// Whether that image has been deployed. Only a request deploys it again.
+    /// True once the `available` image has been deployed. Only a request deploys it again.
     pub is_tried: bool,
-    /// Why that has failed.
+    /// Why the deployment of the `available` image has failed.
     pub failure: Option<String>,
 }
 

@@ -26,7 +26,8 @@ pub struct StandbyStatus {
     pub copy: Option<StandbyCopy>,
     /// The reason why there is no copy, or why it is behind.
     pub fault: Option<String>,
-    /// The seconds without the primary after which the standby takes over. `None` if the owner wants to decide that.
+    /// The seconds without the primary after which the standby takes over. `None` if the owner has chosen manual
+    /// failover.
     pub failover_seconds: Option<u64>,
     /// The lasting reason why it cannot take over by itself.
     pub manual_because: Option<String>,

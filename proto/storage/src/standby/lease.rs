@@ -25,7 +25,8 @@ pub const LEASE: Duration = Duration::from_secs(20);
 /// The default and the shortest time without a grant after which a standby takes over.
 pub const FAILOVER_DELAY: Duration = Duration::from_secs(30);
 
-// The last third covers the drift of both clocks, and the time that a lease takes to reach the kernel.
+// The last third of the failover delay covers the drift of both clocks, and the time that a lease takes to reach the
+// kernel.
 const _: () = assert!(LEASE.as_secs() * 3 <= FAILOVER_DELAY.as_secs() * 2);
 
 /// The time that a primary gets to return after the start of the standby's daemon, or after a lost quorum.
@@ -40,7 +41,7 @@ pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a grant after which the primary disarms. The rest of the lease allows for an election.
 const MAX_SILENCE: Duration = Duration::from_secs(7);
 
-/// A longer time without a leader is a lost quorum.
+/// The longest time without a leader that counts as an election. A longer time counts as a lost quorum.
 const MAX_ELECTION: Duration = Duration::from_secs(15);
 
 /// Whether a standby may take over by itself. It is a part of the record.
@@ -67,16 +68,16 @@ pub enum ArmingState {
 /// A change of an [`Arming`]. Each names the serial of the armed state that it is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transition {
-    /// Begins that state.
+    /// Begins the armed state with this serial.
     Arm(u64),
-    /// Ends that state, or keeps it from ever beginning.
+    /// Ends the armed state with this serial, or keeps it from ever beginning.
     Disarm(u64),
-    /// Ends that state with a failover.
+    /// Ends the armed state with this serial by a failover.
     TakeOver(u64),
 }
 
 impl Arming {
-    /// Returns the arming after a transition, or `None` if that is outdated.
+    /// Returns the arming after a transition, or `None` if the transition is outdated.
     #[must_use]
     pub const fn after(self, transition: Transition) -> Option<Self> {
         let (state, serial) = match (transition, self.state) {
@@ -95,7 +96,7 @@ impl Arming {
         Some(Self { state, serial })
     }
 
-    /// Returns a disarmed state that outdates all proposals about this one.
+    /// Returns a disarmed state that makes all proposals about the present state outdated.
     #[must_use]
     pub const fn reset(self) -> Self {
         Self { state: ArmingState::Disarmed, serial: self.next_serial() }
@@ -109,7 +110,7 @@ impl Arming {
 /// A primary's request for a lease. This is a wire type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseRequest {
-    /// The serial of the primary's guard, or of the one that it would store next.
+    /// The serial of the primary's guard, or of the guard that the primary would store next.
     pub serial: u64,
     /// If this is false, the standby does not take over, even if no quorum is left to disarm it.
     pub allows_takeover: bool,
@@ -120,20 +121,20 @@ pub struct LeaseRequest {
 pub struct Grant {
     /// Whether the standby node could take over, so that a guard has a purpose.
     pub can_take_over: bool,
-    /// Whether its daemon or its machine is stopping.
+    /// Whether the standby node's daemon or machine is stopping.
     pub is_stopping: bool,
 }
 
 /// What the primary knows at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct PrimaryView {
-    /// The arming in its snapshot.
+    /// The arming in the primary's snapshot.
     pub arming: Arming,
-    /// The serial of the guard on its disk.
+    /// The serial of the guard on the primary's disk.
     pub guard: Option<u64>,
     /// Whether the settings and the data allow an automatic failover, and the daemon is not stopping.
     pub wants_failover: bool,
-    /// Whether it follows a leader.
+    /// Whether the primary follows a leader.
     pub has_quorum: bool,
 }
 
@@ -148,7 +149,7 @@ pub enum PrimaryStep {
     Propose(Transition),
 }
 
-/// The primary's side. It has only what a restart may forget.
+/// The primary's side of the lease. It holds only state that may be lost in a restart.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LeaseHolder {
     last: Option<HeldLease>,
@@ -181,7 +182,7 @@ impl LeaseHolder {
         self.last = Some(HeldLease { serial: request.serial, requested_at, grant });
     }
 
-    /// Returns the end of the lease for the guard with this serial, if this process has got one.
+    /// Returns the end of the lease for the guard with this serial, if this process has been granted such a lease.
     #[must_use]
     pub fn lease_end(&self, serial: u64) -> Option<Instant> {
         self.last.filter(|lease| lease.serial == serial).map(|lease| lease.requested_at + LEASE)
@@ -214,7 +215,8 @@ impl LeaseHolder {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct GrantorMemory {
-    /// The highest serial for which it grants no lease. It never falls, because a takeover may still be on its way.
+    /// The highest serial for which the node grants no lease. It never falls, because a proposed takeover may still
+    /// commit.
     pub revoked: u64,
     /// Whether the last contact with the primary has ruled out a takeover.
     pub is_vetoed: bool,
@@ -223,15 +225,15 @@ pub struct GrantorMemory {
 /// What the standby node knows at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct StandbyView {
-    /// The arming in its snapshot.
+    /// The arming in the standby node's snapshot.
     pub arming: Arming,
     /// The failover delay, or `None` if the record rules out a takeover.
     pub delay: Option<Duration>,
     /// Whether the leader still hears the primary, which then disarms by itself.
     pub is_primary_ready: bool,
-    /// Whether it follows a leader.
+    /// Whether the standby node follows a leader.
     pub has_quorum: bool,
-    /// Whether its daemon is stopping.
+    /// Whether the standby node's daemon is stopping.
     pub is_stopping: bool,
 }
 
@@ -240,9 +242,11 @@ pub struct StandbyView {
 pub struct LeaseGrantor {
     /// The part that outlasts a restart.
     pub memory: GrantorMemory,
-    /// The time of the last grant, or else of the start, before which an earlier process may have granted one.
+    /// The time of the last grant. Before the first grant, it is the start of this process, because an earlier process
+    /// may have granted a lease until then.
     granted_at: Instant,
-    /// The time of the start or of a regained quorum, unless the primary has asked since.
+    /// The time at which this process started or regained a quorum. `None` once the primary has been granted a lease
+    /// since.
     cold_since: Option<Instant>,
     leaderless_since: Option<Instant>,
     /// Whether the primary has asked for a lease that is revoked.

@@ -44,7 +44,7 @@ pub fn mark_earlier(backups: &mut [BackupSnapshot], snapshot: &Snapshot, name: &
     for backup in backups {
         backup.is_of_earlier_namespace = match (&backup.namespace_identity, backup.revision) {
             (Some(identity), _) => identity != of(&namespace.object),
-            // Release 0.4 recorded only the revision, which means nothing in another cluster.
+            // Version 0.4 recorded only the revision, which means nothing in another cluster.
             (None, Some(revision)) => !backup.is_foreign && began_after(namespace, revision),
             (None, None) => false,
         };

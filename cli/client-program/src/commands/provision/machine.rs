@@ -197,7 +197,7 @@ impl Machine {
 
     /// Joins the cluster of `member`. Returns whether the token is known to be gone.
     pub(super) async fn join(&self, member: &Self, arguments: &[String]) -> Result<bool, ApiError> {
-        // Some releases of sudo-rs discard the input that follows the password.
+        // Some versions of sudo-rs discard the input that follows the password.
         let pipe = self.path("token");
         self.command(&["mkfifo", "-m", "600", &pipe]).run("").await?;
         let (holder, token) = member.start_as_root(&[&member.current, "setup-step", "token"]).await?;

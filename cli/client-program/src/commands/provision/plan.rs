@@ -36,9 +36,9 @@ pub struct Report {
 pub struct NodeReport {
     /// The ID of its cluster.
     pub cluster: String,
-    /// Whether it has left that.
+    /// Whether the node has left its cluster.
     pub has_left: bool,
-    /// Whether its root administers that.
+    /// Whether the node is a member, so that root on this machine administers the cluster.
     pub is_member: bool,
     /// Whether its daemon responds.
     pub is_running: bool,
@@ -123,7 +123,8 @@ fn membership_obstacle(machine: &Checked, first: &Checked) -> Option<Finding> {
     Some(Finding { message, fix: fix.to_owned() })
 }
 
-/// Returns the machines with which one must be able to talk. The nodes of a cluster have found their ways already.
+/// Returns the machines that `own` must be able to reach. Two machines that both have a node are not probed, because
+/// the nodes of a cluster already reach each other.
 pub(super) fn peers<'a>(own: &'a Checked, machines: &'a [Checked]) -> impl Iterator<Item = &'a Checked> {
     machines.iter().filter(|other| other.host != own.host && (own.report.node.is_none() || other.report.node.is_none()))
 }
@@ -136,13 +137,15 @@ pub(super) fn own_addresses(own: &Checked, machines: &[Checked]) -> Vec<SocketAd
     own.report.addresses.iter().copied().filter(|address| !is_shared(address)).collect()
 }
 
-/// Returns the addresses for `--advertise`. There are none if the default works, which survives their change.
+/// Returns the addresses for `--advertise`. Returns none if the default works, because the default follows a change of
+/// the machine's addresses.
 pub(super) fn addresses_to_advertise(own: &Checked, machines: &[Checked]) -> Vec<SocketAddr> {
     let addresses = own_addresses(own, machines);
     if own.report.node.is_some() || addresses == own.report.addresses { Vec::new() } else { addresses }
 }
 
-/// Returns an error for each machine that another cannot reach. `answers` has those of the [`peers`] of each.
+/// Returns an error for each machine that another cannot reach. For each machine, `answers` tells which of its
+/// [`peers`] have answered.
 pub(super) fn blocked_links(machines: &[Checked], answers: &[Vec<bool>]) -> Vec<ApiError> {
     let mut errors = Vec::new();
     for target in machines {

@@ -1,4 +1,4 @@
-//! The release from which other machines get their packages. It has the version of this program.
+//! The directory or URL from which other machines get their packages. The packages have the version of this program.
 
 use std::{
     collections::BTreeSet,
@@ -28,7 +28,7 @@ pub(super) struct Release {
 }
 
 impl Release {
-    /// `install.sh` has left its place and its key beside the file `contexts`.
+    /// Finds the source of the packages. `install.sh` has recorded its location and its key beside the file `contexts`.
     pub(super) fn locate(from: Option<&str>, contexts: &Path) -> Result<Self, ApiError> {
         let path = contexts.with_file_name(format!("release-{VERSION}"));
         let record = if_exists(fs::read_to_string(&path)).map_err(|error| file_error(&path, &error))?;
@@ -41,7 +41,7 @@ impl Release {
         })
     }
 
-    /// Opens a file of the release, after downloading it once for all machines. Each of them verifies it.
+    /// Opens a file of the source, after downloading it once for all machines. Each machine verifies the file.
     pub(super) async fn open(&self, name: &str) -> Result<File, ApiError> {
         let path = self.obtain(name).await?;
         File::open(&path).map_err(|error| file_error(&path, &error))

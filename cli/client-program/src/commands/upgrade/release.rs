@@ -1,7 +1,7 @@
-//! The arguments of `quorate upgrade`: packages, or the directory or URL of the release that has them.
+//! The arguments of `quorate upgrade`: packages, or the directory or URL that has the packages of a version.
 //!
-//! The client downloads, so that the nodes need no route to the release. It uses `curl`, which knows
-//! this machine's proxy and its certificate authorities.
+//! The client downloads, so that the nodes need no route to the download server. It uses `curl`, which knows this
+//! machine's proxy and its certificate authorities.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ use tempfile::TempDir;
 
 use super::{UPGRADE_FAILED, packages::PackageFile};
 
-/// The architectures that a release can have.
+/// The architectures for which a version can have packages.
 const ARCHITECTURES: [&str; 2] = ["amd64", "arm64"];
 
 /// Maximum size of the checksums and of their signature in bytes. Both travel in one request.
@@ -53,7 +53,8 @@ pub(super) struct LocalRelease {
     _download: Option<TempDir>,
 }
 
-/// Checks each package against the signature beside it, if there is one. Returns that of the first package.
+/// Checks each package against the signature beside it, if there is one. Returns the signed checksums of the first
+/// package.
 pub(super) fn check_signatures(
     files: &[PackageFile],
     trusted_keys: &[String],
@@ -135,7 +136,7 @@ fn read_signed(directory: &Path, trusted_keys: &[String]) -> Result<Option<Signe
     Ok(Some(signed))
 }
 
-/// Downloads a file of the release into `directory`. A broken transfer resumes for as long as it advances.
+/// Downloads one of a version's files into `directory`. A broken transfer resumes for as long as it advances.
 pub(crate) async fn fetch(release_url: &str, name: &str, directory: &Path) -> Result<PathBuf, ApiError> {
     let (url, path) = (format!("{}/{name}", release_url.trim_end_matches('/')), directory.join(name));
     let protocols = if url.starts_with("https:") { "=https" } else { "=http,https" };
@@ -220,7 +221,7 @@ fn select_packages(list: &str, architectures: &BTreeSet<&str>, can_read_deb: boo
         .collect()
 }
 
-/// Returns whether the name of a release's file is safe in a path and in a URL.
+/// Returns whether the name of a version's file is safe in a path and in a URL.
 pub(crate) fn is_plain(name: &str) -> bool {
     name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-+~".contains(&byte))
 }

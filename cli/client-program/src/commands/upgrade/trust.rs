@@ -1,4 +1,4 @@
-//! `quorate upgrade trust`: list or replace the keys whose releases the cluster accepts.
+//! `quorate upgrade trust`: list or replace the keys with which an upgrade's packages must be signed.
 
 use std::{
     fs::File,

@@ -38,11 +38,11 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(30);
 /// The kind of copy that a release needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need {
-    /// It waits for the backup target, and fails without a copy.
+    /// The release waits for the backup target, and fails without a copy.
     Backup,
-    /// It takes a local copy if the target is slow, and fails without one.
+    /// The release takes a local copy if the target is slow, and fails without any copy.
     AnyCopy,
-    /// It is a way back, which goes on without a copy.
+    /// The release returns to an earlier release, and goes on without a copy.
     Optional,
 }
 
@@ -94,8 +94,8 @@ pub async fn take(session: &mut Session<'_>, names: &BTreeSet<String>, need: Nee
     Ok(parts)
 }
 
-/// Waits for the local copies of these claims that other commands have begun. The cluster refuses a second one meanwhile,
-/// and theirs may lack the latest writes.
+/// Waits for the local copies of these claims that other commands have begun. The cluster refuses a second copy
+/// meanwhile, and those copies may lack the latest writes.
 async fn await_earlier_copies(session: &mut Session<'_>, claims: &[String], need: Need) -> Result<(), CliError> {
     let mut earlier = operations(session).await?;
     earlier
@@ -167,7 +167,7 @@ async fn attempt(
     }
     let cancel = VolumeRequest::Cancel { request: session.client.request_id(), namespace: Some(group.namespace), id };
     match volumes::request::<OperationStatus>(&session.client, cancel, "failed to cancel the copy").await {
-        // It has just ended.
+        // The operation has just ended by itself.
         Err(error) if error.reason == Reason::Conflict => {}
         cancelled => drop(cancelled?),
     }
@@ -214,7 +214,7 @@ pub async fn find_restores(session: &Session<'_>, copy: &DataCopy) -> Result<Opt
 
 /// Warns if the backup target has data of a project only from another cluster, as that of a replaced machine.
 pub async fn warn_of_earlier_site(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
-    // Without a target there is nothing to restore, and one that is down has a problem of its own.
+    // Without a target there is nothing to restore, and a target that is down is reported as a problem.
     let listed = backups::list(session, None).await.unwrap_or_default();
     let Some(last) = listed.last().filter(|_| listed.iter().all(|backup| backup.is_foreign)) else { return Ok(()) };
     let (namespace, time) = (session.namespace(), format::timestamp(last.time));

@@ -35,7 +35,8 @@ fn port(context: &mut Context<'_>, member: &Member<'_>, extension: &Node, ports:
     let mut candidates: BTreeSet<u16> = ports.iter().filter(|it| it.protocol == "TCP").map(|it| it.target).collect();
     if candidates.is_empty() {
         let image = image_config(context, member)?;
-        // `up` converts the project again once it has the image, and prints only the warnings of that.
+        // `up` converts the project again once it has the image, and prints only the warnings of that second
+        // conversion.
         if image.is_none() && context.site.cluster.is_some() {
             context.ignore(extension, "the ports of its image are unknown, so it needs `port`");
             return Ok(None);

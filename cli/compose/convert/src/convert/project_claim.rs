@@ -287,7 +287,8 @@ impl<'a, 'b> Planner<'a, 'b> {
         if has_data { members } else { Vec::new() }
     }
 
-    /// The answer must not change once the services have a node, or the second `up` would replace their pods.
+    /// Returns whether a service may list the project claim. The answer must not change once the services have a node,
+    /// or the second `up` would replace their pods.
     fn may_join(&self, tie: &Tie<'_>, project_node: Option<&str>, paths: &[DataPath<'_>]) -> bool {
         let is_member = |service: &str| tie.component.iter().any(|name| name == service);
         let mut workloads = self.workloads.iter().filter(|workload| is_member(workload.group.name()));

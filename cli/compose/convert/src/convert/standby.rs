@@ -60,7 +60,7 @@ pub(super) fn apply(
     }
     for claim in claims {
         let metadata = &mut claim.object["metadata"];
-        // These follow no move either, and no service with data needs them.
+        // The pin claim and separate volumes do not follow a move either, and no service with data needs them.
         if metadata["name"] == PIN_CLAIM || metadata["annotations"][SEPARATE] == "true" {
             continue;
         }
@@ -81,7 +81,8 @@ pub(super) fn apply(
     Ok(true)
 }
 
-/// Checks that the services with data may run on two nodes, of which the named one is one. A cluster of one node may grow.
+/// Checks that the services with data may run on at least two nodes, including the named node. A cluster of one node
+/// passes, because it may grow.
 fn check_nodes(context: &Context<'_>, setting: &Node, groups: &[Group<'_>], services: &[Service]) -> Result<()> {
     let known = context.site.cluster.as_ref().map(|cluster| &cluster.nodes);
     let Some(nodes) = known.filter(|nodes| !nodes.is_empty()) else { return Ok(()) };

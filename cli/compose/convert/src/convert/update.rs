@@ -57,7 +57,8 @@ pub fn written_claims(spec: &Value) -> BTreeSet<&str> {
 
 /// Makes a pod without a health check wait for its port, so that it gets no request before it listens.
 ///
-/// Of several routed ports, any may be idle, and waiting for that one would block the routes that work.
+/// With several routed ports, no probe is added. Any of the ports may be idle, and waiting for an idle port would block
+/// the routes that work.
 pub(super) fn await_port(pod: &mut Pod, routes: &[Route]) {
     let ports: BTreeSet<u16> = routes.iter().map(|route| route.port).collect();
     let Some(port) = ports.first().filter(|_| ports.len() == 1) else { return };
@@ -68,9 +69,9 @@ pub(super) fn await_port(pod: &mut Pod, routes: &[Route]) {
 }
 
 /// Lets the cluster undo a failed update if the project has no data. Otherwise the new version of any service may have
-/// migrated it, and only the user knows whether the old one still can run.
+/// migrated the data, and only the user knows whether the old version can still run.
 pub(super) fn roll_back_without_data(context: &Context<'_>, groups: &[Group<'_>], services: &mut [Service]) {
-    // Those of other files and profiles count too.
+    // The claims of other files and profiles count too.
     let mut claims = context.site.cluster.iter().flat_map(|cluster| cluster.claims.values());
     let has_claim =
         claims.any(|claim| claim.is_own && !matches!(claim.role, Some(ClaimRole::Project | ClaimRole::Pin)));

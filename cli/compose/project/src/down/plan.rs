@@ -36,9 +36,9 @@ const FAILED: &str = "failed to remove the services";
 /// The objects that one `down` deletes.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// The names of the services that go, also of those that have no workload.
+    /// The names of the services that are deleted, including services that have no workload.
     selection: Selection,
-    /// Whether no service stays, so that the objects of no particular service go too.
+    /// Whether no service stays, so that the objects that belong to no particular service are deleted too.
     is_whole: bool,
     /// In start order.
     pub(super) services: Vec<DeployedService>,
@@ -71,7 +71,7 @@ impl Plan {
                 let hint = "omit -v; `quorate compose rm -s -v` deletes anonymous volumes";
                 return Err(CliError::usage(FAILED, because, hint));
             }
-            // Their names keep their addresses for the next `up`.
+            // The Service objects stay, so that the services keep their addresses for the next `up`.
             let selection = deployed.select(session, &arguments.services, FAILED)?;
             let services = deployed.selected(&selection).into_iter().cloned().collect();
             let mut plan = Self { selection, services, ..Self::default() };
@@ -131,7 +131,7 @@ impl Plan {
             let has_pin_claim = with_role(Role::Pin).next().is_some();
             self.keeps_pin_claim = mounts.map_or(has_pin_claim, |mounts| mounts.needs_pin_claim());
 
-            // Docker does not delete a volume that a container has either, be it running or stopped.
+            // Like Docker, keep a volume that another container mounts, whether that container is running or stopped.
             let pods = session.list(&PODS, &Filter::default()).await?;
             let others = pods.iter().filter(|pod| pod.label(PROJECT_LABEL) != Some(project) || !self.removes(pod));
             let mut in_use: BTreeSet<&str> = others.flat_map(|pod| pod.as_pod().named_claims()).collect();
@@ -167,7 +167,7 @@ impl Plan {
     }
 }
 
-/// The part of a project that the command's files speak for.
+/// The part of a project that the command's files define.
 struct Scope {
     selection: Selection,
     /// `None` without files, when the last `up` decides which volumes `-v` deletes.
@@ -188,10 +188,10 @@ impl Scope {
         let is_implied = options.project_name.is_some() && options.files.is_empty();
         let mut declared = match quorate_compose::declarations(options, &LocalFiles) {
             Ok(declared) => declared,
-            // This is the way out that the error below names.
+            // `-p` without `-f` is the remedy that the error below suggests, so it must work with unreadable files.
             Err(_) if is_implied => return Ok(Self { selection, declared: None }),
             Err(error) if arguments.volumes => return Err(suggest_name(compose::load_error(error), project)),
-            // The files still speak for the services that they once defined.
+            // Unreadable files still select the services that they defined at the last `up`.
             Err(_) => {
                 selection.retain(|name| removes_orphans || definitions.was_defined_by(name, &files));
                 return Ok(Self { selection, declared: None });
@@ -208,7 +208,7 @@ impl Scope {
     }
 }
 
-/// Returns the service of an object, which may be that of a `run`.
+/// Returns the service to which an object belongs, also if `compose run` has created the object.
 fn service_or_run_of(object: &Object) -> Option<&str> {
     object.label(ONE_OFF_LABEL).or_else(|| service_of(object))
 }
@@ -253,7 +253,7 @@ fn role(claim: &Object, declared: Option<&Declarations>) -> Role {
         Some(ClaimRole::Project) => Role::Marker,
         Some(ClaimRole::Pin) => Role::Pin,
         Some(ClaimRole::Retained) => Role::Retained,
-        // Release 0.2 recorded no role, so the name has to tell. `bind` is the project's own directory.
+        // Version 0.2 recorded no role, so the name has to tell. `bind` is the project's own directory.
         None if name == "bind" || name.starts_with("bind-") => Role::Directory,
         None if name == PIN_CLAIM => Role::Pin,
         None => volume_if(is_named || is_anonymous),
@@ -276,7 +276,8 @@ async fn nfs_volumes(session: &Session<'_>, project: &str, claims: &[Object]) ->
     Ok(volumes)
 }
 
-/// Any editor of a claim can name a volume, so only the volume's own reference tells whose it is.
+/// Returns whether a volume belongs to a claim. Any editor of a claim can make it name a volume, so only the volume's
+/// own reference counts.
 fn is_reserved_for(volume: &Object, claim: &Object) -> bool {
     let reference = volume.as_volume().claim_ref();
     let is_same_claim = reference.uid().is_none_or(|uid| uid == claim.uid());

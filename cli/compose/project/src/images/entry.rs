@@ -38,7 +38,7 @@ pub(super) struct Entry {
     pub(super) config: ImageConfig,
     /// The time of the last pull by name, in seconds since the Unix epoch.
     pub(super) pulled_at: Option<i64>,
-    /// The IDs that were loaded under the name. Others mean that a user has loaded it since.
+    /// The IDs that were loaded under the name. If the cluster has other IDs, a user has loaded the image again since.
     pub(super) loaded_ids: Vec<String>,
     /// The image ID that each client's engine had under the name, by the engine's ID.
     pub(super) engines: BTreeMap<String, Option<String>>,
@@ -66,7 +66,7 @@ impl Entry {
 
     /// Describes how this entry came to replace `previous`. The words follow the image's reference.
     pub(super) fn change_from(&self, previous: Option<&Self>) -> &'static str {
-        // Under one digest, the ID depends on the node's platform. Without one, only the ID tells.
+        // With a digest, the ID depends on the node's platform. Without a digest, only the ID identifies the image.
         let is_same = |other: &Self| other.digest == self.digest && (self.digest.is_some() || other.id == self.id);
         match self.origin {
             _ if previous.is_some_and(is_same) => "is unchanged",

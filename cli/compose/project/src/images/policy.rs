@@ -79,7 +79,7 @@ pub(super) fn pull(policy: PullPolicy, name: &ImageName, present: Option<Origin>
         (PullPolicy::Never | PullPolicy::Build, _) => false,
         (_, None) => return Pull::Require,
         _ if name.digest().is_some() => false,
-        // A user loads an image in place of a registry, so there may be none.
+        // A user may have loaded the image because no registry has it.
         (policy, Some(Origin::Loaded)) => policy == PullPolicy::Always,
         (PullPolicy::Always, _) => return Pull::Require,
         (PullPolicy::Missing, _) => name.is_latest(),
@@ -93,7 +93,7 @@ pub(super) fn prefers_build(policy: Option<PullPolicy>, has_dockerfile: bool, is
     match policy {
         Some(PullPolicy::Build | PullPolicy::Never) => true,
         None => has_dockerfile,
-        // An earlier `up` has built it, and its sources may have changed.
+        // An earlier `up` has built the loaded image, and its sources may have changed.
         Some(PullPolicy::Missing) => has_dockerfile && is_loaded,
         Some(PullPolicy::Always | PullPolicy::Every { .. }) => false,
     }

@@ -16,7 +16,7 @@ pub struct NewImage {
     pub new_volume: Option<String>,
 }
 
-/// Returns the image behind the tag of a deployed reference, if that is another one. It changes no record.
+/// Returns the image behind the tag of a deployed reference, if it differs from the deployed image. No record changes.
 ///
 /// A node asks for the digest with a request that registries do not count, and pulls only an image that it lacks.
 pub(crate) async fn check(session: &Session<'_>, project: &str, deployed: &str) -> Result<Option<NewImage>, CliError> {

@@ -49,7 +49,7 @@ pub(super) async fn wait_for_node(
     }
 }
 
-/// Asks a pod's node to stop its containers within `seconds`, unless it has been asked for that or less.
+/// Asks a pod's node to stop its containers within `seconds`, unless an earlier request allows at most that time.
 pub(super) async fn request_stop(session: &Session<'_>, pod: &Object, seconds: u32) -> Result<(), ApiError> {
     let requested = pod.annotation(STOPPED).and_then(|value| value.parse::<u32>().ok());
     if requested.is_some_and(|requested| requested <= seconds) {
@@ -68,8 +68,8 @@ pub(super) fn has_stopped(pod: &Object) -> bool {
     run_state::is_stopped(pod) && !pod.is_terminating() && (is_confirmed || needs_no_node)
 }
 
-/// Lets stopped pods run again. Waits until their status says so, because the callers would take the old
-/// one for a failure.
+/// Lets stopped pods run again. Waits until their status shows the start, because the callers would take the old status
+/// for a failure.
 pub(super) async fn start(session: &Session<'_>, pods: &[Object]) -> Result<(), ApiError> {
     for pod in pods {
         annotate(session, pod, &json!({STOPPED: null})).await?;

@@ -64,7 +64,7 @@ pub(crate) async fn unpause(
     Ok(())
 }
 
-/// Sends a signal to the main processes of services. One that exits then follows its restart policy.
+/// Sends a signal to the main processes of services. A container that exits then follows its restart policy.
 pub(super) async fn signal(
     session: &mut Session<'_>,
     options: &Options,
@@ -98,7 +98,7 @@ pub(super) async fn signal(
 async fn send(session: &Session<'_>, pod: &Object, request: &str, what: &str) -> Result<(), ApiError> {
     in_place::annotate(session, pod, &json!({SIGNAL: request})).await?;
     let answered = in_place::wait_for_node(session, pod, what, |pod| answer(pod, request).is_some()).await;
-    // Otherwise a node that is unreachable now would send the signal whenever it returns.
+    // The request is removed, because a node that is unreachable now would send the signal whenever it returns.
     in_place::annotate(session, pod, &json!({SIGNAL: null})).await?;
     match answered?.as_ref().and_then(|pod| answer(pod, request)?.strip_prefix(": ")) {
         Some(failure) => Err(ApiError::new(Reason::Conflict, what, failure).hint(replicas::STATE_HINT)),

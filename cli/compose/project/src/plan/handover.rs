@@ -20,7 +20,8 @@ use crate::{
     readiness,
 };
 
-/// The number of ports above which a Service changes at once. An operation stores its handovers with every report.
+/// The number of ports above which a Service is changed at once instead of in a handover. The limit bounds the
+/// handovers, which an operation stores with every report.
 const MAX_PORTS: usize = 100;
 
 /// Returns the handover of a service. Its writes are taken out of `plan`, and its deletions out of `obsolete`.
@@ -72,7 +73,7 @@ pub(super) fn plan(
     (!is_empty).then(|| Handover { service: service.name.clone(), moment, writes, removals })
 }
 
-/// Returns the obsolete service whose place a new one takes, because it has one of its domains, its ports or its volumes.
+/// Returns the name of the obsolete service that a new service replaces. The two share a domain, a port or a volume.
 fn former_name(service: &Service, obsolete: &[Object]) -> Option<String> {
     let own: BTreeSet<String> =
         service.resources.iter().chain([&service.workload]).flat_map(|it| places(&it.object)).collect();
@@ -85,7 +86,7 @@ fn former_name(service: &Service, obsolete: &[Object]) -> Option<String> {
     sharing.filter_map(service_of).find(is_removed).map(str::to_owned)
 }
 
-/// Returns what only one service at a time should have of an object: its domains, published ports and written volumes.
+/// Returns the domains, published ports and written volumes of an object. Only one service at a time should have each.
 fn places(object: &Value) -> BTreeSet<String> {
     let pod = &object["spec"]["template"]["spec"];
     let hosts = items(&object["spec"]["rules"]).iter().filter_map(|rule| rule["host"].as_str());
@@ -105,7 +106,8 @@ fn port_name(port: &Value) -> String {
     format!("port {}/{}", port["port"], port["protocol"].as_str().unwrap_or("TCP"))
 }
 
-/// Makes the write of a Service only add ports, except for those that are `taken`. Returns whether that has changed it.
+/// Makes the write of a Service keep its earlier ports, except for the ports that other services have `taken`. Returns
+/// whether the write has changed.
 fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>) -> bool {
     const PORTS: &[&str] = &["spec", "ports"];
     let Some(stored) = change.stored.as_ref().filter(|stored| stored.kind() == SERVICES.kind) else { return false };

@@ -16,7 +16,7 @@ pub(super) struct Job {
     last_run: Option<String>,
     /// `None` until the container of that run has exited.
     last_exit_code: Option<i64>,
-    /// `None` while the service rests.
+    /// `None` while the service is stopped, or all other services of its project are stopped.
     next_run: Option<String>,
     #[serde(skip)]
     last_result: &'static str,

@@ -16,7 +16,7 @@ pub(crate) type Field = (&'static str, &'static str);
 /// A parsed template.
 #[derive(Debug)]
 pub(crate) struct Template {
-    /// Only a table has more than one.
+    /// Only a table has more than one column.
     columns: Vec<Vec<Part>>,
     is_table: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Template {
 #[derive(Debug)]
 enum Part {
     Text(String),
-    /// Prints a field, or without one the whole row.
+    /// Prints a field, or the whole row if no field is given.
     Action(Function, Option<Field>),
 }
 

@@ -34,11 +34,11 @@ const REPLICAS: &str = "/spec/replicas";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Contents {
-    /// Each follows its dependencies.
+    /// Each service follows its dependencies.
     pub(crate) services: Vec<ReleasedService>,
     /// The claims that opt out of the copy before a release.
     pub(crate) uncopied: BTreeSet<String>,
-    /// Whether a failure without a user leads back to the previous release and its data.
+    /// Whether an unattended release that fails is rolled back to the previous release and its data.
     pub(crate) returns_on_failure: bool,
     /// `None` for a release that no `up` has made.
     pub(crate) sources: Option<Sources>,
@@ -53,7 +53,7 @@ pub(crate) struct ReleasedService {
     pub(crate) workload: Value,
     dependencies: Vec<Dependency>,
     update_order: UpdateOrder,
-    /// Its images that are loaded, whose names can come to mean others.
+    /// The service's loaded images. A later load can give their names to other images.
     pub(crate) loaded: Vec<LoadedName>,
     /// The values of `x-quorate.update`, by container.
     pub(crate) update_policies: BTreeMap<String, UpdatePolicy>,
@@ -65,9 +65,9 @@ pub(crate) struct ReleasedService {
 pub(crate) struct LoadedName {
     /// The name as the template has it.
     pub(crate) name: String,
-    /// One for each architecture.
+    /// The image IDs, one for each architecture.
     pub(crate) ids: Vec<String>,
-    /// The name that keeps these IDs, unless the cluster cannot do that.
+    /// A name that keeps referring to these IDs. `None` if the cluster could not retain the images.
     pub(crate) retained_as: Option<String>,
 }
 
@@ -82,7 +82,8 @@ impl Contents {
             let inputs = workload.as_workload().pod_annotations_json().and_then(|all| all[renew::INPUTS].as_str());
             let inputs = inputs.unwrap_or_default().split(' ');
             let ids: Vec<String> = inputs.filter(|input| input.starts_with("sha256:")).map(str::to_owned).collect();
-            // Among several containers, the names are unknown. The same template still finds its pinned images.
+            // With several containers, it is unknown which name each ID belongs to. The same template still finds its
+            // pinned images.
             let image = match workload.as_workload().pod_spec().containers().as_json() {
                 [only] => only["image"].as_str().unwrap_or_default(),
                 _ => "",
@@ -154,7 +155,7 @@ impl Contents {
         names.values_mut().for_each(|image| image.truncate(image.find('@').unwrap_or(image.len())));
         let mut plain = Self { services: self.services.clone(), ..Self::default() };
         plain.set_images(&names);
-        // Unlike these types, the objects get no new fields in a later release of Quorate.
+        // The digest covers only the objects. Unlike these types, they get no new fields in a later version of Quorate.
         let objects: Vec<_> = plain.services.iter().map(|service| (&service.workload, &service.resources)).collect();
         HEXLOWER.encode(digest(&SHA256, json!([objects, self.returns_on_failure]).to_string().as_bytes()).as_ref())
     }
@@ -282,7 +283,7 @@ impl ReleasedService {
             .is_ok_and(|it| it.stays_completed(&self.name))
     }
 
-    /// Returns the service with another number of pods, as a command may have set it.
+    /// Returns the service with the number of replicas of `other`, which a command may have set.
     pub(crate) fn with_replicas_of(mut self, other: &Self) -> Self {
         if let Some((own, theirs)) = self.workload.pointer_mut(REPLICAS).zip(other.workload.pointer(REPLICAS)) {
             own.clone_from(theirs);
@@ -300,7 +301,7 @@ impl ReleasedService {
         own.eq(theirs) && self.loaded_ids() == other.loaded_ids()
     }
 
-    /// Returns whether the pods of one stay when the other is deployed.
+    /// Returns whether both have the same pod template and images, so that deploying one keeps the pods of the other.
     pub(crate) fn has_same_pods(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|it| (&it.workload["kind"], &it.workload["spec"]["template"]));
         own == theirs && self.loaded_ids() == other.loaded_ids()
@@ -311,7 +312,7 @@ impl ReleasedService {
 fn manifest_of(stored: &Object) -> Option<Value> {
     if !write::holds_data(stored) {
         let mut manifest: Value = serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?;
-        // `create` writes its manifests as stopped, and a rollback those of finished tasks.
+        // `create` writes its manifests as stopped, and a rollback does the same for finished tasks.
         if let Some(annotations) = manifest.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
             annotations.remove(run_state::STOPPED);
             annotations.remove(task::FINISHED_EARLIER);

@@ -1,6 +1,6 @@
-//! The choice of the data that is copied before a release, and the words for the result.
+//! The choice of the data that is copied before a release, and the description of the copy for the user.
 //!
-//! The data belongs to the project. It is usually a service without any volume that migrates the database.
+//! The copy covers the whole project, because the service that migrates a database usually has no volume itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,7 +61,8 @@ impl CopyPlan {
         if flag != DataCopyFlag::Always && occasion != Occasion::Rerun && !starts_new_pods(current, next) {
             return None;
         }
-        // Another project's release would go on running while its data is replaced.
+        // The claims of other projects are left out, because their services would keep running while a rollback
+        // replaces the data.
         let is_own = |claim: &&Object| claim.label(PROJECT_LABEL).is_none_or(|owner| owner == project);
         let claims: Vec<Object> = claims.iter().filter(is_own).cloned().collect();
         let names = data_claims(&claims, current.into_iter().chain([next]));

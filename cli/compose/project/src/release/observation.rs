@@ -1,6 +1,7 @@
 //! The state of a project's current release, derived from its objects (pure).
 //!
-//! A command may end before its release is ready, or before it crashes. The way back must depend on what has served.
+//! A command may end before its release is ready, or before the release crashes. The target of a rollback must depend
+//! on which releases have actually served.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,8 @@ use serde_json::Value;
 use super::{Contents, ReleasedService, contents::programs};
 use crate::readiness::{self, Phase};
 
-/// The age in seconds up to which a release that has never been ready has failed. An older one has been in use.
+/// The age in seconds up to which a release that has never been ready can be marked as failed. An older release counts
+/// as having been in use.
 const PROBATION: i64 = 3600;
 
 /// The seconds after its readiness in which a crash still fails a release.
@@ -37,14 +39,15 @@ const STEADY_TIME: i64 = 30;
 /// The exit codes of a container that was told to stop, was killed, or has lost its node's power.
 const INTERRUPTIONS: [i64; 3] = [137, 143, 255];
 
-/// Returns a release with what its project's workloads, ReplicaSets and pods show of it. One that is ready needs no
-/// `contents`.
+/// Returns a release updated with the state of its project's workloads, ReplicaSets and pods. A release that is ready
+/// needs no `contents`.
 pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &[Object], now: Timestamp) -> Release {
     let finished_tasks = Some(finished_tasks(release.finished_tasks.as_ref(), objects));
     let observed = Release { finished_tasks, ..release.clone() };
     let failed = |cause: String| Release { outcome: Outcome::Failed, cause: Some(cause), ..observed.clone() };
     if let Some(ready_at) = release.ready_at {
-        // Otherwise a later rollback would pass over a release that has served for months, and give up its writes.
+        // A release that runs steadily counts as ready again. Otherwise a later rollback would skip a release that has
+        // served for months, and discard its writes.
         if now.as_second() - ready_at > FIRST_MINUTE && runs_steadily(objects, now) {
             return Release { outcome: Outcome::Ready, cause: None, ..observed };
         }
@@ -68,7 +71,7 @@ pub(crate) fn is_settled(release: &Release, now: i64) -> bool {
 
 /// Returns whether the outcome of a release that has started can still change while its workloads do not.
 pub(crate) fn is_on_probation(release: &Release, now: i64) -> bool {
-    // The last look may come a little after the minute.
+    // The last check may come a little after the first minute has ended.
     let is_new = |ready_at: i64| now.abs_diff(ready_at) <= (FIRST_MINUTE + 15).unsigned_abs();
     match release.outcome {
         Outcome::Started => now.saturating_sub(release.time) < PROBATION,
@@ -138,11 +141,11 @@ fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]
     else {
         return false;
     };
-    // After `rollout undo` or `set image`, another version is ready.
+    // After `rollout undo` or `set image`, the ready pods do not have the release's definition.
     if programs(&applied["spec"]) != programs(workload.at(&["spec"]).unwrap_or_default()) {
         return false;
     }
-    // A migration that hangs is as ready as any container that runs.
+    // A migration that hangs counts as ready like any running container, so only its completion counts.
     if contents.awaits_completion(&service.name) {
         return readiness::state(workload, objects).phase == Phase::Completed || task::has_finished_earlier(workload);
     }
@@ -156,7 +159,7 @@ fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]
     was_rolled_out || is_ready || task::has_finished_earlier(workload)
 }
 
-/// Returns the services that have finished as tasks. One that has been deleted keeps its `recorded` state.
+/// Returns the services that have finished as tasks. A service that has been deleted keeps its `recorded` state.
 pub(super) fn finished_tasks(recorded: Option<&BTreeSet<String>>, objects: &[Object]) -> BTreeSet<String> {
     let mut finished = recorded.cloned().unwrap_or_default();
     for workload in workloads(objects) {

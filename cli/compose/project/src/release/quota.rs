@@ -1,7 +1,7 @@
 //! The room that a project's history takes in the quotas of its namespace.
 //!
-//! Invariant: no release gives way that is current, that a rollback after a failure needs, or that a manual or scheduled
-//! backup names.
+//! Invariant: a release is never deleted for a quota if it is current, if a rollback after a failure needs it, or if a
+//! manual or scheduled backup names it.
 
 use std::{collections::BTreeSet, io};
 
@@ -25,8 +25,8 @@ use quorate_storage::volume_backup;
 use super::{History, needed_for_rollback};
 
 impl History {
-    /// Deletes the oldest revisions and releases while they crowd a quota that is to take a release of these services.
-    /// A failure only leaves the quota as full as it is, so it is a warning.
+    /// Deletes the oldest revisions and releases while a quota has too little room for a release of these services. A
+    /// failure only leaves the quota as full as it is, so it is a warning.
     pub(crate) async fn make_room(&mut self, session: &mut Session<'_>, services: &[&Service]) -> io::Result<()> {
         match Box::pin(self.shorten(session, services)).await {
             Ok(()) => Ok(()),
@@ -52,7 +52,8 @@ impl History {
         }
     }
 
-    /// Returns the pressure that remains once the revisions have given way, whose contents the releases have too.
+    /// Deletes old revisions, whose contents the releases have too, and returns the pressure on the quotas that
+    /// remains.
     async fn pressure(&self, session: &Session<'_>, services: &[&Service]) -> Result<Pressure, ApiError> {
         let mut highest = Pressure::None;
         for kind in [&SECRETS, &CONFIGMAPS] {
@@ -81,11 +82,11 @@ impl History {
     }
 }
 
-/// Returns the index of the oldest release that may be deleted. `named` has the IDs of those that backups need.
+/// Returns the index of the oldest release that may be deleted. `named` has the IDs of the releases that backups need.
 fn first_to_give_way(releases: &[Release], named: &BTreeSet<String>, pressure: Pressure) -> Option<usize> {
     let (_, earlier) = releases.split_last()?;
     let after_failure = needed_for_rollback(releases);
-    // Only a full quota costs the user the plain `rollback`.
+    // The releases that a plain `rollback` needs are deleted only if the quota is full.
     let way_back = if pressure == Pressure::Full { 0..0 } else { needed_for_rollback(earlier) };
     let is_needed = |index: &usize| after_failure.contains(index) || way_back.contains(index);
     (0..earlier.len()).find(|index| !is_needed(index) && !named.contains(&earlier[*index].id))

@@ -1,7 +1,7 @@
 //! The Secrets with the contents of releases, and with the long lines of orders.
 //!
 //! The contents are JSON with one value on each line. A release's own Secret has the short lines, and names a chunk for
-//! each long one, such as a file. A chunk is a Secret that is named by its digest, so releases share it.
+//! each long line, such as a file. A chunk is a Secret that is named by its digest, so releases share it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,8 @@ fn chunk_digest(contents: &[u8]) -> String {
     format!("{:.32}", HEXLOWER.encode(digest(&SHA256, contents).as_ref()))
 }
 
-/// Returns one of them without its data. They lack the project's label, so pruning and `down` keep them.
+/// Returns a release's ConfigMap or Secret without its data. Both lack the project's label, so pruning and `down` keep
+/// them.
 pub(super) fn manifest(session: &Session<'_>, kind: &str, project: &str, release: &Release) -> Value {
     let labels = json!({RECORD_LABEL: project, RELEASE: release.id});
     let metadata = json!({"name": name(project, release), "namespace": session.namespace(), "labels": labels});
@@ -110,7 +111,7 @@ pub(super) async fn write(
     let (parts, chunks) = split(project, &format!("{:#}", json!(contents)));
     let mut secret = manifest(session, "Secret", project, release);
     secret["data"] = json!({KEY: BASE64.encode(json!(parts).to_string().as_bytes())});
-    // It comes first, so that its chunks never count as unused.
+    // The release's Secret is written first, so that its chunks never count as unused.
     create_once(session, &secret).await?;
     write_chunks(session, project, chunks).await
 }
@@ -135,7 +136,7 @@ async fn write_chunks(session: &Session<'_>, project: &str, chunks: BTreeMap<Str
     Ok(())
 }
 
-/// Returns the text that stands for an order in a request. A large one names chunks, which this writes.
+/// Returns the text that stands for an order in a request. A large order names chunks, which this writes.
 pub(crate) async fn pack_order(session: &Session<'_>, project: &str, order: &Value) -> Result<String, ApiError> {
     let whole = order.to_string();
     if whole.len() <= MAX_WHOLE_ORDER {
@@ -184,7 +185,8 @@ fn parts(secret: &Object) -> serde_json::Result<Vec<Part>> {
     serde_json::from_slice(&secret_value(secret, KEY).unwrap_or_default())
 }
 
-/// Deletes the Secrets that none of the `kept` releases needs: those of other releases, and their chunks and those of orders.
+/// Deletes the Secrets that none of the `kept` releases needs: the Secrets and chunks of other releases, and the chunks
+/// of orders.
 pub(super) async fn remove_unused(session: &Session<'_>, project: &str, kept: &[Release]) -> Result<(), ApiError> {
     let secrets = session.list(&SECRETS, &Filter::labelled(format!("{RECORD_LABEL}={project}"))).await?;
     let mut used = BTreeSet::new();

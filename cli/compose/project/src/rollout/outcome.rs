@@ -15,10 +15,10 @@ use crate::{
     settings::DEFAULT_TIMEOUT,
 };
 
-/// The seconds between two looks at a release whose outcome can change while its workloads do not.
+/// The seconds between two checks of a release whose outcome can change while its workloads do not.
 pub(crate) const CHECK_INTERVAL: u32 = 10;
 
-/// Records the result of the current release's deployment, and passes it on.
+/// Records the result of the current release's deployment, and returns the same result.
 pub(crate) async fn conclude(
     session: &mut Session<'_>,
     journal: &Journal,
@@ -71,7 +71,7 @@ fn summary(error: &CliError) -> String {
 }
 
 /// Completes the handovers of the services that have become ready, and records whether the operation's release is good.
-/// Returns the stage in which that leaves the operation.
+/// Returns the operation's next stage.
 pub(crate) async fn observe(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Stage, CliError> {
     if !journal.notes.borrow().handovers.is_empty() {
         let objects = inventory::list(session, project, &start::watched_kinds()).await?;

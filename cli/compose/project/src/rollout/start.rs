@@ -48,10 +48,10 @@ const START_ERROR_TIMEOUT: Duration = Duration::from_secs(15);
 /// command, and the controller retries at least every 30 s.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// Time for which new containers must run before `up -d` returns. One that exits at once runs for a moment too.
+/// Time for which new containers must run before `up -d` returns. A container that crashes also runs for a moment.
 const MIN_UPTIME: Duration = Duration::from_millis(100);
 
-/// Time without a write after which an operation gives way to a later one. Two quick ones thus both succeed.
+/// Time without a write after which a later operation may replace this one. Two quick operations thus both succeed.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The number of lines that are shown of a container that has failed.
@@ -77,7 +77,7 @@ pub(super) struct Step<'a> {
 /// The progress of one service.
 struct Tracker<'a> {
     step: Step<'a>,
-    /// Whether its action has been taken.
+    /// Whether the step's action has been taken.
     has_begun: bool,
     workload: Option<Object>,
     state: State,
@@ -92,13 +92,13 @@ struct Tracker<'a> {
     has_failed_pod: bool,
     /// Whether a container has started, even if it has exited since and no poll has seen it running.
     has_started: bool,
-    /// Whether a container has run for this command, so that a later replacement of its pod need not.
+    /// Whether a container has run for this command, so that a pod that later replaces its pod need not run.
     has_run: bool,
     /// A new pod that was not ready. A rollback by the cluster deletes it.
     unready_pod: Option<Object>,
-    /// How the write has changed the service, as the end of its line.
+    /// How the write has changed the service, as the suffix of the service's line in the output.
     change: &'static str,
-    /// Whether its line has been printed.
+    /// Whether the service's line has been printed.
     is_reported: bool,
 }
 
@@ -235,8 +235,8 @@ impl<'a> Tracker<'a> {
         Ok(())
     }
 
-    /// Runs the new pods that have taken over an exit, as after a return to an earlier definition. Returns whether
-    /// there was one.
+    /// Runs a new pod that has inherited an exit instead of running, as after a return to an earlier definition.
+    /// Returns whether there was such a pod.
     async fn run_heirs(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
         let repeats =
             matches!(&self.step.action, Action::Write(update) if update.rerun == Rerun::Always) && !self.has_run;
@@ -287,7 +287,7 @@ impl<'a> Tracker<'a> {
                 timestamps: false,
                 forwarded: false,
             };
-            // One that has never run has no output, and the error says why.
+            // A container that has never run has no output, and the service's error says why.
             for response in session.client.request_all(Request::Logs(logs)).await.into_iter().flatten() {
                 if let Response::Data(data) = response {
                     output.extend(data);
@@ -469,7 +469,7 @@ async fn note_finished_runs(journal: &Journal, trackers: &[Tracker<'_>], objects
     journal.save().await
 }
 
-/// Completes the handovers of the services that are ready among `objects`. Returns whether there was one.
+/// Completes the handovers of the services that are ready among `objects`. Returns whether any handover was due.
 pub(super) async fn hand_over_to_ready(
     session: &mut Session<'_>,
     journal: &Journal,

@@ -35,23 +35,24 @@ pub(super) struct Update {
     pub(super) inputs: Vec<String>,
     /// Whether its pods are replaced even if nothing has changed.
     pub(super) recreates: bool,
-    /// Tells the operation from others, so that it replaces the pods once even if it is interrupted.
+    /// The operation's suffix, with which it replaces the pods only once even if it is interrupted.
     pub(super) operation: String,
     /// Whether its containers wait for `start`.
     pub(super) stays_stopped: bool,
     pub(super) rerun: Rerun,
 }
 
-/// The writes after which a task that has finished runs again.
+/// When a task that has finished runs again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Rerun {
     Always,
-    /// Those that change its definition.
+    /// The task runs again if the write changes its definition.
     IfChanged,
     Never,
-    /// Like [`Self::Never`], for one that has finished under an earlier release, whatever its present state.
+    /// Like [`Self::Never`], for a task that has finished under an earlier release, whatever its present state.
     FinishedEarlier,
-    /// Like [`Self::IfChanged`], for one that this operation has run before an interruption. Its result counts.
+    /// Like [`Self::IfChanged`], for a task that this operation has run before an interruption. The result of that run
+    /// counts.
     Done,
 }
 
@@ -85,7 +86,7 @@ pub(super) async fn apply(
         let pods = readiness::pods(objects, Some(&dependency.service));
         inputs.extend(pods.filter_map(|pod| pod.as_pod().status().pod_ip()).map(str::to_owned));
     }
-    // After a rollback by the cluster, only a new template is tried.
+    // After a rollback by the cluster, the controller tries again only if the template changes.
     let recreation = |stored: &Object| {
         let recreates = update.recreates || stored.is_true(ROLLED_BACK);
         recreation_input(stored, recreates.then_some(update.operation.as_str()))
@@ -160,8 +161,8 @@ pub(super) async fn apply(
     if update.rerun != Rerun::Always && pods.clone().any(task::has_finished) {
         return Ok(Written::FINISHED);
     }
-    // As in Docker Compose, a finished service runs again. One that waits in a back-off gets a new
-    // attempt now, because the user may have removed the cause.
+    // As in Docker Compose, a finished service runs again. A service that waits in a back-off gets a new attempt now,
+    // because the user may have removed the cause.
     for pod in pods.filter(|pod| !run_state::is_stopped(pod)) {
         if task::has_finished(pod) {
             Box::pin(lifecycle::run_again(session, pod)).await?;

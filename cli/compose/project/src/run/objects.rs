@@ -94,7 +94,7 @@ pub(super) fn joins_service(service: &Service, arguments: &ComposeRun) -> bool {
     arguments.use_aliases || (arguments.service_ports && has_published_service(service))
 }
 
-/// Returns whether the pod includes another service for its network, and that one writes to a mount.
+/// Returns whether the pod includes another service that owns its network, and that service writes to a mount.
 pub(super) fn duplicates_stateful_owner(service: &Service, container: &str) -> bool {
     let owner = containers(service).first().filter(|owner| owner["name"] != container);
     owner.is_some_and(|owner| items(&owner["volumeMounts"]).iter().any(|mount| mount["readOnly"] != true))
@@ -143,7 +143,7 @@ pub(super) fn pod(service: &Service, settings: &PodSettings<'_>) -> Resource {
 
     let mut spec = workload["spec"]["template"]["spec"].clone();
     spec["restartPolicy"] = json!("Never");
-    // These spread the replicas, and the pod is none of them.
+    // These constraints spread the service's replicas, and this pod is not a replica.
     remove(&mut spec, "topologySpreadConstraints");
     if let Some(affinity) = spec.get_mut("affinity") {
         remove(affinity, "podAntiAffinity");

@@ -30,7 +30,7 @@ const HTTPS_PORT: u16 = 443;
 
 /// What keeps a domain from working.
 enum Obstacle {
-    /// Waiting does not help.
+    /// A fault that waiting does not mend.
     Lasting(String),
     Passing(String),
 }

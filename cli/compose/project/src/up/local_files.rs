@@ -54,7 +54,7 @@ pub(super) async fn supply(
         }
         order = UpOrder { replaced_claims: unwritten, ..Box::pin(converter.convert(session)).await? };
     }
-    // The copy of the data needs them too, after a user has deleted one to start afresh.
+    // The copy of the data needs the directories too, and a user may have deleted a directory to start afresh.
     storage::create_directories(&order.project)?;
 
     let population = PopulationSettings {

@@ -83,8 +83,8 @@ fn name_of(resource: &Resource) -> &str {
     resource.object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// Gives each anonymous volume that only `overlaid` has a new claim with [`ONE_OFF_LABEL`]. Its usual name
-/// may be that of another run's claim, or of one that an earlier version of the file has left behind.
+/// Gives each anonymous volume that only `overlaid` has a new claim with [`ONE_OFF_LABEL`]. Its usual name may belong
+/// to another run's claim, or to a claim that an earlier version of the file has left behind.
 fn separate_anonymous_volumes(overlaid: &mut Service, original: &Service, volumes: &mut [Resource], random: &str) {
     for mount in &mut overlaid.claims {
         let is_added = original.claims.iter().all(|it| it.claim != mount.claim);

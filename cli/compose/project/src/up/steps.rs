@@ -62,7 +62,8 @@ pub(crate) struct UpOrder {
 }
 
 impl UpOrder {
-    /// Returns what a repetition of the command has too, whatever the first one has changed in the cluster by then.
+    /// Returns the identity of the command. A repetition has the same identity, whatever the first command has changed
+    /// in the cluster by then.
     pub(super) fn essence(&self) -> Value {
         let selected = prepare::selected(&self.project);
         let stamps: Vec<Option<String>> =
@@ -74,7 +75,7 @@ impl UpOrder {
     }
 }
 
-/// An order, with the state of the project that it meets.
+/// An order, with the present state of its project and the plan that follows from both.
 pub(super) struct Deployment {
     pub(super) target: Target,
     pub(super) plan: Plan,
@@ -84,7 +85,7 @@ pub(super) struct Deployment {
     deployed: Vec<ReleasedService>,
     /// Whether the target has the services and the files of the current release.
     is_repetition: bool,
-    /// Whether it is a release of its own.
+    /// Whether the deployment is recorded as a new release.
     is_new: bool,
     new_claims: BTreeSet<String>,
 }
@@ -173,7 +174,7 @@ impl Deployment {
         let mut deployed = current.as_ref().map(|current| current.services.clone()).unwrap_or_default();
         deployed.retain(|service| objects.iter().any(|it| is_workload(it) && service_of(it) == Some(&service.name)));
         let verified: BTreeSet<String> = deployed.iter().filter(|_| is_verified).map(|it| it.name.clone()).collect();
-        // An earlier release of Quorate, `apply` or `create` has written the others.
+        // The services that no release has were written by an earlier version of Quorate, by `apply` or by `create`.
         current = current.or_else(|| (!found.services.is_empty()).then(|| found.clone()));
         found.services.retain(|service| deployed.iter().all(|known| known.name != service.name));
         deployed.extend(found.services);
@@ -198,8 +199,8 @@ impl Deployment {
         Ok(Self { target, plan, history, definitions, deployed, is_repetition, is_new, new_claims })
     }
 
-    /// Fails if `run` or `scale` would start, as a side effect, a version that the project has just gone back from. The
-    /// files still have it, and it could destroy the data again.
+    /// Fails if `run` or `scale` would start, as a side effect, a definition that the project has just rolled back
+    /// from. The files still have that definition, and it could damage the data again.
     fn check_keeps_way_back(&self) -> Result<(), ApiError> {
         let Target { current, contents, settings, .. } = &self.target;
         let is_side_effect = settings.one_off.is_some() || matches!(settings.tasks, Tasks::None);
@@ -238,13 +239,14 @@ impl Deployment {
         preflight::check(session, &self.target.project, &self.plan).await
     }
 
-    /// Copies the data and records the release, unless it is the current one. Returns whether the history ends with it.
+    /// Copies the data and records the release, unless it is already the current release. Returns whether the history
+    /// now ends with this release.
     async fn record(&mut self, session: &mut Session<'_>, journal: &Journal) -> Result<bool, CliError> {
         if !self.is_new {
             return Ok(true);
         }
         let Self { target, history, .. } = self;
-        // The copy is the data of what runs now, so that must be a release first.
+        // The copy has the data of the services that run now, so they are recorded as a release first.
         if let Some(found) = target.current.as_mut().filter(|_| history.current().is_none()) {
             retain_images(session, found).await?;
             let draft = Release { source: Source::Found, outcome: Outcome::Started, ..Release::default() };
@@ -269,7 +271,7 @@ impl Deployment {
     }
 }
 
-/// Returns the plan for a target, whether that repeats the current release, and whether it is a release of its own.
+/// Returns the plan for a target, whether the target repeats the current release, and whether it is a new release.
 async fn make_plan(
     session: &Session<'_>,
     target: &Target,
@@ -307,7 +309,7 @@ fn next_contents(
     for service in &updated {
         services.push(ReleasedService::new(service, loaded.get(&service.name).cloned().unwrap_or_default()));
     }
-    // Those of other files come first, and depend on none of these.
+    // The services of other files come first, and depend on no service of these files.
     services.sort_by_key(|service| project.services.iter().position(|defined| defined.name == service.name));
     Contents {
         services,
@@ -402,7 +404,8 @@ async fn retain_images(session: &mut Session<'_>, contents: &mut Contents) -> Re
     Ok(())
 }
 
-/// A quota or a role that has no room for releases must not block a deployment that worked without them.
+/// Returns whether a release was added. A refusal is only a warning, because a quota or a role that allows no releases
+/// must not block a deployment that worked without them.
 async fn is_recorded(
     session: &mut Session<'_>,
     history: &History,
@@ -412,7 +415,7 @@ async fn is_recorded(
         Err(error) if error.reason == Reason::Forbidden => {
             session
                 .warn(&[format!("this release is not recorded, so no rollback can return to it: {}", error.because)])?;
-            // Their backups would name a release that has not written the data.
+            // The backups of the claims would otherwise name a release that has not written the data.
             history.mark_claims_with(session, None).await?;
             Ok(false)
         }

@@ -41,7 +41,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     let entries = ps::list(session, options, project, &arguments.services).await?;
     let nodes = match session.list(&NODES, &Filter::default()).await {
-        // Only the sizes are then unknown.
+        // Without the nodes, only the images' sizes are unknown.
         Err(error) if error.reason == Reason::Forbidden => Vec::new(),
         nodes => nodes?,
     };

@@ -19,7 +19,8 @@ use quorate_proto::{
 
 use crate::ps;
 
-/// Prints the machine's uptime, and then for each other process its user, its `stat`, a tab and its command line.
+/// Prints the machine's uptime, and then for each process but the shell its user, its `stat`, a tab and its command
+/// line.
 const SCRIPT: &str = r#"read -r uptime rest </proc/uptime || exit
 echo "${uptime%.*}"
 for process in /proc/[0-9]*; do

@@ -19,9 +19,9 @@ pub(super) async fn running_users(source: &str) -> Result<Vec<String>, ApiError>
     Ok(names.lines().map(str::to_owned).collect())
 }
 
-/// A container that mounts a volume, and its empty image. The project's own may have been removed.
+/// A container that mounts a volume, and its empty image. The project's own image may have been removed.
 pub(super) struct VolumeReader {
-    /// The name of both.
+    /// The name of both the container and its image.
     name: String,
     /// The path at which the volume is mounted.
     path: String,
@@ -30,7 +30,7 @@ pub(super) struct VolumeReader {
 impl VolumeReader {
     pub(super) async fn create(volume: &str, path: &str) -> Result<Self, ApiError> {
         let name = dns_label(&format!("quorate-import-{volume}"));
-        // An interrupted command leaves both behind.
+        // An interrupted command leaves the container and its image behind.
         if !docker(&["ps", "--all", "--quiet", &format!("--filter=name=^/?{name}$")]).await?.trim().is_empty() {
             docker(&["container", "rm", &name]).await?;
         }

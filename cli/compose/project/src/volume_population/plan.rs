@@ -400,8 +400,8 @@ fn owning_container(mount: &ClaimMount) -> Option<String> {
     }
 }
 
-/// Returns the pods that have an anonymous volume's data in their container, because they mount nothing
-/// at the path. Release 0.2 and `quorate apply` deploy an image's `VOLUME` in that way.
+/// Returns the pods that have an anonymous volume's data in their container, because they mount nothing at the path.
+/// Version 0.2 and `quorate apply` deploy an image's `VOLUME` in that way.
 fn old_pods<'a>(mount: &ClaimMount, facts: &Facts<'a>) -> Vec<&'a Object> {
     // The container's name identifies it, because `network_mode` can move it to another service's pod.
     let Some(container) = owning_container(mount) else { return Vec::new() };

@@ -233,7 +233,8 @@ fn plan_cancellation(
     }
     let what = format!("the {} has ended early", operation.kind.name());
     let cause = ApiError::new(Reason::Conflict, what, format!("{} has cancelled it", caller.user().username));
-    // What it has written may still become ready, and then needs its routes. The new start shuts the present run out.
+    // What the operation has written may still become ready, and then needs its routes. Counting a new start takes the
+    // rights from the present run.
     let notes = operation.progress.notes.clone();
     let had_steps = operation.progress.stage.is_active();
     operation.end(cause.hint("repeat the command to finish it"));

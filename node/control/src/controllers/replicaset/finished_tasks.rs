@@ -27,9 +27,9 @@ const STATUSES: &[&str] = &["status", "containerStatuses"];
 /// The statuses of the finished containers, by the name of their pod.
 #[derive(Debug, Default)]
 pub(super) struct FinishedTasks {
-    /// Those of the pods that count as replicas.
+    /// The statuses of the pods that count as replicas.
     present: BTreeMap<String, Vec<Value>>,
-    /// Those of the pods that have yet to be replaced.
+    /// The statuses of the pods that have yet to be replaced.
     vacant: BTreeMap<String, Vec<Value>>,
 }
 

@@ -1,4 +1,5 @@
-//! The leader's part in automatic failovers: it says whether a standby may have one, and disarms one that has changed.
+//! The leader's part in automatic failovers: it decides whether a standby may take over automatically, and disarms a
+//! standby that has changed.
 //!
 //! Invariant: the record lets a primary serve again after a takeover only while all volumes still belong to it.
 
@@ -21,13 +22,14 @@ use quorate_storage::{
 use super::group::Group;
 use crate::decision::Decision;
 
-/// The number of voters from which the quorum survives the loss of any one.
+/// The number of voters from which the quorum survives the loss of any one voter.
 const MIN_VOTERS: usize = 3;
 
 /// Gives a record the settings of its failover. `before` is the stored record.
 pub(super) fn update(objects: &Snapshot, record: &mut Standby, before: Option<&Standby>, group: &Group<'_>) {
     let choices = group.claims.iter().filter_map(|claim| claim.annotation(STANDBY_FAILOVER));
-    // The API server refuses an invalid value. One from an earlier release must not give up writes.
+    // The API server refuses an invalid value, but an earlier version of Quorate may have stored one. Such a value
+    // means manual failover, which never discards writes unasked.
     let choice = choices.map(|text| FailoverChoice::parse(text).unwrap_or(FailoverChoice::Manual)).max();
     if let FailoverChoice::After(delay) = choice.unwrap_or(FailoverChoice::After(FAILOVER_DELAY)) {
         record.failover_seconds = Some(delay.as_secs());
@@ -76,7 +78,8 @@ pub(super) fn end_failed_takeover(objects: &Snapshot, stored: &Stored, record: &
         Some(Err(_)) => true,
         Some(Ok(None)) | None => false,
     };
-    // A takeover gives way to a primary that has returned, but its end may wait for a standby node that is lost.
+    // A takeover is abandoned once the primary has returned, even if its operation has not ended, because the operation
+    // may be waiting for a standby node that is lost.
     if !record.is_primary_ready(objects) && (is_project_busy || Record::any_may_match(objects, is_own)) {
         return;
     }

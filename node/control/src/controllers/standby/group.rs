@@ -1,4 +1,4 @@
-//! The claims that one standby copies: those of one backup, and those of the same project on that node.
+//! The claims that one standby copies: the claims of one backup, and the claims of the same project on the same node.
 
 use quorate_objects::{
     compose::{self, PROJECT_LABEL},
@@ -32,7 +32,7 @@ pub(super) struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Returns `None` unless the claim has data in a local volume.
+    /// Returns the group of the claim `asking`, or `None` unless the claim has data in a local volume.
     pub(super) fn around(objects: &'a Snapshot, asking: &'a Object) -> Option<Self> {
         let (_, primary) = local_data(objects, asking)?;
         let project = asking.label(PROJECT_LABEL);

@@ -1,7 +1,8 @@
 //! The choice of the node that keeps a standby's copy.
 //!
-//! Invariant: a node gets a copy only if the claims' pods may run there. It keeps one for as long as their selectors allow
-//! it, also while it is cordoned or short of room for them, because a new copy costs all the data.
+//! Invariant: a node gets a copy only if the claims' pods may run there. It keeps the copy for as long as the pods'
+//! selectors allow the node, even while it is cordoned or short of room for the pods, because a new copy transfers all
+//! the data.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -75,7 +76,8 @@ impl Placer<'_> {
         }
     }
 
-    /// Returns whether the pods' selectors allow a node, and also those of their Deployments, which may have no pod now.
+    /// Returns whether the selectors of the claims' pods allow a node. The selectors of their Deployments count too,
+    /// because a Deployment may have no pod now.
     fn may_keep(&self, node: &Object) -> bool {
         let (objects, claims) = (self.state.objects, &self.group.claims);
         let namespace = claims.first().and_then(|claim| claim.namespace()).unwrap_or_default();
@@ -94,7 +96,7 @@ impl Placer<'_> {
             && consumers(objects, claims).iter().all(|pod| is_allowed_by_pod(&pod.object))
     }
 
-    /// The named node is wanted unless it has the data itself, as after a failover.
+    /// Returns the node that a claim has named for the copy, unless that node is the primary, as after a failover.
     fn wanted_node(&self) -> Option<&str> {
         self.group.named_node.filter(|named| *named != self.group.primary.name())
     }
@@ -107,7 +109,7 @@ impl Placer<'_> {
             return false;
         }
         let transition = condition_field(node, "Ready", "lastTransitionTime").and_then(|time| time.parse().ok());
-        // After a power cut of the whole site, the node gets its time from the leader's start.
+        // After a power cut of the whole site, the delay counts from the leader's start.
         let since = transition.filter(|time: &Timestamp| *time <= self.context.wall).unwrap_or_default();
         let since = since.max(self.state.leader_start_time(self.context));
         let left = time_left(since.as_second(), REPLACEMENT_DELAY, self.context.wall);

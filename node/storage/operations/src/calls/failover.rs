@@ -58,7 +58,8 @@ pub(super) fn plan_transition(
     Record::write(&Standby { arming, ..standby }, snapshot, txn).map_err(|error| unavailable(&error))
 }
 
-/// A project needs an operation of its own, which ends a release and starts the one that has written the copy.
+/// Plans a takeover. A project needs an operation of its own, which ends any active release and starts the release that
+/// has written the copy.
 fn plan_failover(
     snapshot: &Snapshot,
     standby: &Standby,

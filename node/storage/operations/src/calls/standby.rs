@@ -1,7 +1,7 @@
 //! The calls with which a node learns its part in a standby and reports on it, and a member's pure decision on each.
 //!
-//! Invariant: a copy takes rounds only from the node that has all its volumes, and none while an operation puts it in
-//! place. Its files are then the volumes' own.
+//! Invariant: a copy takes rounds only from the node that has all its volumes. It takes no rounds while an operation
+//! installs it, because its files are then shared with the volumes.
 
 use quorate_objects::{record::Record, snapshot::Snapshot};
 use quorate_proto::{ids::NodeId, kv::txn::Txn, rpc::volume::Phase};
@@ -21,7 +21,8 @@ pub(super) enum StandbyCall {
     HandOver { name: String },
 }
 
-/// What only the standby node knows about its takeover. The times are those of [`quorate_storage::standby::Takeover`].
+/// What only the standby node knows about its takeover. The times have the same meaning as in
+/// [`quorate_storage::standby::Takeover`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TakeoverFacts {
     /// The ID of the Compose release that has written the copy.
@@ -34,7 +35,7 @@ pub(crate) struct TakeoverFacts {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PrimaryReport {
     pub name: String,
-    /// The node that it is about.
+    /// The standby node that the report is about.
     pub node: Option<NodeRef>,
     /// The term on the primary's disk, which a restored store may have forgotten.
     pub term: u64,
@@ -47,7 +48,7 @@ pub(crate) struct Role {
     pub term: u64,
     pub is_primary: bool,
     pub is_standby: bool,
-    /// The node from which this one may take rounds now.
+    /// The node from which this node may take rounds now.
     pub source: Option<NodeId>,
     /// Whether the standby node has a whole copy.
     pub has_copy: bool,
@@ -56,7 +57,7 @@ pub(crate) struct Role {
 }
 
 impl VolumeCalls {
-    /// Reads this node's part in a standby linearizably. Returns `None` if that is gone.
+    /// Reads this node's part in a standby linearizably. Returns `None` if the standby's record is gone.
     ///
     /// # Errors
     /// Fails if that is unknown.
@@ -76,7 +77,7 @@ impl VolumeCalls {
         self.call(Call::Standby(StandbyCall::Report(report))).await.map(drop)
     }
 
-    /// Proposes a change of a standby's arming. One that is outdated is no error, so the caller must watch the record.
+    /// Proposes a change of a standby's arming. An outdated change is no error, so the caller must watch the record.
     ///
     /// # Errors
     /// Fails if no member with a quorum has answered, or if the takeover is impossible.

@@ -1,4 +1,4 @@
-//! A source and a pool, joined: the steps of which rounds consist.
+//! The connection of a source to a pool, with the steps of which rounds consist.
 
 use std::ops::ControlFlow::{self, Break, Continue};
 
@@ -26,7 +26,7 @@ use crate::{
 /// The pool that a copier fills.
 pub(super) enum Destination<'a> {
     Remote(Link<'a>),
-    /// That of this node, which has been the primary.
+    /// A pool on this node, which was the primary before a move.
     Local(Box<PoolProcess>),
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Copier<'a> {
     destination: Destination<'a>,
     /// The pool's last round.
     pub(super) round: Option<Round>,
-    /// The size of the segments since then.
+    /// The size in bytes of the segments that have been sent since the last round.
     pub(super) pending_bytes: u64,
 }
 
@@ -80,7 +80,7 @@ async fn locate_root(host: &VolumeHost, namespace: &str, claim: &str) -> Option<
 }
 
 impl<'a> Copier<'a> {
-    /// Tells a new source what the pool has. Both then read all their data once.
+    /// Tells a new source what the pool has. The source and the pool then each read all their data once.
     pub(super) async fn start(
         host: &VolumeHost,
         standby: &Standby,
@@ -162,8 +162,8 @@ impl<'a> Copier<'a> {
         unless_differing(self.ask_source(SourceRequest::Pass(scope)).await?)
     }
 
-    /// Starts a pass that waits for no network, and keeps its segments in `held`. Returns `None` once they exceed `limit`
-    /// bytes. The caller must then append them, and call [`Self::finish_pass`].
+    /// Starts a pass that waits for no network, and keeps its segments in `held`. Returns `None` once they exceed
+    /// `limit` bytes. The caller must then append the held segments, and call [`Self::finish_pass`].
     pub(super) async fn hold_pass(
         &mut self,
         scope: Scope,
@@ -184,7 +184,7 @@ impl<'a> Copier<'a> {
         unless_differing(self.finish(false).await?)
     }
 
-    /// Makes what has been sent the copy. If that is nothing new, only the copy's time changes.
+    /// Commits the segments that have been sent. If nothing has changed, only the copy's time is updated.
     pub(super) async fn commit(&mut self, round: Round) -> Result<(), SessionError> {
         let is_same = self.round.as_ref().is_some_and(|last| *last == Round { time: last.time, ..round.clone() });
         match &mut self.destination {

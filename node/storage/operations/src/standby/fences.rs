@@ -36,7 +36,7 @@ const EXTENSION: &str = "guard";
 /// The promise that a standby's pods send only under a lease. It is a stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Guard {
-    /// The serial of the arming that it is for.
+    /// The serial of the armed state that the guard protects.
     pub(crate) serial: u64,
     /// The node that grants the lease.
     pub node: NodeRef,
@@ -65,7 +65,7 @@ pub enum FenceError {
 pub struct Fences {
     directory: PathBuf,
     dual_stack: DualStack,
-    /// Held from the read of a guard to the change of its fence, which would otherwise outlast the guard.
+    /// Held from the read of a guard to the change of its fence, because the fence could otherwise outlast the guard.
     lock: Arc<Mutex<()>>,
 }
 
@@ -78,7 +78,7 @@ impl Guard {
 }
 
 impl Fences {
-    /// Opens those of a data directory.
+    /// Opens the guards and the fences of a data directory.
     #[must_use]
     pub fn new(data_dir: &Path, dual_stack: DualStack) -> Self {
         Self { directory: data_dir.join(NOTES), dual_stack, lock: Arc::default() }
@@ -137,7 +137,8 @@ impl Fences {
         installed
     }
 
-    /// Brings a fence up to date, if its guard still exists. That also repairs it after a flush of the firewall.
+    /// Brings a fence up to date, if its guard still exists. The update also repairs the fence after a flush of the
+    /// firewall.
     pub(super) async fn renew(&self, name: &str, renewal: Renewal<'_>) -> Result<(), FenceError> {
         let _lock = self.lock.lock().await;
         if self.guards().await?.contains_key(name) { self.install(name, renewal).await } else { Ok(()) }
@@ -173,7 +174,8 @@ impl Fences {
 /// The present state of a fence.
 pub(super) struct Renewal<'a> {
     pub(super) addresses: BTreeSet<Ipv4Addr>,
-    /// `None` if this process has no lease. That of an earlier one then runs out in the kernel.
+    /// The end of the lease, or `None` if this process has no lease. The lease of an earlier process then runs out in
+    /// the kernel.
     pub(super) lease_end: Option<Instant>,
     pub(super) clock: &'a dyn Clock,
 }

@@ -54,7 +54,8 @@ async fn answer(host: &VolumeHost, from: NodeId, call: Call) -> Answer {
     }
     let keeper = host.standbys.keeper(&call.standby);
     let mut keeper = keeper.lock().await;
-    // If this future is dropped, so is the session, whose process may be in the middle of a request.
+    // The session is taken out of the keeper, so that it is dropped with this future. Its process may then be in the
+    // middle of a request.
     let mut session = match keeper.session.take_if(|session| session.primary == from && session.id == call.session) {
         Some(session) => session,
         None if call.sequence == 0 => Box::pin(keeper.begin(host, from, &call)).await?,
@@ -87,7 +88,7 @@ impl Keeper {
         Ok(Session { primary: from, id: call.session, answered: 0, last_state: PoolState::default(), pool })
     }
 
-    /// Ends the primary's session. Its round so far is given up.
+    /// Ends the primary's session. The segments that it has not committed are discarded.
     pub(super) fn end_session(&mut self) {
         self.session = None;
     }
@@ -107,9 +108,10 @@ pub(super) fn directory(host: &VolumeHost, name: &str) -> PathBuf {
     copies_directory(host).join(name)
 }
 
-/// The caller must hold the lock of the copy's [`Keeper`], whose session must have ended.
+/// Starts the process that keeps a copy. The caller must hold the lock of the copy's [`Keeper`], whose session must
+/// have ended.
 pub(super) async fn start_pool(host: &VolumeHost, name: &str) -> Result<PoolProcess, SessionError> {
-    // Without its disk, the copy would go below the mount point.
+    // If the volumes' disk is not mounted, the copy would be written to the directory under the mount point.
     host.layout().check_disk(&[]).await?;
     files::blocking("create", host.layout().volumes(), |volumes| atomic_file::create_directory(volumes, 0o755)).await?;
     PoolProcess::start(host.standbys.clone(), name, directory(host, name))

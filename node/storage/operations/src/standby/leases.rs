@@ -1,4 +1,5 @@
-//! The task that runs this node's side of each lease, and ends them in an orderly way when the daemon or the machine stops.
+//! The task that runs this node's side of each lease, and ends the leases in an orderly way when the daemon or the
+//! machine stops.
 //!
 //! `quorate_storage::standby::lease` has the protocol. A [`holder`] runs on the primary, and a [`grantor`] on the standby.
 
@@ -34,7 +35,7 @@ use tokio_util::{
 use super::Fences;
 use crate::VolumeHost;
 
-/// The time between two decisions of a holder or a grantor, and the same while the daemon stops.
+/// The time between two decisions of a holder or a grantor. `STOPPING_INTERVAL` applies while the daemon stops.
 const STEP_INTERVAL: Duration = Duration::from_millis(500);
 const STOPPING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -95,7 +96,7 @@ impl Leases {
                     has_waited = true;
                     sleep(STOPPING_INTERVAL).await;
                 }
-                // The other node must see the commit too, which this node may be needed for.
+                // The other node must learn of the commit too, and may need this node for that.
                 sleep(if has_waited { STEP_INTERVAL } else { Duration::ZERO }).await;
             };
             if timeout(DISARM_TIMEOUT, disarmed).await.is_err() {
@@ -104,7 +105,8 @@ impl Leases {
         })
     }
 
-    /// Moves the data of this node to its standbys, before the machine shuts down. What cannot move waits for the machine.
+    /// Moves the data of this node to its standbys, before the machine shuts down. Data that cannot move is unavailable
+    /// until the machine returns.
     pub fn hand_over(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.disarm().await;
@@ -133,13 +135,14 @@ impl Leases {
         standby.node.as_ref().filter(|node| node.uid == own).map(|_| Side::Grantor)
     }
 
-    /// Returns a standby's record while this node is on that side of it. One that is unreadable is a problem already.
+    /// Returns a standby's record if this node has the given side in it. An unreadable record gives `None`, and is
+    /// reported as a problem elsewhere.
     fn record(&self, name: &str, side: Side) -> Option<Standby> {
         let (_, standby) = Standby::find(&self.host.snapshot(), name).unwrap_or_default()?;
         (self.side(&standby) == Some(side)).then_some(standby)
     }
 
-    /// Returns whether a member with a quorum answers. A worker follows a member even if that has none.
+    /// Returns whether a member with a quorum answers. A worker follows a member even if the member has no quorum.
     async fn has_quorum(&self, name: &str) -> bool {
         let has_upstream = self.upstream.borrow().is_some();
         has_upstream && matches!(timeout(CALL_TIMEOUT, self.host.calls.standby_role(name)).await, Ok(Ok(_)))

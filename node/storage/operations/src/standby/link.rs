@@ -24,7 +24,7 @@ pub(super) struct Call {
     pub standby: String,
     /// The term of the primary's data.
     pub term: u64,
-    /// A random number. The first call of a session ends the previous one.
+    /// A random number that identifies the session. The first call of a session ends the previous session.
     pub session: u64,
     /// The number of earlier calls in the session.
     pub sequence: u64,
@@ -87,7 +87,8 @@ impl Link<'_> {
         answer
     }
 
-    /// The mesh detects a dead node. A live one answers when it has done its part, which for all data can take hours.
+    /// Sends the call once, without a timeout. The mesh detects a dead node, and a live node can take hours to answer
+    /// if it must read all data.
     async fn exchange(&self) -> Result<Answer, LinkError> {
         let id = create::live_node(&self.host.snapshot(), self.node).and_then(|node| node.object.as_node().id());
         let Some(id) = id else { return Ok(Err(Refusal::Later("it is not in the cluster".to_owned()))) };

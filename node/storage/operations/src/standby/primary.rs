@@ -38,20 +38,22 @@ use crate::{
 /// The time between the starts of two rounds.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time after which a round gives up its freeze.
+/// The time after which a round thaws its pods, even if its pass has not ended.
 const FREEZE_LIMIT: Duration = Duration::from_secs(1);
 
-/// A freeze is followed by this many times its length without one, so pods are frozen for at most 1% of the time.
+/// After a freeze, the pods run for this many times its length, so they are frozen for at most 1% of the time.
 const REST_PER_FREEZE: u32 = 99;
 
-/// The changes that a frozen pass may keep in memory, in bytes. More would not be found within the limit either.
+/// Maximum size of the changes that a frozen pass keeps in memory, in bytes. A pass could not find more changes within
+/// [`FREEZE_LIMIT`] anyway.
 const MAX_FROZEN_BYTES: usize = 64 << 20;
 
-/// Live passes end with one that sends less than this many bytes.
+/// The passes before the freeze end once a pass sends fewer than this many bytes.
 const SMALL_PASS: u64 = 1 << 20;
 const MAX_LIVE_PASSES: usize = 5;
 
-/// The number of entries up to which the frozen pass examines all of them. It takes a few milliseconds.
+/// The number of entries up to which the frozen pass examines all entries. Examining that many takes a few
+/// milliseconds.
 const FEW_ENTRIES: u64 = 1000;
 
 /// The number of rounds in a row that may fail to be confirmed, before the frozen pass examines all entries.
@@ -60,7 +62,7 @@ const MAX_UNCONFIRMED: u32 = 2;
 /// The interval at which both disks are compared, and for which a difference is reported.
 const DAY: Duration = Duration::from_hours(24);
 
-/// The number of rounds over which a comparison is spread at most. They take about eight hours.
+/// The number of rounds over which a comparison is spread at most. These rounds take about eight hours.
 const COMPARISON_SHARES: u64 = 3000;
 
 /// The delays before a new session.
@@ -77,7 +79,7 @@ struct Primary {
     /// The record, with the term that is on this node's disk.
     standby: Standby,
     progress: Mutex<Progress>,
-    /// What the next round waits for. It is reported if that takes too long.
+    /// What the next round waits for. It is reported once the copy lags too far behind.
     delay: watch::Sender<Option<String>>,
 }
 
@@ -85,11 +87,12 @@ struct Primary {
 struct Progress {
     /// The point in time of the last round, or else the start of the task.
     copied_at: Instant,
-    /// What the record should say. Its delay is the one from before the task, until a round has ended that.
+    /// The report that the record should have. Its `delay` dates from before this task, until the first round clears
+    /// it.
     report: Report,
 }
 
-/// The rounds with one pair of processes.
+/// The rounds that one source process and one pool process make together.
 struct Session<'a> {
     primary: &'a Primary,
     copier: Copier<'a>,
@@ -128,7 +131,7 @@ impl Primary {
             let Progress { copied_at: before, report } = self.progress.lock().clone();
             if let Some(claim) = report.emptied {
                 self.delay.send_replace(Some(SessionError::Emptied(claim).to_string()));
-                // This fails the last round of a move at once.
+                // Closing the channel makes a move's request for its last round fail at once.
                 requests.close();
                 while requests.recv().await.is_some() {}
                 std::future::pending::<!>().await;
@@ -138,7 +141,7 @@ impl Primary {
             tracing::warn!(%error, "the rounds of a standby have stopped; starting again");
             self.delay.send_replace(Some(error.to_string()));
             Box::pin(self.note_failure(&error)).await;
-            // A session reads all data on both nodes, so one that keeps failing gets at most half of the time.
+            // A session reads all data on both nodes, so sessions that keep failing get at most half of the time.
             let mut rest = self.host.clock.now().since(began).min(MAX_REST);
             if self.progress.lock().copied_at != before {
                 (backoff, rest) = (RETRY, Duration::ZERO);
@@ -157,7 +160,7 @@ impl Primary {
             SessionError::Differs => report.difference = Some(self.host.clock.wall().as_second()),
             SessionError::Volume(error) => report.lacks_disk |= is_missing(error),
             SessionError::Outdated(_) => report.is_outdated = true,
-            // The files of a disk that is not mounted return with it.
+            // A volume also looks empty while its disk is not mounted, but its files return with the disk.
             SessionError::Emptied(claim) if !report.lacks_disk => report.emptied = Some(claim.clone()),
             _ => {}
         }
@@ -193,7 +196,8 @@ impl Primary {
                 Some(request) = requests.recv() => {
                     let outcome = Box::pin(session.last_round(request.operation)).await;
                     if let Err(error) = &outcome {
-                        // The failure of the move ends this task, and starts the pods on what may be an empty volume.
+                        // The report is sent now, because the failure of the move ends this task, and starts the pods
+                        // on what may be an empty volume.
                         Box::pin(self.note_failure(error)).await;
                         let report = self.progress.lock().report.clone();
                         self.send_report(report).await;
@@ -234,7 +238,8 @@ impl Primary {
         Ok(claims.iter().map(|claim| claim.modified).collect())
     }
 
-    /// Keeps the record's report true. A cause that changes is written at most once a minute.
+    /// Keeps the report in the record up to date. If only the cause of a delay changes, it is written at most once a
+    /// minute.
     async fn report(&self) -> ! {
         let Self { host, standby, .. } = self;
         let mut written_at = Instant::default();
@@ -320,7 +325,8 @@ impl Session<'_> {
         let thawed = frozen.thaw().await;
         let frozen_for = thawed.as_ref().map_or(FREEZE_LIMIT, |frozen_for| *frozen_for);
         self.rested_at = host.clock.now() + frozen_for * REST_PER_FREEZE;
-        // The later this runs, the more likely it is to meet a change from after the thaw.
+        // The confirmation comes before the held segments are sent. The later it runs, the more likely it is to meet a
+        // change from after the thaw.
         let needs_confirmation = scope == Scope::Busy && findings.is_some() && thawed.is_ok();
         let is_confirmed = !needs_confirmation || !self.copier.ask_source(SourceRequest::Confirm).await?.differs;
         for segment in held {
@@ -353,7 +359,7 @@ impl Session<'_> {
             "froze the pods for a round"
         );
         self.unconfirmed = if is_confirmed { 0 } else { self.unconfirmed + 1 };
-        // A restore has no pods that a freeze could stop.
+        // The claims are checked again, because a restore writes without pods, and so a freeze does not stop it.
         if !is_confirmed || self.primary.steady_claims() != claims {
             return Ok(Err("its files keep changing".to_owned()));
         }
@@ -397,7 +403,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Compares the next share of both disks, unless all of them have been compared today.
+    /// Compares the next share of both disks, unless today's comparison is complete.
     async fn compare(&mut self) -> Result<(), SessionError> {
         if self.primary.host.clock.now() < self.compare_from {
             return Ok(());

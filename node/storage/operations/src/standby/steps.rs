@@ -1,7 +1,8 @@
 //! The parts of a move and of a failover that use a standby's copy.
 //!
-//! Invariant: a staged volume shares its files with the copy, so no round runs from then on. The member that a keeper asks
-//! refuses a new session until the operation has ended, and afterwards unless the old primary still has the volumes.
+//! Invariant: a staged volume shares its files with the copy, so no round runs once a volume is staged. The member that
+//! a keeper asks refuses a new session until the operation has ended, and afterwards unless the old primary still has
+//! the volumes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -39,7 +40,8 @@ impl From<SessionError> for StepError {
     }
 }
 
-/// Returns the volumes of a move that its target has in a recent copy, once it has one. There are none without a standby.
+/// Waits until the target of a move has a recent copy, and returns the volumes in the copy. Returns no volumes if the
+/// move uses no standby.
 pub(crate) async fn await_copied_volumes(step: &Step) -> Result<BTreeSet<String>, StepError> {
     let Some(name) = &step.operation.standby else { return Ok(BTreeSet::new()) };
     let is_recent =
@@ -107,7 +109,8 @@ pub(crate) async fn stage(step: &Step, begun: &BTreeSet<String>) -> Result<BTree
     Ok(round.volumes)
 }
 
-/// Waits until a primary that is only cut off has stopped serving. An automatic failover has waited for that already.
+/// Waits until a primary that is only cut off has stopped serving. An automatic failover has already waited for the
+/// lease's end.
 async fn await_lease_end(step: &Step, name: &str) -> Result<(), StepError> {
     let (host, snapshot) = (&step.host, step.host.snapshot());
     let is_leased =

@@ -1,4 +1,5 @@
-//! The task that runs a primary for each standby whose data this node has, and deletes what other standbys have left.
+//! The tasks that run a primary for each standby whose data this node has, and delete the files that this node no
+//! longer needs for any standby.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +42,7 @@ struct Assignment {
     tracks_writes: bool,
 }
 
-/// Starts the tasks. Their end stops the rounds.
+/// Starts the tasks. The rounds stop when the tasks end.
 pub fn spawn(host: VolumeHost, runner: &Runner) {
     let snapshots = host.snapshots.clone();
     runner.spawn("standby_copies", Janitor { host: host.clone(), snapshots: snapshots.clone(), seen: Vec::new() });
@@ -73,14 +74,15 @@ pub fn spawn(host: VolumeHost, runner: &Runner) {
     });
 }
 
-/// Reads the copies that the node has at its start, and deletes those that are no longer needed.
+/// Reads the copies that the node has at its start, and deletes the copies that are no longer needed.
 struct Janitor {
     host: VolumeHost,
     snapshots: watch::Receiver<Arc<Snapshot>>,
     seen: Vec<Revision>,
 }
 
-/// A copy outlasts its record until the operation that uses it has ended.
+/// Returns the revisions whose change starts a pass. The volume operations count too, because a copy outlasts its
+/// record until the operation that uses it has ended.
 fn revisions(snapshot: &Snapshot) -> Vec<Revision> {
     let standbys: Vec<Revision> = snapshot.list(&STANDBYS).map(|stored| stored.modified).collect();
     let operations = snapshot.list(&VOLUMEOPERATIONS).map(|stored| stored.modified).max();
@@ -116,10 +118,11 @@ impl Task for Janitor {
     }
 }
 
-/// Returns `false` if something is left that no change of this node's snapshot need announce the end of.
+/// Deletes the files of a standby that this node no longer needs. Returns `false` if the check must be repeated later,
+/// because the remaining files can become obsolete without a change of this node's snapshot.
 async fn tidy(host: &VolumeHost, name: &str) -> Result<bool, StepError> {
     let keeper = host.standbys.keeper(name);
-    // A keeper that is at work knows its round.
+    // A keeper that is locked is in use, and records its round itself.
     let Ok(mut keeper) = keeper.try_lock() else { return Ok(false) };
     let directory = keeper::directory(host, name);
     let round = files::blocking("read", &directory, pool::last_round).await?;
@@ -155,12 +158,13 @@ async fn tidy(host: &VolumeHost, name: &str) -> Result<bool, StepError> {
     Ok(role.is_none() || !(has_copy && is_needed))
 }
 
-/// `role` is `None` if the standby's record is gone.
+/// Returns whether this node must keep a copy. `role` is `None` if the standby's record is gone.
 fn is_copy_needed(role: Option<Role>, round: Option<&Round>, cluster: &str) -> bool {
     match (role, round) {
         (Some(role), _) if role.is_standby || role.is_in_use => true,
         (_, None) => false,
-        // A restored store may never have heard of a copy that is all that is left.
+        // A copy from another cluster stays. A restored store may not know the copy, which may be all that is left of
+        // the data.
         (None, Some(round)) => round.cluster != cluster,
         (Some(role), Some(round)) => round.term > role.term || !(role.is_primary || role.has_copy),
     }

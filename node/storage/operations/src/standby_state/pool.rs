@@ -58,7 +58,8 @@ impl PoolProcess {
         Ok(state)
     }
 
-    /// A commit can take as much room again as its journal, and must never run out of it.
+    /// Fails unless the disk has room for the next commit. A commit can need as much room again as its journal, and
+    /// must never run out of space.
     pub(crate) async fn check_room(&self) -> Result<(), VolumeError> {
         let space = Space::measure(&self.directory).await?;
         space.admit(self.journal_bytes.saturating_add(2 * MAX_SEGMENT as u64))

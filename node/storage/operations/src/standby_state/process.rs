@@ -13,7 +13,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout};
 
 use super::SessionError;
 
-/// Dropping it kills the process, whose files are made for that.
+/// A child process. Dropping this value kills the process, whose files are designed to survive a kill.
 pub(crate) struct Process {
     input: ChildStdin,
     output: ChildStdout,
@@ -35,7 +35,7 @@ impl Process {
         let failed = |because: String| SessionError::Child(format!("failed to start a process: {because}"));
         // This path stays valid when an upgrade replaces the executable.
         let program = Program::new(format!("/proc/{}/exe", std::process::id())).args(arguments).arg(directory);
-        // Frozen pods wait for it, so it gets no low priority.
+        // Frozen pods wait for this process, so it gets no low priority.
         let program = program.isolate_env().killable().stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = program.spawn().map_err(|error| failed(error.to_string()))?;
         let pipes = child.stdin.take().zip(child.stdout.take());

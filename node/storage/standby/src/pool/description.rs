@@ -16,7 +16,7 @@ use crate::{
     tree::{self, Expectation, Held, HeldEntry, Id, Kind},
 };
 
-/// Writes the description of a pool to a file, and rewinds that.
+/// Writes the description of a pool to a file, and rewinds the file.
 pub(super) fn write(whole: &Objects, new: &Objects, hasher: Hasher, file: &mut File) -> io::Result<()> {
     let (mut output, mut buffer) = (BufWriter::new(&*file), Buffer::default());
     for (objects, is_inheritable) in [(whole, true), (new, false)] {

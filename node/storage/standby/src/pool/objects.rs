@@ -55,7 +55,7 @@ impl Objects {
         self.ids()?.into_iter().try_for_each(|id| fs::remove_file(self.path(id)))
     }
 
-    /// Deletes what no entry leads to.
+    /// Deletes the files and listings that cannot be reached from the top directory.
     pub(super) fn sweep(&self) -> io::Result<()> {
         let children = |id| Ok(self.intact_listing(id)?.iter().flatten().map(|(_, entry)| entry.id).collect());
         let reachable = tree::reachable(children)?;
@@ -105,7 +105,7 @@ impl<'a> Editor<'a> {
             Operation::SetEntry { directory, name, entry } => {
                 let listing = match self.listings.entry(directory) {
                     btree_map::Entry::Occupied(open) => open.into_mut(),
-                    // A source creates a missing or damaged one before it sets an entry.
+                    // A source creates a missing or damaged listing again before it sets an entry in the listing.
                     btree_map::Entry::Vacant(closed) => {
                         closed.insert(self.objects.intact_listing(directory)?.unwrap_or_default())
                     }

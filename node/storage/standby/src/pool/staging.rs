@@ -63,7 +63,8 @@ impl Staging<'_> {
                 self.create(&child, &child_path, depth + 1)?;
             }
         }
-        // A directory's entries would inherit its default ACL, and change its time.
+        // The attributes are set last, because new entries would inherit a directory's default ACL, and change its
+        // time.
         self.set_attributes(entry, path).context("set the attributes of", path)
     }
 
@@ -80,13 +81,15 @@ impl Staging<'_> {
         }
     }
 
-    /// The owner comes first, because its change clears capabilities and the set-user-ID bit.
+    /// Sets the owner, the mode, the extended attributes and the time. The owner comes first, because a change of the
+    /// owner clears capabilities and the set-user-ID bit.
     fn set_attributes(&mut self, entry: &Entry, path: &Path) -> io::Result<()> {
         lchown(path, Some(entry.owner), Some(entry.group))?;
         if !path.is_symlink() {
             fs::set_permissions(path, fs::Permissions::from_mode(entry.mode & 0o7777))?;
         }
-        // A file of the pool keeps those that a cancelled move has given it.
+        // A file of the pool may still have the attributes that a cancelled move has set, so stale attributes are
+        // removed.
         let earlier = if entry.id.kind == Kind::File { attributes::read(path)? } else { Vec::new() };
         let stale = earlier.iter().filter(|(name, _)| entry.attributes.iter().all(|(wanted, _)| wanted != name));
         let removed = stale.map(|(name, _)| (name, lremovexattr(path, &name[..])));

@@ -1,7 +1,7 @@
 //! The comparison of both nodes' disks with the notes, in shares between which rounds go on.
 //!
-//! It follows a commit, when the notes describe the pool's disk. A file that pods write to differs from them for a good
-//! reason, so its blocks are only suspects until the next pass has had its chance to report them.
+//! The comparison follows a commit, when the notes describe the pool's disk. A file that pods write to is expected to
+//! differ from the notes, so its blocks are only suspects until the next pass has had its chance to report them.
 
 use std::{fs::File, io, mem, ops::Range};
 
@@ -44,7 +44,8 @@ impl<'a, 'o> Comparison<'a, 'o> {
         Ok(Findings { differs: self.differs, is_complete, ..Findings::default() })
     }
 
-    /// Returns where the share has ended, if that is below this directory. `folder` is `None` if it has left its place.
+    /// Compares a directory. Returns the position at which the share has ended, if it has ended below this directory.
+    /// `folder` is `None` if the directory has been moved or deleted.
     fn visit_directory(
         &mut self,
         folder: Option<&Folder<'_>>,
@@ -98,7 +99,7 @@ impl<'a, 'o> Comparison<'a, 'o> {
         Ok(stopped.map(|block| Position { names: Vec::new(), block }))
     }
 
-    /// Returns the block at which the share has ended, if that is in this file.
+    /// Compares a file. Returns the block at which the share has ended, if it has ended in this file.
     fn compare(
         &mut self,
         file: Option<&File>,

@@ -1,4 +1,4 @@
-//! The transfer of a file's contents: all of a small one, and the blocks of a large one whose hashes are new.
+//! The transfer of a file's contents: the whole of a small file, and the blocks of a large file whose hashes are new.
 
 use std::{fs::File, io, ops::Range};
 
@@ -25,12 +25,12 @@ pub(super) struct Change<'a> {
     pub(super) folder: &'a Folder<'a>,
     pub(super) name: &'a [u8],
     pub(super) handle: &'a Handle,
-    /// The hash of what the pool has, if that is a small file.
+    /// The hash of the pool's copy of the file, if the copy is a small file.
     pub(super) contents: Option<u64>,
     pub(super) predecessor: Option<HeldEntry>,
-    /// Whether its stamp is old enough to be relied on from now on.
+    /// Whether the file's stamp is old enough that any later change will change the stamp.
     pub(super) may_settle: bool,
-    /// Whether it is likely to change again.
+    /// Whether the file is likely to change again.
     pub(super) is_busy: bool,
 }
 
@@ -60,7 +60,8 @@ pub(super) fn send(
 ) -> Result<Sent, StandbyError> {
     let (id, size) = (change.handle.status.id, change.handle.status.stamp.size);
     let sent = blocks::open(&change.handle.path()).and_then(|file| {
-        // A write through a mapping changes the stamp only if its page has been written back since the last one.
+        // A write through a memory mapping changes the stamp only if its page has been written back since the previous
+        // write.
         let is_clean = change.may_settle && tracker::write_back(&file)?;
         let mut transfer = Transfer { state, output, findings, file, id, size };
         Ok(match size <= SMALL_FILE {
@@ -72,7 +73,7 @@ pub(super) fn send(
 }
 
 impl Transfer<'_, '_> {
-    /// Returns the file's hash.
+    /// Sends a small file unless the pool has its contents, and returns the file's hash.
     fn small_file(&mut self, change: &Change<'_>) -> io::Result<u64> {
         let data = Bytes::copy_from_slice(self.state.buffer.read_small(&self.file, self.size)?);
         let hash = self.state.hasher.bytes(&data);
@@ -90,7 +91,7 @@ impl Transfer<'_, '_> {
         Ok(hash)
     }
 
-    /// Returns whether blocks were new.
+    /// Sends the changed blocks of a large file, and returns whether there were any.
     fn large_file(&mut self, change: &Change<'_>) -> io::Result<bool> {
         let mut hashes = self.open_hashes(change)?;
         let resized = hashes.size.min(self.size)..hashes.size.max(self.size);
@@ -130,7 +131,8 @@ impl Transfer<'_, '_> {
         Ok(differed.count() > 0)
     }
 
-    /// Returns the hashes of what the pool has, after giving it the file if it had none.
+    /// Returns the block hashes of the pool's copy of the file. If the pool lacks the file, creates the file there
+    /// first.
     fn open_hashes(&mut self, change: &Change<'_>) -> io::Result<Hashes> {
         if let Some(hashes) = self.state.notes.hashes(self.id)? {
             return Ok(hashes);

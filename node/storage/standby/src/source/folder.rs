@@ -39,9 +39,9 @@ pub(super) struct Folder<'a> {
     entries: Entries<'a>,
     /// `None` at the top, whose paths are absolute.
     handle: Option<OwnedFd>,
-    /// For messages.
+    /// The directory's path, which is used only in messages.
     pub(super) path: PathBuf,
-    /// The seed of the origins of its entries.
+    /// The hasher from which the `origin` in the ID of each entry is derived.
     salt: Hasher,
     device: u64,
     depth: usize,
@@ -54,7 +54,8 @@ enum Entries<'a> {
     All,
 }
 
-/// What changes with every change of an entry, provided that enough time has passed since the last one.
+/// The ctime and the size of an entry. Every change of the entry changes them, provided that enough time has passed
+/// since the previous change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) changed_seconds: i64,
@@ -70,7 +71,7 @@ pub(super) struct Status {
     pub(super) stat: Stat,
 }
 
-/// An entry that cannot be exchanged for another one any more.
+/// An open entry. A rename cannot replace it with another file any more.
 pub(super) struct Handle {
     descriptor: OwnedFd,
     pub(super) status: Status,
@@ -83,7 +84,8 @@ impl<'a> Folder<'a> {
         Self { entries, handle: None, path: PathBuf::new(), salt, device: 0, depth: 0 }
     }
 
-    /// Returns whether its entries are given paths. They are few, and change without a change of the folder.
+    /// Returns whether the entries are paths from the settings instead of the contents of a directory. Such entries are
+    /// few, and can change without a change of the folder's stamp.
     pub(super) const fn has_given_paths(&self) -> bool {
         !matches!(self.entries, Entries::All)
     }
@@ -103,7 +105,7 @@ impl<'a> Folder<'a> {
         }
     }
 
-    /// Returns the names, each with its inode if the directory has that.
+    /// Returns the names of the entries, each with its inode number if the name was read from a directory.
     pub(super) fn names(&self) -> io::Result<Vec<(Name, Option<u64>)>> {
         let given = |name: &String| (Name::from(name.clone()), None);
         let directory = match self.entries {
@@ -177,7 +179,8 @@ impl<'a> Folder<'a> {
         self.volume(name).map_or_else(|| Path::new(OsStr::from_bytes(name)), |volume| &volume.directory)
     }
 
-    /// A directory that two volumes or two listed paths contain has an identity in each.
+    /// Returns the hasher for the IDs of an entry and everything below it. A directory that two volumes or two listed
+    /// paths contain thus has a separate identity in each.
     fn salt_of(&self, name: &[u8]) -> Hasher {
         if self.has_given_paths() { Hasher(self.salt.bytes(name)) } else { self.salt }
     }

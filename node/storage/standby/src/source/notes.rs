@@ -30,11 +30,11 @@ pub(super) type Listing = BTreeMap<Name, Note>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Note {
     pub(super) held: HeldEntry,
-    /// `None` until a pass has examined it.
+    /// `None` until a pass has examined the entry.
     pub(super) stamp: Option<Stamp>,
-    /// Whether any change since it was read has changed its stamp.
+    /// Whether every change since the entry was read is certain to change its stamp.
     pub(super) is_settled: bool,
-    /// The first pass of the scope `Busy` that leaves it out. That of a directory is at least that of its entries.
+    /// The first pass of the scope `Busy` that skips the entry. A directory's value is at least that of its entries.
     pub(super) busy_until: u64,
 }
 
@@ -46,7 +46,7 @@ impl Note {
 
 pub(super) struct Notes {
     directory: PathBuf,
-    /// The listings of the busy directories. Their files are outdated or missing.
+    /// The listings of the busy directories. The files in which these listings are stored are outdated or missing.
     busy: BTreeMap<Id, Listing>,
 }
 
@@ -99,7 +99,8 @@ impl Notes {
         }
     }
 
-    /// Takes a listing out, until [`Self::put`]. Returns it with whether its file is outdated, or `None` if the pool lacks it.
+    /// Removes a listing until [`Self::put`] returns it. The result also tells whether the listing's file is outdated,
+    /// and is `None` if the pool lacks the directory.
     pub(super) fn take(&mut self, id: Id) -> Result<Option<(Listing, bool)>, StandbyError> {
         if let Some(listing) = self.busy.remove(&id) {
             return Ok(Some((listing, true)));
@@ -141,7 +142,7 @@ impl Notes {
         if_exists(fs::remove_file(self.path(id))).map(drop)
     }
 
-    /// Forgets what no entry leads to, and returns the rest.
+    /// Deletes the notes that cannot be reached from the top directory, and returns the IDs that remain.
     pub(super) fn sweep(&mut self) -> Result<BTreeSet<Id>, StandbyError> {
         let sweep = || -> io::Result<BTreeSet<Id>> {
             let remaining = tree::reachable(|id| Ok(self.borrow(id)?.values().map(|note| note.held.id).collect()))?;

@@ -1,7 +1,7 @@
 //! One walk over the volumes, which sends how their entries differ from the notes.
 //!
-//! A walk over many files takes too long for a freeze. The frozen pass can therefore examine only the busy entries, and a
-//! walk after the thaw confirms that none of the others had changed.
+//! A walk over many files takes too long for a freeze. The frozen pass can therefore examine only the busy entries, and
+//! a walk after the thaw confirms that none of the other entries had changed.
 //!
 //! Invariant: an entry that is not settled is busy.
 
@@ -25,13 +25,14 @@ use crate::{
 /// the start of a write.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The age from which no write can still be running. A younger file is settled only once a read has found nothing new.
+/// The age of a file's ctime from which no write can still be running. A younger file is settled only once a read has
+/// found nothing new.
 const LONGEST_WRITE: Duration = Duration::from_secs(60);
 
-/// The number of passes for which a changed entry stays busy. They take about half an hour.
+/// The number of passes for which a changed entry stays busy. These passes take about half an hour.
 const BUSY_PASSES: u64 = 500;
 
-/// The same for a new entry. Most, such as uploads, never change again.
+/// The number of passes for which a new entry stays busy. Most new entries, such as uploads, never change again.
 const NEW_PASSES: u64 = 4;
 
 pub(super) struct Pass<'a, 'o> {
@@ -65,7 +66,7 @@ impl<'a, 'o> Pass<'a, 'o> {
         Ok(self.findings)
     }
 
-    /// Returns the pass until which one of the entries is busy.
+    /// Visits the entries of a directory. Returns the pass until which at least one of them is busy.
     fn visit_directory(
         &mut self,
         folder: &Folder<'_>,
@@ -106,7 +107,7 @@ impl<'a, 'o> Pass<'a, 'o> {
         Ok(busy_until)
     }
 
-    /// Returns the names that this pass examines, with those that are gone.
+    /// Returns the names that this pass examines, including the names of entries that are gone.
     fn due_names(&self, folder: &Folder<'_>, listing: &Listing, has_changed: bool) -> Result<Vec<Name>, StandbyError> {
         let is_due = |note: &Note| self.scope == Scope::All || note.busy_until > self.state.pass;
         if !has_changed && !folder.has_given_paths() {
@@ -154,7 +155,7 @@ impl<'a, 'o> Pass<'a, 'o> {
         let current = note.filter(|note| note.is_current(&handle.status));
         let own = note.filter(|note| note.held.id == id);
         let predecessor = visit.predecessor.filter(|held| held.id.origin != id.origin && held.id.kind == id.kind);
-        // The entry precedes the contents, so that an interrupted first copy finds them again.
+        // The entry is sent before the contents, so that a first copy finds the contents again after an interruption.
         let hash = match current {
             Some(note) => note.held.hash,
             None => self.send_entry(visit, &handle)?,
@@ -177,7 +178,7 @@ impl<'a, 'o> Pass<'a, 'o> {
                     folder,
                     name,
                     handle: &handle,
-                    // Another link may have sent other contents, but not without a change of the stamp.
+                    // Another hard link of the file may have sent other contents, but then the stamp has changed too.
                     contents: own
                         .filter(|note| note.stamp.is_none_or(|old| old == stamp))
                         .and_then(|it| it.held.contents),
@@ -212,7 +213,8 @@ impl<'a, 'o> Pass<'a, 'o> {
         if std::mem::replace(&mut self.state.needs_sweep, true) { Ok(()) } else { self.output.send(&Operation::Sweep) }
     }
 
-    /// A ctime far in the future is as good as an old one, because the next change replaces it.
+    /// Returns how far a stamp's ctime is from now. A ctime far in the future is as good as an old one, because the
+    /// next change replaces it.
     fn age(&self, stamp: Stamp) -> Duration {
         let changed = i128::from(stamp.changed_seconds) * 1_000_000_000 + i128::from(stamp.changed_nanoseconds);
         let nanoseconds = self.state.clock.system_wall().as_nanosecond().abs_diff(changed);

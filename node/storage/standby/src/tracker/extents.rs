@@ -17,11 +17,11 @@ pub(super) struct Extents(Vec<Extent>);
 struct Extent {
     /// The bytes of the file.
     bytes: Range<u64>,
-    /// The offset of the first one in the file system. `None` if it has just been written, and has no place yet.
+    /// The offset of the extent in the file system. `None` if the data has just been written, and is not allocated yet.
     place: Option<u64>,
 }
 
-/// Writes the dirty pages of a file to its disk. FIEMAP does that without a flush of the disk's cache. Returns `false` on
+/// Writes the dirty pages of a file to its disk. FIEMAP does so without a flush of the disk's cache. Returns `false` on
 /// tmpfs, whose pages stay dirty.
 pub(crate) fn write_back(file: &File) -> io::Result<bool> {
     match Fiemap::with_flags(file, FiemapFlags::SYNC).next().transpose() {

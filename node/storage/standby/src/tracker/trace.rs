@@ -1,6 +1,7 @@
 //! A private instance of the kernel's tracer, which reports the writes to one file system's disk.
 //!
-//! It records each write when it is queued and when it completes, because a direct write changes the file in between.
+//! The tracer records each write both when it is queued and when it completes, because a direct write changes the file
+//! in between.
 
 use std::{
     fs::{self, File},
@@ -39,10 +40,10 @@ const SECTOR_BYTES: u64 = 512;
 /// The kernel's buffer for each CPU. It holds about 15,000 events.
 const BUFFER_KIB: &str = "1024";
 
-/// The interval at which that buffer is emptied.
+/// The interval at which the kernel's buffer is emptied.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Bounds the memory for the writes between two passes. More count as lost.
+/// Maximum number of written ranges between two passes, which bounds the memory. Further writes count as lost events.
 const MAX_RANGES: usize = 1 << 20;
 
 pub(super) struct Trace {
@@ -63,16 +64,17 @@ struct Log {
     offset: u64,
     /// The bytes of the file system that were written since the start of this pass.
     written: Ranges,
-    /// Those of the last pass. A direct write completes just before it invalidates the page cache, so a read may miss it.
+    /// The bytes that were written in the previous pass. A direct write completes just before it invalidates the page
+    /// cache, so a read in that pass may have missed the write.
     previous: Ranges,
     has_lost_events: bool,
-    /// It is dropped last, because an instance with an open file cannot be removed.
+    /// The instance is dropped last, because an instance with an open file cannot be removed.
     _instance: Instance,
 }
 
 struct Instance {
     path: PathBuf,
-    /// Its closing frees the buffer, also if this process is killed.
+    /// The instance's `free_buffer` file. Closing it frees the kernel's buffer, also if this process is killed.
     buffer: Option<File>,
     /// A mount of tracefs that no mount table lists.
     _mount: OwnedFd,
@@ -126,7 +128,8 @@ impl Trace {
         Writes { ranges: extents.blocks_in(&log.written).into_iter().collect(), is_complete: !log.has_lost_events }
     }
 
-    /// Writes a block of a file without a name in `directory`, and fails unless the trace shows that at its place.
+    /// Writes a block to an unnamed file in `directory`, and fails unless the trace shows a write to the block's
+    /// sectors.
     pub(super) fn prove(&self, directory: BorrowedFd<'_>) -> io::Result<()> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(openat(directory, ".", flags, Mode::RUSR)?);
@@ -163,7 +166,8 @@ impl Log {
 /// Returns the bytes of the disk in a line such as `block_bio_queue: 8,0 WS 2048 + 8 [postgres]`. Any other line, such
 /// as the report of lost events, gives `None`.
 pub(crate) fn parse_event(line: &str) -> Option<Range<u64>> {
-    // A process chooses its name, which comes last and may contain a line break. Its second line has no such start.
+    // A process chooses its name, which comes last and may contain a line break. The text after the line break cannot
+    // have the form of an event.
     let (before, after) = line.strip_prefix("block_")?.split_once(" + ")?;
     let sector: u64 = before.rsplit(' ').next()?.parse().ok()?;
     let count: u64 = after.split(' ').next()?.parse().ok()?;
@@ -189,13 +193,14 @@ impl Instance {
         fsconfig_create(&context)?;
         let mount = fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())?;
         let instances = Path::new("/proc/self/fd").join(mount.as_raw_fd().to_string()).join("instances");
-        // Until its file is open, a new instance looks abandoned to another source.
+        // The lock excludes other sources, to which a new instance looks abandoned until its file is open.
         let turn = File::open(&instances)?;
         turn.lock()?;
         for entry in fs::read_dir(&instances)? {
             let entry = entry?;
             if entry.file_name().as_encoded_bytes().starts_with(INSTANCE_PREFIX.as_bytes()) {
-                // This removes those of killed processes. The kernel refuses it for one that is in use.
+                // This removes the instances of killed processes. The kernel refuses to remove an instance that is in
+                // use.
                 let _ = fs::remove_dir(entry.path());
             }
         }
@@ -212,7 +217,8 @@ impl Instance {
         set("options/context-info", "0")?;
         set("options/disable_on_free", "1")?;
         for event in EVENTS {
-            // A read has an R, and a mere flush no sectors. A discard concerns blocks that no file has.
+            // The filter selects writes with sectors. It skips reads, flushes, and discards, which concern blocks that
+            // no file has.
             set(&format!("events/block/{event}/filter"), &format!("dev == {disk} && rwbs ~ \"*W*\" && nr_sector > 0"))?;
             set(&format!("events/block/{event}/enable"), "1")?;
         }

@@ -69,15 +69,15 @@ impl Layout {
         Ok(None)
     }
 
-    /// Makes the staged copies of `names` a checkpoint, and deletes those that are no longer among the newest, except
-    /// for those whose IDs are `kept`.
+    /// Makes the staged copies of `names` a checkpoint, and deletes the checkpoints that are no longer among the
+    /// newest, unless their IDs are `kept`.
     ///
     /// # Errors
     /// Fails if a file cannot be written or removed.
     pub async fn keep_checkpoint(&self, work: &WorkDir, names: &[String], kept: &[String]) -> Result<(), VolumeError> {
         let staging = work.staging();
         for name in names {
-            // A copy with reflinks has none.
+            // A copy that was made with reflinks has no baseline.
             let baseline = work.mirror_state(name).join("baseline");
             if exists(&baseline).await? {
                 rename(&baseline, &staging.join(baseline_name(component(name)?))).await?;
@@ -92,7 +92,7 @@ impl Layout {
         let mut count = 1;
         for checkpoint in earlier {
             let volumes = files::blocking("list", &self.replaced(&checkpoint.id)?, names_in).await?;
-            // One with a further volume may be the last copy of that, and is left to expire.
+            // A checkpoint with a further volume may be the last copy of that volume, and is left to expire.
             if volumes.iter().all(|volume| names.contains(volume)) {
                 count += 1;
                 if count > RELEASE_COPIES && !kept.contains(&checkpoint.id) {

@@ -57,7 +57,7 @@ impl Layout {
             let work = layout.open_work(&local.id).await?;
             return Ok(Some((layout, work)));
         }
-        // Release 0.4 has used the node's disk for all of these.
+        // If one of these paths exists, version 0.4 has begun the work on the node's disk, so the work stays there.
         let mut earlier = vec![local.staged(name)?, local.path.join(DISPLACED).join(name)];
         if let Some(id) = undone {
             earlier.extend([self.replaced(id)?.join(name), local.with_recalled(id)?.staged(name)?]);

@@ -1,8 +1,8 @@
-//! The release of restic, and what depends on it.
+//! The version of restic, and what depends on it.
 
 use std::fmt;
 
-/// A release of restic, without its patch number.
+/// A version of restic, without its patch number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     major: u32,
@@ -10,7 +10,7 @@ pub struct Version {
 }
 
 impl Version {
-    /// The first release that opens the repositories which later ones create.
+    /// The first version that opens the repositories which later versions create.
     pub const OLDEST: Self = Self { major: 0, minor: 14 };
 
     /// Parses the output of `restic version`. A build without a number counts as the newest.

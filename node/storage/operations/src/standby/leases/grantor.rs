@@ -26,7 +26,7 @@ use crate::{calls::standby::TakeoverFacts, standby::memory_file};
 /// The time without a grant from which each step asks whether the cluster really has a quorum.
 const SUSPICIOUS_SILENCE: Duration = Duration::from_secs(10);
 
-/// Runs until this node no longer keeps the copy of a standby that fails over by itself.
+/// Runs until this node no longer keeps the standby's copy, or the standby's failover is no longer automatic.
 pub(super) async fn run(leases: Leases, name: String) {
     let grantor = match Box::pin(read_memory(&leases, &name)).await {
         Ok(memory) => Arc::new(Mutex::new(LeaseGrantor::new(memory, leases.host.clock.now()))),
@@ -81,7 +81,7 @@ async fn step(leases: &Leases, record: &Standby, grantor: &Mutex<LeaseGrantor>) 
     Ok(())
 }
 
-/// Returns the last round of the copy, if that has all of the standby's present data.
+/// Returns the last round of the copy, if the round belongs to this cluster and the present term, and has all volumes.
 fn whole_copy(leases: &Leases, record: &Standby) -> Option<Round> {
     let cluster = cluster_id(&leases.host.snapshot())?.to_string();
     leases.host.standbys.round(&record.name).filter(|round| {

@@ -145,7 +145,7 @@ impl Holder<'_> {
         Ok(*had_guard || record.failover_seconds.is_some())
     }
 
-    /// Returns whether a guard can go whose standby does not name this node as its primary.
+    /// Returns whether a guard can be removed. The caller has found no record that names this node as the primary.
     async fn is_obsolete(&self, Guard { namespace, claims, .. }: &Guard) -> bool {
         let host = &self.leases.host;
         // After a power cut, the snapshot can be older than the guard.
@@ -159,7 +159,8 @@ impl Holder<'_> {
             let data = claim.map(|claim| create::claim_data(&snapshot, &claim.object));
             matches!(data, Some(Ok(ClaimData::Present { node, .. })) if node.object.as_node().id() == Some(host.own))
         };
-        // Either the standby has been turned off, or the pods belong to data that has moved and must end behind the fence.
+        // If the data is still here, the standby has been turned off. Otherwise the data has moved, and the fence must
+        // stay until its pods have ended.
         claims.iter().any(is_here) || host.agent.pods_using(namespace, claims).await.is_ok_and(|pods| pods.is_empty())
     }
 
@@ -167,7 +168,7 @@ impl Holder<'_> {
         Ok(self.leases.fences.guards().await?.remove(self.name))
     }
 
-    /// Returns the record while this node has its data.
+    /// Returns the standby's record, if this node is the primary and still has the data.
     fn own_record(&self) -> Option<Standby> {
         let record = self.leases.record(self.name, Side::Holder);
         record.filter(|record| record.has_data_on_primary(&self.leases.host.snapshot()))
@@ -205,7 +206,7 @@ impl Holder<'_> {
     }
 }
 
-/// Asks a standby node for a lease. Any failure is silence.
+/// Asks a standby node for a lease. Returns `None` after any failure, which counts as no answer.
 async fn ask(leases: &Leases, node: &NodeRef, name: &str, request: LeaseRequest) -> Option<Grant> {
     let id = node.find(&leases.host.snapshot())?.object.as_node().id()?;
     let message = (name, request);
@@ -214,7 +215,7 @@ async fn ask(leases: &Leases, node: &NodeRef, name: &str, request: LeaseRequest)
     answer.inspect_err(|error| tracing::debug!(node = node.name, %error, "failed to ask for a lease")).ok()?
 }
 
-/// Moves a standby's claims to its node, for as long as that stays up and the cluster has a quorum.
+/// Moves a standby's claims to the standby node. Stops waiting if that node stops or the cluster loses its quorum.
 pub(super) async fn hand_over(leases: &Leases, standby: &Standby) {
     let subject = standby.subject();
     let late = || Err(format!("it did not end within {} s", HANDOVER_TIMEOUT.as_secs()));
@@ -241,7 +242,7 @@ async fn switch(leases: &Leases, standby: &Standby) -> Result<(), String> {
         sleep(STEP_INTERVAL).await;
         let operation = Operation::find(&host.snapshot(), &id).map_err(|error| error.to_string())?.map(|(_, it)| it);
         match operation {
-            // This node deletes its copy after the boot.
+            // The move need not finish its cleanup, because this node deletes its old data after the next boot.
             Some(Operation { phase: Phase::Cleaning | Phase::Succeeded, .. }) => return Ok(()),
             Some(Operation { error: Some(error), .. }) => return Err(error),
             _ => check_node().await?,

@@ -58,7 +58,8 @@ impl Grant {
     }
 }
 
-/// A user who has been added again has another credential, and has got the intended role with it.
+/// Returns whether a user has been revoked since the backup. A user who has been added again counts as revoked, because
+/// the new credential has come with the intended role.
 fn is_revoked_since(name: &str, backup: &Snapshot, present: &Snapshot) -> bool {
     let Some(user) = present.find(&USERS, None, name) else { return false };
     let Some(credential) = credential_id(&user.object) else { return true };
