@@ -33,7 +33,7 @@ pub fn store(snapshot: &Snapshot, nodes: &[NodeFacts]) -> Result<Option<Txn>, Ap
     let Some(cluster) = record::cluster_id(snapshot) else { return Ok(None) };
     let Some(replicas) = nodes_to_ask(snapshot)? else { return Ok(None) };
     // A node may have joined while the others were asked.
-    let is_settled = |replica: &NodeFacts| nodes.iter().any(|node| node.id == replica.id && has_release_for_good(node));
+    let is_settled = |replica: &NodeFacts| nodes.iter().any(|node| node.id == replica.id && has_version_for_good(node));
     if !replicas.iter().all(is_settled) {
         return Ok(None);
     }
@@ -53,7 +53,7 @@ fn is_current(version: &str) -> bool {
     Release::parse(version) >= Some(Release::CURRENT.without_patch())
 }
 
-fn has_release_for_good(node: &NodeFacts) -> bool {
+fn has_version_for_good(node: &NodeFacts) -> bool {
     let Some(report) = &node.report else { return false };
     let can_go_back = match report.program.as_ref().map(|program| &program.stage) {
         Some(Stage::Trial | Stage::Confirmed) => true,

@@ -10,8 +10,8 @@
 
 mod flags;
 mod machine;
+mod package_source;
 mod plan;
-mod release;
 pub mod steps;
 
 use std::{
@@ -43,7 +43,7 @@ use quorate_host::clock::SystemClock;
 use quorate_proto::error::{ApiError, Reason};
 
 pub use self::plan::{Finding, NodeReport, Report};
-use self::{flags::Flags, machine::Machine, plan::Checked, release::Release};
+use self::{flags::Flags, machine::Machine, package_source::PackageSource, plan::Checked};
 use super::site_file::SiteFile;
 pub use super::upgrade::trust::adopt_keys;
 use crate::context_client::context_client;
@@ -103,7 +103,7 @@ pub(crate) async fn run(
     let site = arguments.site.as_deref().map(SiteFile::read).transpose()?;
     let address = AddressChange::new(arguments.cluster_address.as_deref(), None)?;
     let config = Config::read(contexts).map_err(|error| error.to_api_error(FAILED))?;
-    let release = Release::locate(arguments.from.as_deref(), contexts)?;
+    let package_source = PackageSource::locate(arguments.from.as_deref(), contexts)?;
     let _note = InterruptNote::set("run the same command again to continue".to_owned());
 
     let (mut results, mut password) = (Vec::new(), None);
@@ -118,12 +118,12 @@ pub(crate) async fn run(
         current.filter(|_| global.context().is_none() && console.err.is_terminal() && io::stdin().is_terminal());
     let log = Log(RefCell::new(&mut *console));
     let result = Box::pin(async {
-        let mut checked = check_all(&mut machines, &flags, &release, &log).await?;
+        let mut checked = check_all(&mut machines, &flags, &package_source, &log).await?;
         if let Some((name, context)) = current.filter(|_| checked.iter().all(|machine| machine.report.node.is_none()))
             && let Some(member) = log.ask_for_member(name, context, &machines[0])?
         {
             machines.insert(0, Machine::connect(&member, false, &mut password, &mut output::console::stderr()).await?);
-            checked = check_all(&mut machines, &flags, &release, &log).await?;
+            checked = check_all(&mut machines, &flags, &package_source, &log).await?;
         }
         set_up(global, contexts, &mut machines, &checked, &flags, &log).await
     })
@@ -151,7 +151,7 @@ pub(crate) async fn run(
     )?;
     writeln!(session.console.out, "{verdict}")?;
     // The first machine has no key of its own if it got this version in another way.
-    if let Some(key) = &release.trusted_key {
+    if let Some(key) = &package_source.trusted_key {
         adopt_keys(&session.client, key, &mut session.console).await?;
     }
     Box::pin(address.apply(&mut session)).await?;
@@ -179,10 +179,10 @@ fn all<T>(results: Vec<Result<T, CliError>>) -> Result<Vec<T>, CliError> {
 async fn check_all(
     machines: &mut [Machine],
     flags: &Flags,
-    release: &Release,
+    package_source: &PackageSource,
     log: &Log<'_, '_>,
 ) -> Result<Vec<Checked>, CliError> {
-    let checked = Box::pin(check(machines, flags, release, log)).await;
+    let checked = Box::pin(check(machines, flags, package_source, log)).await;
     if checked.is_err() {
         writeln!(log.0.borrow_mut().err, "No machine was changed.")?;
     }
@@ -246,14 +246,14 @@ async fn set_up(
 async fn check(
     machines: &mut [Machine],
     flags: &Flags,
-    release: &Release,
+    package_source: &PackageSource,
     log: &Log<'_, '_>,
 ) -> Result<Vec<Checked>, CliError> {
     let _progress = Progress::spinner("Checking the machines");
     let checks = machines.iter_mut().map(async |machine| {
         if !machine.has_this_version && machine.package.is_none() {
             log.line(machine, "copying the package")?;
-            Box::pin(machine.stage(release)).await?;
+            Box::pin(machine.stage(package_source)).await?;
         }
         log.line(machine, "checking")?;
         Ok(Box::pin(machine.check(flags)).await?)

@@ -42,7 +42,7 @@ impl Sources {
 
     /// Returns everything that was read, without its place.
     #[must_use]
-    pub fn essence(&self) -> serde_json::Value {
+    pub fn identity(&self) -> serde_json::Value {
         serde_json::json!([self.stdin, self.recorded.contents(), self.environment, self.profiles])
     }
 }

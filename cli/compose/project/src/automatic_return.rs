@@ -53,36 +53,38 @@ enum Decision<'a> {
 }
 
 /// What an operation does next about the rollback of its release.
-pub(crate) enum Next {
+pub(crate) enum NextAction {
     Nothing,
-    LookAgain,
+    CheckAgain,
     Ask(RollbackOrder),
 }
 
 /// Decides whether an operation's release is rolled back, and prints the decision with its reason.
-pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Next, CliError> {
-    let Some(timeout) = journal.notes.borrow().return_timeout else { return Ok(Next::Nothing) };
+pub(crate) async fn plan(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<NextAction, CliError> {
+    let Some(timeout) = journal.notes.borrow().return_timeout else { return Ok(NextAction::Nothing) };
     let history = History::read(session, project).await?;
     let pods = inventory::list(session, project, &[&PODS]).await?;
     let max_age = i64::try_from(timeout.saturating_add(MARGIN).as_secs()).unwrap_or(i64::MAX);
     let decision = decide(&history.releases, &journal.facts.borrow(), &pods, max_age, session.clock.wall().as_second());
     match decision {
-        Decision::Stay => Ok(Next::Nothing),
-        Decision::Wait => Ok(Next::LookAgain),
+        Decision::Stay => Ok(NextAction::Nothing),
+        Decision::Wait => Ok(NextAction::CheckAgain),
         Decision::Refuse(because) => {
             journal.notes.borrow_mut().return_timeout = None;
             session.warn(&[format!("`on-failure` has no effect, because {because}")])?;
-            Ok(Next::Nothing)
+            Ok(NextAction::Nothing)
         }
         // A newer commit may correct the failure, so it is deployed first. It would also go first if the failed release
         // were still waiting for readiness.
-        Decision::Return(_, Some(_)) if Box::pin(has_correction(session, &history)).await? => Ok(Next::LookAgain),
+        Decision::Return(_, Some(_)) if Box::pin(has_correction(session, &history)).await? => {
+            Ok(NextAction::CheckAgain)
+        }
         Decision::Return(target, data) => {
             let loss = data.as_ref().map(|(time, copy)| rollback::describe_loss(*time, copy, session));
             let loss = loss.as_deref().unwrap_or("The data stays as it is.");
             writeln!(session.console.err, "Returning to release {}, as `on-failure` asks. {loss}", target.number)?;
             let data = data.map(|(time, copy)| (copy, time.saturating_add(max_age)));
-            Ok(Next::Ask(RollbackOrder::automatic(target, data, timeout.max(DEFAULT_TIMEOUT))))
+            Ok(NextAction::Ask(RollbackOrder::automatic(target, data, timeout.max(DEFAULT_TIMEOUT))))
         }
     }
 }

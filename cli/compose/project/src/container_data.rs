@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use crate::{
     deployed::DeployedService,
-    images::{self, Failure},
+    images::{self, ImageFailure},
 };
 
 /// Fails if deleting the pods of `services` may lose the data of an image's `VOLUME`. `verb` names the command.
@@ -46,7 +46,7 @@ pub(crate) async fn ensure_none(
                 }
                 // No node has the image, so no container has its data.
                 Ok(None) => {}
-                Err(Failure::Forbidden(error)) => {
+                Err(ImageFailure::Forbidden(error)) => {
                     let because = format!(
                         "whether only its container has the data of a VOLUME of {image} is unknown: {}",
                         error.because

@@ -39,13 +39,13 @@ use crate::{
     images,
     journal::Journal,
     lifecycle,
+    redeploy::{self, EarlierRelease, RedeployOptions, RestoreFailure},
     release::History,
     request::{self, Command, OrderType, Turn, UNTIL_THE_END},
     rollback,
     settings::DEFAULT_TIMEOUT,
     site,
     volume_population::{MIN_STEP_TIMEOUT, copy_pod, with_copy_pod},
-    way_back::{self, EarlierRelease, Failure, Recall},
 };
 
 /// What `restore` asks the cluster for.
@@ -84,7 +84,7 @@ pub(crate) async fn restore(
     let mut may_be_recovery = arguments.node.is_some();
     let id = loop {
         let turn = match may_be_recovery {
-            true => command.look(session, None).await?,
+            true => command.check_turn(session, None).await?,
             false => command.await_turn(session, arguments.wait.timeout).await?,
         };
         let status = match turn {
@@ -122,7 +122,7 @@ pub(crate) async fn fail_over(
     // `has_loss` is part of the command's identity, so a failover after the loss of the primary does not join a move
     // that began before the loss.
     let mut command = Command::new(project, OperationKind::Failover, &json!([options.force, has_loss]));
-    let mut turn = command.look(session, None).await?;
+    let mut turn = command.check_turn(session, None).await?;
     let id = loop {
         let status = match turn {
             Turn::Joined(id) => break id,
@@ -161,7 +161,7 @@ pub(crate) async fn fail_over(
         };
         match started {
             Some(id) => break id,
-            None => turn = command.look(session, None).await?,
+            None => turn = command.check_turn(session, None).await?,
         }
     };
     Box::pin(request::watch(session, project, &id, options.wait)).await
@@ -215,7 +215,7 @@ async fn show_release(
         writeln!(session.console.out, "Release {number} has written this data, {sequel}")?;
     }
     if let Some(release) = wanted.filter(|release| !status.facts.verified_releases.contains(&release.id))
-        && let Err(error) = Box::pin(way_back::show_difference(session, &history, release)).await
+        && let Err(error) = Box::pin(redeploy::show_difference(session, &history, release)).await
     {
         session.warn(&[format!("release {} cannot be compared with what runs: {}", release.number, error.cause())])?;
     }
@@ -254,8 +254,8 @@ pub(crate) async fn perform_restore(
     let restoration = &order.restoration;
     let mut omissions = Box::pin(restoration.create_objects(session)).await?;
     omissions.extend_from_slice(restoration.unrestorable());
-    way_back::note_stopped_services(session, journal, project).await?;
-    way_back::keep_no_files(session, project).await?;
+    redeploy::note_stopped_services(session, journal, project).await?;
+    redeploy::clear_kept_files(session, project).await?;
 
     let mut history = History::read(session, project).await?;
     let has_services = has_services(session, project).await?;
@@ -269,7 +269,7 @@ pub(crate) async fn perform_restore(
     let mut keeps_services = restoration.release.is_none() || restoration.release == running;
     let mut earlier = None;
     if let Some(release) = found.as_ref().filter(|_| !keeps_services) {
-        match Box::pin(EarlierRelease::prepare(session, journal, &history, release, Recall::default())).await {
+        match Box::pin(EarlierRelease::prepare(session, journal, &history, release, RedeployOptions::default())).await {
             Ok(prepared) if prepared.is_current && running.is_some() => keeps_services = true,
             Ok(prepared) => earlier = Some((release.number, prepared)),
             Err(error) if error.is_interruption() => return Err(error),
@@ -293,12 +293,12 @@ pub(crate) async fn perform_restore(
     } else {
         // The present services belong to another release, which could damage the restored data, so they stop.
         let replace = async |session: &mut Session<'_>| match restore_data(session, journal, &order).await {
-            Err(CliError::Api(errors)) if restoration.is_atomic() && errors.iter().all(way_back::is_refusal) => {
-                Err(Failure::Unchanged(CliError::Api(errors)))
+            Err(CliError::Api(errors)) if restoration.is_atomic() && errors.iter().all(redeploy::is_refusal) => {
+                Err(RestoreFailure::Unchanged(CliError::Api(errors)))
             }
             restored => Ok(restored?),
         };
-        Box::pin(way_back::replace_data(session, journal, project, DEFAULT_TIMEOUT, replace)).await?;
+        Box::pin(redeploy::replace_data(session, journal, project, DEFAULT_TIMEOUT, replace)).await?;
         Box::pin(lifecycle::stop_all(session, journal, project)).await?;
     }
     if restoration.has_other_files {

@@ -369,11 +369,11 @@ pub(crate) async fn make_room(session: &Session<'_>, project: &str) -> Result<()
         return Ok(());
     }
     let releases = History::read(session, project).await?.releases;
-    settle(session, project, &releases[releases.iter().rposition(Release::is_good).unwrap_or(0)..]).await
+    prune_versions(session, project, &releases[releases.iter().rposition(Release::is_good).unwrap_or(0)..]).await
 }
 
 /// Records which version of each directory is mounted, and deletes the versions that none of `releases` mounts.
-pub(crate) async fn settle(session: &Session<'_>, project: &str, releases: &[Release]) -> Result<(), ApiError> {
+pub(crate) async fn prune_versions(session: &Session<'_>, project: &str, releases: &[Release]) -> Result<(), ApiError> {
     let claims = inventory::list(session, project, &[&PERSISTENTVOLUMECLAIMS]).await?;
     if claims.iter().all(|claim| first_version(claim.name()) == claim.name()) {
         return Ok(());
@@ -387,13 +387,13 @@ pub(crate) async fn settle(session: &Session<'_>, project: &str, releases: &[Rel
     let is_disposable = |claim: &&Object| Shipment::of(claim).is_none_or(|known| !known.has_late_writes);
     for name in claims.iter().filter(is_disposable).map(Object::name) {
         let is_superseded = mounted.iter().any(|other| first_version(other) == first_version(name));
-        let is_released = releases.iter().any(|release| match &release.claims {
+        let is_in_release = releases.iter().any(|release| match &release.claims {
             Some(claims) => claims.contains(name),
             None => first_version(name) == name,
         });
         let is_used = mounted.iter().any(|it| *it == name)
             || pods.iter().any(|pod| pod.as_pod().named_claims().any(|it| it == name));
-        if is_superseded && !is_released && !is_used {
+        if is_superseded && !is_in_release && !is_used {
             session.delete_if_exists(&PERSISTENTVOLUMECLAIMS, name, None, Propagation::Background).await?;
         }
     }

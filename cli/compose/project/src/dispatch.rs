@@ -131,7 +131,7 @@ async fn run_identified(
     let command = &arguments.command;
     Box::pin(definitions::check_names(session, &options, id)).await?;
     if !arguments.dry_run {
-        Box::pin(make_way(session, &id.name, command)).await?;
+        Box::pin(ensure_may_change(session, &id.name, command)).await?;
     }
     if let Some((services, mut settings)) = settings::request_of(command) {
         settings.is_verbose = arguments.verbose;
@@ -149,12 +149,12 @@ async fn run_identified(
 
 /// Fails if the cluster does not let a command change the project yet. A command that starts or removes containers also
 /// waits while an operation may be replacing their data.
-async fn make_way(session: &mut Session<'_>, project: &str, command: &ComposeCommand) -> Result<(), CliError> {
+async fn ensure_may_change(session: &mut Session<'_>, project: &str, command: &ComposeCommand) -> Result<(), CliError> {
     use ComposeCommand::{Down, Kill, Move, Pause, Restart, Restore, Rm, Rollback, Start, Stop, Unpause};
     match command {
         Start(_) | Restart(_) | Rm(_) => {
             status::ensure_cluster_owns_projects(session).await?;
-            request::await_rest(session, project, settings::DEFAULT_TIMEOUT).await.map(drop)
+            request::await_idle(session, project, settings::DEFAULT_TIMEOUT).await.map(drop)
         }
         Down(_) | Kill(_) | Move(_) | Pause(_) | Restore(_) | Rollback(_) | Stop(_) | Unpause(_) => {
             Ok(status::ensure_cluster_owns_projects(session).await?)

@@ -53,7 +53,7 @@ pub(crate) async fn run(
 ) -> Result<(), CliError> {
     // The images are determined first, so that an unreadable file fails the command before it changes anything.
     let images = built_images(options, arguments)?;
-    let mut status = request::await_rest(session, project, arguments.wait_timeout).await?;
+    let mut status = request::await_idle(session, project, arguments.wait_timeout).await?;
     let plan = Box::pin(Plan::new(session, options, project, arguments)).await?;
     // A waiting operation would go on to create services, so it is cancelled. After one cancellation, it still observes
     // the services that stay.
@@ -67,7 +67,7 @@ pub(crate) async fn run(
     let deadline = Instant::now() + arguments.wait_timeout;
 
     // The nodes of the claims in place are read now, because the deletions below lose that information.
-    let mounts = match plan.releases_record {
+    let mounts = match plan.reduces_record {
         true => observed_storage::storage(session, project).await?.record,
         false => None,
     };
@@ -78,8 +78,8 @@ pub(crate) async fn run(
     }
     // A service needs the names of its dependencies until it has stopped.
     inventory::delete_all(session, &plan.support).await?;
-    if plan.releases_record {
-        release_record(session, project, mounts, &plan).await?;
+    if plan.reduces_record {
+        reduce_record(session, project, mounts, &plan).await?;
         // Data that stays still needs the release that has written it.
         if !plan.keeps_claims {
             Box::pin(History::read(session, project).await?.clear(session)).await?;
@@ -166,7 +166,7 @@ async fn wait_for_pods(
 }
 
 /// Reduces the record to the places of bind mounts and the names of the claims that stay, or deletes it.
-async fn release_record(
+async fn reduce_record(
     session: &Session<'_>,
     project: &str,
     mounts: Option<MountRecord>,

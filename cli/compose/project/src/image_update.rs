@@ -30,11 +30,11 @@ use crate::{
     journal::Journal,
     lifecycle, prepare,
     readiness::{self, Phase},
+    redeploy::EarlierRelease,
     release::{Contents, History, ReleasedService},
     request::{Command, OrderType, Turn},
     settings::DEFAULT_TIMEOUT,
     status,
-    way_back::EarlierRelease,
 };
 
 const FAILED: &str = "failed to update the images";
@@ -186,7 +186,7 @@ impl RunningRelease {
                 Turn::Joined(id) => return Ok(id),
                 Turn::Free(status) => status,
             };
-            Ok(command.start(session, &status, OrderType::ImageUpdate, &order).await?.ok_or_else(overtaken)?)
+            Ok(command.start(session, &status, OrderType::ImageUpdate, &order).await?.ok_or_else(superseded_error)?)
         })
     }
 
@@ -251,7 +251,7 @@ fn unserved(history: &History) -> impl Iterator<Item = &Release> {
     history.releases.iter().rev().take_while(|release| !release.has_served())
 }
 
-fn overtaken() -> ApiError {
+fn superseded_error() -> ApiError {
     ApiError::new(Reason::Conflict, FAILED, "a user has changed the project meanwhile")
 }
 
@@ -266,7 +266,7 @@ pub(crate) async fn perform(
     let is_next = history.ends_with_own(journal) || history.current().is_some_and(|current| current.id == follows);
     // The objects of a failed release need not have been admitted for its author.
     let is_own = unserved(&history).all(|release| release.author == journal.requester);
-    let current = history.current().filter(|_| is_next && is_own).ok_or_else(overtaken)?.clone();
+    let current = history.current().filter(|_| is_next && is_own).ok_or_else(superseded_error)?.clone();
     let contents = Contents { services, ..history.contents(session, &current).await? };
     let update = Box::pin(EarlierRelease::with_images(session, journal, &history, &current, contents)).await?;
     if !update.is_current {

@@ -17,12 +17,12 @@ use quorate_proto::error::{ApiError, Reason};
 use crate::release::Contents;
 
 /// The sources that a project has.
-struct Existing {
+struct ExistingSources {
     follows_repository: bool,
     watches_images: bool,
 }
 
-impl Existing {
+impl ExistingSources {
     async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
         let all = sources::list(session, false).await?;
         let has = |name: &str| all.iter().any(|config_map| source::name_of(config_map.name()) == Some(name));
@@ -44,7 +44,7 @@ pub(crate) async fn update(
     if release.source == Source::ImageUpdate {
         return Ok(());
     }
-    let existing = Existing::read(session, project).await?;
+    let existing = ExistingSources::read(session, project).await?;
     if existing.follows_repository && release.source == Source::Up && release.commit.is_none() {
         writeln!(session.console.err, "note: project {project} follows a repository, whose next change replaces this")?;
     }
@@ -66,7 +66,7 @@ pub(crate) async fn update(
 
 /// Ends the updates of a project that has no service left.
 pub(crate) async fn after_down(session: &mut Session<'_>, project: &str) -> Result<(), CliError> {
-    let existing = match Existing::read(session, project).await {
+    let existing = match ExistingSources::read(session, project).await {
         // A user who may not list the sources could not remove a source either.
         Err(error) if error.reason == Reason::Forbidden => return Ok(()),
         read => read?,

@@ -108,7 +108,7 @@ pub(crate) async fn ensure_buildable(
 
 /// The reason why a name was not resolved.
 #[derive(Debug)]
-pub(crate) enum Failure {
+pub(crate) enum ImageFailure {
     /// No source has the image.
     Unobtainable(ApiError),
     /// The user may not create pods.
@@ -116,17 +116,17 @@ pub(crate) enum Failure {
     Other(CliError),
 }
 
-impl From<io::Error> for Failure {
+impl From<io::Error> for ImageFailure {
     fn from(error: io::Error) -> Self {
         Self::Other(error.into())
     }
 }
 
-impl From<Failure> for CliError {
-    fn from(failure: Failure) -> Self {
+impl From<ImageFailure> for CliError {
+    fn from(failure: ImageFailure) -> Self {
         match failure {
-            Failure::Unobtainable(error) | Failure::Forbidden(error) => error.into(),
-            Failure::Other(error) => error,
+            ImageFailure::Unobtainable(error) | ImageFailure::Forbidden(error) => error.into(),
+            ImageFailure::Other(error) => error,
         }
     }
 }
@@ -221,7 +221,7 @@ impl Resolver {
     }
 
     /// Makes the name in a digest reference refer to that image.
-    pub(crate) async fn pin(&mut self, session: &Session<'_>, reference: &str) -> Result<(), Failure> {
+    pub(crate) async fn pin(&mut self, session: &Session<'_>, reference: &str) -> Result<(), ImageFailure> {
         let name = without_digest(reference);
         if self.reference(name) == reference {
             return Ok(());
@@ -249,7 +249,7 @@ impl Resolver {
         let is_loaded = !self.loaded_ids(image.name).is_empty();
         if !image.is_built_first(mode, is_loaded) {
             match Box::pin(self.obtain(session, image.name, image.policy.unwrap_or(PullPolicy::Missing))).await {
-                Err(Failure::Unobtainable(error)) if can_build => note(session, &error, "building it instead")?,
+                Err(ImageFailure::Unobtainable(error)) if can_build => note(session, &error, "building it instead")?,
                 result => return Ok(result?),
             }
         }
@@ -268,11 +268,11 @@ impl Resolver {
         session: &mut Session<'_>,
         name: &str,
         policy: PullPolicy,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ImageFailure> {
         let parsed = name.parse::<ImageName>().map_err(|error| {
             let what = format!("failed to resolve image {name}");
             let error = ApiError::new(Reason::Invalid, what, error.to_string());
-            Failure::Other(error.hint("use a name such as `web:1`, and check the variables in it").into())
+            ImageFailure::Other(error.hint("use a name such as `web:1`, and check the variables in it").into())
         })?;
         let recorded = self.entries.get(name).cloned();
         // A digest means the same image everywhere.
@@ -314,7 +314,7 @@ impl Resolver {
                     }
                     pulled = Some(entry);
                 }
-                Err(Failure::Unobtainable(error)) if pull == Pull::Attempt => {
+                Err(ImageFailure::Unobtainable(error)) if pull == Pull::Attempt => {
                     note(session, &error, "using the present image")?;
                 }
                 Err(failure) => return Err(failure),
@@ -327,7 +327,7 @@ impl Resolver {
             (None, None) => {
                 let because = "it is neither loaded nor on a node, and its policy forbids a pull";
                 let error = ApiError::new(Reason::NotFound, format!("failed to find image {name}"), because);
-                return Err(Failure::Unobtainable(error.hint("build it, or load it with `quorate image load`")));
+                return Err(ImageFailure::Unobtainable(error.hint("build it, or load it with `quorate image load`")));
             }
         };
         entry.loaded_ids = build::loaded_ids(&self.loaded, name);
@@ -358,7 +358,7 @@ impl Resolver {
         name: &str,
         local: &EngineImage,
         is_update: bool,
-    ) -> Result<Entry, Failure> {
+    ) -> Result<Entry, ImageFailure> {
         if let Some(entry) = confirm(session, name, local.source.as_deref()).await? {
             return Ok(entry);
         }
@@ -367,7 +367,7 @@ impl Resolver {
         }
         match Box::pin(build::load(session, name, &local.id)).await {
             Ok(()) => {}
-            Err(error) if is_update => return Err(Failure::Other(error)),
+            Err(error) if is_update => return Err(ImageFailure::Other(error)),
             // The user may not load images, or this machine has another architecture than the nodes.
             Err(error) => {
                 let cause = error.cause();
@@ -378,7 +378,7 @@ impl Resolver {
                 };
             }
         }
-        self.read_loaded(session).await.map_err(|error| Failure::Other(error.into()))?;
+        self.read_loaded(session).await.map_err(|error| ImageFailure::Other(error.into()))?;
         Ok(Entry::new(Origin::Engine, node::find(session, name).await?))
     }
 }
@@ -388,9 +388,9 @@ pub(crate) async fn deployed_config(
     session: &Session<'_>,
     project: &str,
     reference: &str,
-) -> Result<Option<ImageConfig>, Failure> {
+) -> Result<Option<ImageConfig>, ImageFailure> {
     let entries: BTreeMap<String, Entry> =
-        record::read(session, project, RECORD_KEY).await.map_err(|error| Failure::Other(error.into()))?;
+        record::read(session, project, RECORD_KEY).await.map_err(|error| ImageFailure::Other(error.into()))?;
     if let Some((_, entry)) = entries.into_iter().find(|(name, entry)| entry.reference(name) == reference) {
         return Ok(Some(entry.config));
     }
@@ -419,7 +419,7 @@ const IMAGE_GONE: &str = "push that image again, or take the tag's present one w
 
 /// Warns if neither a Ready node nor the registry has an image that a template names by its digest.
 pub(crate) async fn warn_if_gone(session: &mut Session<'_>, reference: &str) -> Result<(), CliError> {
-    let is_unobtainable = |found| matches!(found, Err(Failure::Unobtainable(_)));
+    let is_unobtainable = |found| matches!(found, Err(ImageFailure::Unobtainable(_)));
     if reference.contains('@')
         && is_unobtainable(node::find(session, reference).await)
         && is_unobtainable(node::pull(session, reference).await)
@@ -435,16 +435,16 @@ pub(crate) async fn warn_if_gone(session: &mut Session<'_>, reference: &str) -> 
 pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &str) -> Result<(), CliError> {
     let is_pinned = reference.contains('@');
     let mut fetched = node::resolve_on(session, node, reference, false).await;
-    if is_pinned && matches!(fetched, Err(Failure::Unobtainable(_))) {
+    if is_pinned && matches!(fetched, Err(ImageFailure::Unobtainable(_))) {
         fetched = node::resolve_on(session, node, reference, true).await;
     }
     match fetched {
-        Err(Failure::Unobtainable(error)) if is_pinned => {
+        Err(ImageFailure::Unobtainable(error)) if is_pinned => {
             Err(error.hint(format!("node {node} needs it, so no service was changed; {IMAGE_GONE}")).into())
         }
         // The node tries again when the pod starts, with means that only a pod has.
-        Ok(_) | Err(Failure::Unobtainable(_) | Failure::Forbidden(_)) => Ok(()),
-        Err(Failure::Other(error)) => {
+        Ok(_) | Err(ImageFailure::Unobtainable(_) | ImageFailure::Forbidden(_)) => Ok(()),
+        Err(ImageFailure::Other(error)) => {
             Ok(session.warn(&[format!("node {node} may lack {reference}: {}", error.cause())])?)
         }
     }
@@ -452,7 +452,7 @@ pub(crate) async fn fetch_on(session: &mut Session<'_>, node: &str, reference: &
 
 /// Returns a recorded entry with the current configuration of its image. The configuration can have changed unless the
 /// entry names a digest.
-async fn refresh(session: &Session<'_>, name: &str, entry: &Entry) -> Result<Entry, Failure> {
+async fn refresh(session: &Session<'_>, name: &str, entry: &Entry) -> Result<Entry, ImageFailure> {
     if entry.origin == Origin::Registry {
         return Ok(entry.clone());
     }
@@ -463,7 +463,7 @@ async fn refresh(session: &Session<'_>, name: &str, entry: &Entry) -> Result<Ent
 }
 
 /// Returns the entry of `name` for the image that the cluster has as `reference`, if it has one.
-async fn look_up(session: &Session<'_>, name: &str, reference: &str) -> Result<Option<Entry>, Failure> {
+async fn look_up(session: &Session<'_>, name: &str, reference: &str) -> Result<Option<Entry>, ImageFailure> {
     let Some(description) = if_obtainable(node::find(session, reference).await)? else { return Ok(None) };
     if description.is_loaded {
         return Ok(Some(Entry::new(Origin::Loaded, description)));
@@ -474,15 +474,15 @@ async fn look_up(session: &Session<'_>, name: &str, reference: &str) -> Result<O
 
 /// Returns the entry for an engine's digest reference, if the registry serves it to the namespace.
 /// Otherwise the other nodes could not obtain the image by that digest.
-async fn confirm(session: &Session<'_>, name: &str, source: Option<&str>) -> Result<Option<Entry>, Failure> {
+async fn confirm(session: &Session<'_>, name: &str, source: Option<&str>) -> Result<Option<Entry>, ImageFailure> {
     let Some(digest) = source.and_then(entry::digest_of) else { return Ok(None) };
     let pulled = if_obtainable(node::pull(session, &entry::with_digest(name, &digest)).await)?;
     Ok(pulled.map(|description| Entry { digest: Some(digest), ..Entry::new(Origin::Registry, description) }))
 }
 
-fn if_obtainable(result: Result<ImageDescription, Failure>) -> Result<Option<ImageDescription>, Failure> {
+fn if_obtainable(result: Result<ImageDescription, ImageFailure>) -> Result<Option<ImageDescription>, ImageFailure> {
     match result {
-        Err(Failure::Unobtainable(_)) => Ok(None),
+        Err(ImageFailure::Unobtainable(_)) => Ok(None),
         result => result.map(Some),
     }
 }

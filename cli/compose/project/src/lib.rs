@@ -37,6 +37,7 @@ mod prepare;
 mod ps;
 mod pull;
 mod readiness;
+mod redeploy;
 mod release;
 mod remove;
 mod renew;
@@ -55,7 +56,6 @@ pub mod unattended;
 mod up;
 mod views;
 mod volume_population;
-mod way_back;
 mod write;
 
 pub use self::dispatch::{run, run_offline, run_without_files};

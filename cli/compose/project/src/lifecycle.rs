@@ -51,7 +51,7 @@ use crate::{
     container_data,
     deployed::{DeployedProject, DeployedService, Selection},
     journal::Journal,
-    readiness::{self, HealthWaiter, Obstacle, Phase},
+    readiness::{self, ContainerFault, HealthWaiter, Phase},
     renew, replicas,
 };
 
@@ -613,7 +613,7 @@ async fn wait_for(
             return Ok(state.phase);
         }
         let is_backing_off = readiness::pods(&objects, Some(service.name.as_str()))
-            .any(|pod| readiness::obstacle(pod) == Some(Obstacle::BackOff));
+            .any(|pod| readiness::container_fault(pod) == Some(ContainerFault::BackOff));
         let (reason, cause) = match state.phase {
             Phase::Failed => (Reason::Conflict, "it failed"),
             _ if is_backing_off => (Reason::Conflict, "it keeps failing"),

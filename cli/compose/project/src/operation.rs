@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::{
-    automatic_return::{self, Next},
+    automatic_return::{self, NextAction},
     data, image_update,
     journal::Journal,
     release::store,
@@ -89,11 +89,11 @@ async fn advance(
     let (stage, next) = match observed.await {
         Ok(observed) => observed,
         // The steps have their result, and must not be taken again for the sake of an observation.
-        Err(error) if error.is_interruption() && errors.is_some() => (Stage::Observing, Next::LookAgain),
+        Err(error) if error.is_interruption() && errors.is_some() => (Stage::Observing, NextAction::CheckAgain),
         Err(error) if error.is_interruption() => return Err(error),
         Err(error) => {
             session.warn(&[format!("failed to observe the release: {}", error.cause())])?;
-            (Stage::Ended, Next::Nothing)
+            (Stage::Ended, NextAction::Nothing)
         }
     };
     {
@@ -103,14 +103,14 @@ async fn advance(
             progress.errors = errors;
         }
         progress.stage = stage;
-        progress.will_return = matches!(next, Next::Ask(_));
-        if !matches!(next, Next::Nothing) {
+        progress.will_return = matches!(next, NextAction::Ask(_));
+        if !matches!(next, NextAction::Nothing) {
             progress.stage = Stage::Observing;
             progress.check_interval = Some(rollout::CHECK_INTERVAL);
         }
     }
     journal.save().await?;
-    let Next::Ask(order) = next else { return Ok(()) };
+    let NextAction::Ask(order) = next else { return Ok(()) };
     match Box::pin(automatic_return::ask(session, project, &order)).await {
         Err(error) if !error.is_interruption() => {
             session.warn(&[format!("`on-failure` has no effect: {}", error.cause())])?;

@@ -1,7 +1,7 @@
 //! Runs of published ports, which are shown as ranges as in `docker ps` (pure).
 
 /// Consecutive ports of one address and protocol.
-struct Run<'a> {
+struct PortRange<'a> {
     address: &'a str,
     /// The protocol, and what follows it.
     rest: &'a str,
@@ -10,7 +10,7 @@ struct Run<'a> {
     length: u32,
 }
 
-impl<'a> Run<'a> {
+impl<'a> PortRange<'a> {
     /// Parses `ADDRESS:PUBLISHED->TARGET/PROTOCOL`.
     fn parse(text: &'a str) -> Option<Self> {
         let (outside, inside) = text.split_once("->")?;
@@ -35,15 +35,15 @@ impl<'a> Run<'a> {
 
 /// Returns the URLs among some addresses, and then their ports with each run as one range.
 pub(crate) fn abridge(addresses: &[String]) -> Vec<String> {
-    let mut ports: Vec<Run<'_>> = addresses.iter().filter_map(|address| Run::parse(address)).collect();
+    let mut ports: Vec<PortRange<'_>> = addresses.iter().filter_map(|address| PortRange::parse(address)).collect();
     ports.sort_by_key(|port| (port.address, port.rest, port.published));
     ports.dedup_by(|next, run| {
         let continues = run.is_continued_by(next);
         run.length += u32::from(continues);
         continues
     });
-    let urls = addresses.iter().filter(|address| Run::parse(address).is_none()).cloned();
-    urls.chain(ports.iter().map(Run::format)).collect()
+    let urls = addresses.iter().filter(|address| PortRange::parse(address).is_none()).cloned();
+    urls.chain(ports.iter().map(PortRange::format)).collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use quorate_client::{error::CliError, session::Session};
 use quorate_compose::{Options, PullPolicy};
 
 use crate::{
-    images::{self, Failure, Resolver},
+    images::{self, ImageFailure, Resolver},
     prepare, write,
 };
 
@@ -32,7 +32,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
         };
         match Box::pin(resolver.obtain(session, image.name, policy)).await {
             Ok(()) => {}
-            Err(Failure::Unobtainable(error)) => {
+            Err(ImageFailure::Unobtainable(error)) => {
                 if is_buildable || arguments.ignore_pull_failures {
                     writeln!(session.console.err, "warning: {}: {}", error.what, error.because)?;
                 } else {

@@ -215,7 +215,7 @@ fn condition_message(object: &Object, condition: &str, status: &str) -> Option<S
 
 /// What keeps a container from running, from the mildest to the most serious.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Obstacle {
+pub(crate) enum ContainerFault {
     /// The container waits in its first back-off. The first restart is immediate, so an application
     /// gets here within a second if its database is still starting.
     FirstBackOff,
@@ -231,13 +231,15 @@ pub(crate) fn fails_to_pull(pod: &Object) -> bool {
     reasons.any(|reason| matches!(reason, "ErrImagePull" | "ImagePullBackOff"))
 }
 
-/// Returns the most serious obstacle of a pod's containers.
-pub(crate) fn obstacle(pod: &Object) -> Option<Obstacle> {
+/// Returns the most serious fault of a pod's containers.
+pub(crate) fn container_fault(pod: &Object) -> Option<ContainerFault> {
     let of_container = |status: ContainerStatus<'_>| match status.state().waiting()?.reason()? {
-        "CrashLoopBackOff" if status.restart_count().unwrap_or_default() < 2 => Some(Obstacle::FirstBackOff),
-        "CrashLoopBackOff" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => Some(Obstacle::BackOff),
+        "CrashLoopBackOff" if status.restart_count().unwrap_or_default() < 2 => Some(ContainerFault::FirstBackOff),
+        "CrashLoopBackOff" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
+            Some(ContainerFault::BackOff)
+        }
         "CreateContainerConfigError" | "CreateContainerError" | "CreatePodSandboxError" | "RunContainerError" => {
-            Some(Obstacle::StartError)
+            Some(ContainerFault::StartError)
         }
         _ => None,
     };
@@ -336,15 +338,15 @@ mod tests {
         for (reason, restarts, expected) in [
             ("ContainerCreating", 0, None),
             ("ErrImagePull", 0, None),
-            ("ImagePullBackOff", 0, Some(Obstacle::BackOff)),
-            ("CrashLoopBackOff", 1, Some(Obstacle::FirstBackOff)),
-            ("CrashLoopBackOff", 2, Some(Obstacle::BackOff)),
-            ("RunContainerError", 0, Some(Obstacle::StartError)),
-            ("CreatePodSandboxError", 0, Some(Obstacle::StartError)),
+            ("ImagePullBackOff", 0, Some(ContainerFault::BackOff)),
+            ("CrashLoopBackOff", 1, Some(ContainerFault::FirstBackOff)),
+            ("CrashLoopBackOff", 2, Some(ContainerFault::BackOff)),
+            ("RunContainerError", 0, Some(ContainerFault::StartError)),
+            ("CreatePodSandboxError", 0, Some(ContainerFault::StartError)),
         ] {
             let status = json!({"name": "web", "restartCount": restarts, "state": {"waiting": {"reason": reason}}});
             let waiting = pod(&status);
-            assert_eq!(obstacle(&waiting), expected, "{reason}");
+            assert_eq!(container_fault(&waiting), expected, "{reason}");
         }
     }
 

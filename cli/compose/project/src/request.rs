@@ -67,13 +67,17 @@ pub(crate) enum Turn {
 
 impl<'a> Command<'a> {
     /// `identity` has everything that decides what the command does.
-    pub(crate) fn new(project: &'a str, kind: OperationKind, essence: &Value) -> Self {
-        let digest = HEXLOWER.encode(digest(&SHA256, json!([kind.name(), essence]).to_string().as_bytes()).as_ref());
+    pub(crate) fn new(project: &'a str, kind: OperationKind, identity: &Value) -> Self {
+        let digest = HEXLOWER.encode(digest(&SHA256, json!([kind.name(), identity]).to_string().as_bytes()).as_ref());
         Self { project, kind, digest, tag: String::new() }
     }
 
     /// Returns the ID of the active operation if this command repeats it, and otherwise the project's status.
-    pub(crate) async fn look(&self, session: &mut Session<'_>, known: Option<Revision>) -> Result<Turn, CliError> {
+    pub(crate) async fn check_turn(
+        &self,
+        session: &mut Session<'_>,
+        known: Option<Revision>,
+    ) -> Result<Turn, CliError> {
         let action = ProjectAction::Status { known, command: Some(self.digest.clone()) };
         let status = exchange(session, self.project, action).await?;
         let Some(own) = status.active().filter(|_| status.is_same_command && status.is_requester) else {
@@ -86,16 +90,16 @@ impl<'a> Command<'a> {
 
     /// Waits until the last operation has ended, or lets this command replace it. A `timeout` of zero has no end.
     pub(crate) async fn await_turn(&self, session: &mut Session<'_>, timeout: Duration) -> Result<Turn, CliError> {
-        let mut wait = Wait::new(self.project, timeout);
+        let mut wait = TurnWait::new(self.project, timeout);
         loop {
-            let status = match self.look(session, wait.known).await? {
+            let status = match self.check_turn(session, wait.known).await? {
                 Turn::Free(status) => status,
                 joined => return Ok(joined),
             };
             let blocks =
                 |other: &&ProjectOperation| status.is_same_command || !self.kind.may_follow(other.progress.stage);
             let Some(other) = status.active().filter(blocks) else { return Ok(Turn::Free(status)) };
-            wait.go_on(session, other, status.revision)?;
+            wait.announce_or_time_out(session, other, status.revision)?;
         }
     }
 
@@ -154,20 +158,20 @@ impl<'a> Command<'a> {
 }
 
 /// The wait for another operation.
-struct Wait<'a> {
+struct TurnWait<'a> {
     project: &'a str,
     deadline: Option<Instant>,
     known: Option<Revision>,
     announced: Option<String>,
 }
 
-impl<'a> Wait<'a> {
+impl<'a> TurnWait<'a> {
     fn new(project: &'a str, timeout: Duration) -> Self {
         Self { project, deadline: deadline(timeout), known: None, announced: None }
     }
 
     /// Prints which operation the command waits for, and fails at the deadline.
-    fn go_on(
+    fn announce_or_time_out(
         &mut self,
         session: &mut Session<'_>,
         other: &ProjectOperation,
@@ -193,16 +197,16 @@ fn how_to_watch(session: &Session<'_>, project: &str) -> String {
 }
 
 /// Waits until no operation changes the project or replaces its data. Returns the status then.
-pub(crate) async fn await_rest(
+pub(crate) async fn await_idle(
     session: &mut Session<'_>,
     project: &str,
     timeout: Duration,
 ) -> Result<ProjectStatus, CliError> {
-    let mut wait = Wait::new(project, timeout);
+    let mut wait = TurnWait::new(project, timeout);
     loop {
         let status = status::read(session, project, wait.known).await?;
         let Some(other) = status.active().filter(|it| it.progress.stage == Stage::Working) else { return Ok(status) };
-        wait.go_on(session, other, status.revision)?;
+        wait.announce_or_time_out(session, other, status.revision)?;
     }
 }
 

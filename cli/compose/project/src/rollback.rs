@@ -28,9 +28,9 @@ use serde_json::json;
 use crate::{
     journal::Journal,
     lifecycle,
+    redeploy::{self, EarlierRelease, RedeployOptions, RestoreFailure},
     release::{Contents, History},
     request::{Command, OrderType, UNTIL_THE_END},
-    way_back::{self, EarlierRelease, Failure, Recall},
 };
 
 const FAILED: &str = "failed to roll back";
@@ -107,7 +107,7 @@ async fn make_order(
     }
     let data = arguments.data.then(|| data_of(&history.releases, target)).transpose()?;
     let is_verified = status.facts.verified_releases.contains(&target.id);
-    let differs = !is_verified && Box::pin(way_back::show_difference(session, &history, target)).await?;
+    let differs = !is_verified && Box::pin(redeploy::show_difference(session, &history, target)).await?;
     let Some((time, data)) = data else {
         if differs && !arguments.yes && io::stdin().is_terminal() {
             confirm(session, &format!("Return to release {number} with these changes?"), FAILED, stdin)?;
@@ -142,13 +142,13 @@ pub(crate) async fn describe(
     let history = History::read(session, project).await?;
     let target = choose(&history.releases, arguments.release, arguments.data)?;
     let mut lines = vec![format!("The project would return to release {}", target.number)];
-    let mut recall = Recall { data_copy: arguments.data_copy, ..Recall::default() };
+    let mut options = RedeployOptions { data_copy: arguments.data_copy, ..RedeployOptions::default() };
     if arguments.data {
         let (time, data) = data_of(&history.releases, target)?;
         lines.push(describe_loss(time, &data, session));
-        recall.data_copy = DataCopyFlag::Never;
+        options.data_copy = DataCopyFlag::Never;
     }
-    lines.extend(Box::pin(EarlierRelease::preview(session, &history, target, recall)).await?.describe());
+    lines.extend(Box::pin(EarlierRelease::preview(session, &history, target, options)).await?.describe());
     Ok(lines)
 }
 
@@ -165,8 +165,8 @@ pub(crate) async fn perform(
     let (number, source) = (target.number, Source::Rollback { to: target.number });
     crate::lifecycle::await_end_of_runs(session, project).await?;
     let keeps_data = matches!(order.data, Data::Present);
-    let recall = Recall { data_copy: order.data_copy, wait_timeout: order.wait_timeout, keeps_data };
-    let earlier = Box::pin(EarlierRelease::prepare(session, journal, &history, &target, recall)).await?;
+    let options = RedeployOptions { data_copy: order.data_copy, wait_timeout: order.wait_timeout, keeps_data };
+    let earlier = Box::pin(EarlierRelease::prepare(session, journal, &history, &target, options)).await?;
     Box::pin(earlier.check_claims(session)).await?;
     if let Some(node) = earlier.contents().sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
         let consequence = "so the next `up` there deploys them again";
@@ -184,12 +184,12 @@ pub(crate) async fn perform(
     let has_begun = history.ends_with_own(journal);
     let replace = async |session: &mut Session<'_>| {
         if !has_begun && order.expires.is_some_and(|time| session.clock.wall().as_second() > time) {
-            return Err(Failure::Unchanged(ApiError::new(Reason::Conflict, FAILED, COPY_IS_OLD).into()));
+            return Err(RestoreFailure::Unchanged(ApiError::new(Reason::Conflict, FAILED, COPY_IS_OLD).into()));
         }
         Box::pin(earlier.keep_compose_files(session)).await?;
         Box::pin(replace_data(session, journal, &mut history, earlier.contents(), source, &order.data)).await
     };
-    Box::pin(way_back::replace_data(session, journal, project, order.wait_timeout, replace)).await?;
+    Box::pin(redeploy::replace_data(session, journal, project, order.wait_timeout, replace)).await?;
     Box::pin(lifecycle::stop_all(session, journal, project)).await?;
     print_undo(session, &history)?;
     Box::pin(earlier.deploy_on_restored_data(session, journal, &mut history)).await
@@ -267,7 +267,7 @@ async fn replace_data(
     contents: &Contents,
     source: Source,
     data: &Data,
-) -> Result<(), Failure> {
+) -> Result<(), RestoreFailure> {
     let Data::Copy(data) = data else {
         writeln!(session.console.out, "Continuing the return to the release and its data").map_err(CliError::from)?;
         let replaced = history.current().and_then(|current| current.data_before.clone()).unwrap_or_default();
@@ -276,7 +276,7 @@ async fn replace_data(
     };
     let is_single = data.parts.len() == 1;
     let operations = match release_copy::start_restores(session, data, journal.key()).await {
-        Err(error) if is_single && way_back::is_refusal(&error) => return Err(Failure::Unchanged(error.into())),
+        Err(error) if is_single && redeploy::is_refusal(&error) => return Err(RestoreFailure::Unchanged(error.into())),
         started => started?,
     };
     let replaced = |operation: &OperationStatus| CopyPart {
@@ -296,7 +296,7 @@ async fn replace_data(
         // A failed restore has replaced nothing. With several parts, a restore on another node may have succeeded.
         Err(CliError::Api(errors)) if is_single && errors.iter().all(|error| error.reason == Reason::Conflict) => {
             history.discard_current(session).await?;
-            Err(Failure::Unchanged(CliError::Api(errors)))
+            Err(RestoreFailure::Unchanged(CliError::Api(errors)))
         }
         restored => Ok(restored?),
     }

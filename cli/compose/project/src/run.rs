@@ -76,7 +76,7 @@ struct OneOff {
 }
 
 /// The result of the steps before the pod.
-struct Prepared {
+struct PreparedService {
     service: Service,
     /// The claims of the anonymous volumes that the command line adds.
     own_claims: Vec<String>,
@@ -109,7 +109,8 @@ pub(crate) async fn run(
         overlay: Some(objects::overlay(name, command, arguments).to_string()),
         ..options.clone()
     };
-    let Prepared { service, own_claims } = Box::pin(prepare(session, &options, project, name, arguments)).await?;
+    let PreparedService { service, own_claims } =
+        Box::pin(prepare(session, &options, project, name, arguments)).await?;
     let flags = objects::secret(&service, &settings);
     let own_secrets = names_of_one_off(service.resources.iter().chain(&flags));
 
@@ -185,7 +186,7 @@ async fn prepare(
     project: &str,
     name: &str,
     arguments: &ComposeRun,
-) -> Result<Prepared, CliError> {
+) -> Result<PreparedService, CliError> {
     // The overlay would define a service whose name is misspelt.
     let plain = Options { overlay: None, ..options.clone() };
     let outline = quorate_compose::outline(&plain, &LocalFiles).map_err(compose::load_error)?;
@@ -207,7 +208,7 @@ async fn prepare(
     let converted = Box::pin(up::bring_up(session, options, &settings)).await?;
     let own_claims = names_of_one_off(converted.volumes.iter());
     let service = converted.services.into_iter().find(|service| service.name == *workload).ok_or_else(missing)?;
-    Ok(Prepared { service, own_claims })
+    Ok(PreparedService { service, own_claims })
 }
 
 /// Returns the names of the objects that exist only for this command.

@@ -126,7 +126,7 @@ pub(crate) async fn place_claims(session: &Session<'_>, project: &Project, deadl
 }
 
 /// Deletes the claims in place whose directories the file now excludes. Each claim disappears with its last pod.
-pub(crate) async fn release_claims(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
+pub(crate) async fn delete_excluded_claims(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
     let cluster = observed_storage::storage(session, &project.id.name).await?;
     for name in &project.storage.released {
         if cluster.services.values().all(|service| !service.claims.contains(name)) {

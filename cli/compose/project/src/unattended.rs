@@ -155,11 +155,11 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
     let release_of = |id: &str| history.releases.iter().find(|release| release.id.ends_with(suffix_of(id)));
     let mut later = operations.iter().skip_while(|operation| operation.id != id);
     let (operation, release) = (later.next(), release_of(id));
-    let way_back = later.next().filter(|next| next.is_automatic);
+    let automatic_rollback = later.next().filter(|next| next.is_automatic);
     if operation.is_none() && release.is_none() {
         return None;
     }
-    let mut active = operation.into_iter().chain(way_back).filter(|it| it.progress.stage.is_active());
+    let mut active = operation.into_iter().chain(automatic_rollback).filter(|it| it.progress.stage.is_active());
     let mut report = Report {
         active: active.next().map(|operation| operation.id.clone()),
         is_final: operation.is_none_or(ProjectOperation::has_ended),
@@ -169,7 +169,7 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
     };
     let Some(release) = release else { return Some(report) };
     // A slow release can become ready after its operation has timed out. A single crash does not fail the source.
-    if release.has_served() && way_back.is_none() {
+    if release.has_served() && automatic_rollback.is_none() {
         report.errors.clear();
         return Some(report);
     }
@@ -183,9 +183,9 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
     if let Some(first) = report.errors.first_mut().filter(|_| can_return) {
         first.hint = Some(format!("correct it; or run {}", release.rollback_hint(&history.project, namespace)));
     }
-    let Some(way_back) = way_back else { return Some(report) };
-    let returned = release_of(&way_back.id);
-    let outcome = match (way_back.progress.errors.first(), returned.and_then(|it| it.source.repeats())) {
+    let Some(automatic_rollback) = automatic_rollback else { return Some(report) };
+    let returned = release_of(&automatic_rollback.id);
+    let outcome = match (automatic_rollback.progress.errors.first(), returned.and_then(|it| it.source.repeats())) {
         (None, Some(number)) => {
             let data = if returned.is_some_and(has_replaced_data) { "and its data" } else { "with the present data" };
             report.errors.iter_mut().for_each(|error| error.hint = None);

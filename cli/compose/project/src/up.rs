@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// An operation that the cluster has accepted.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedOperation {
     pub(crate) id: String,
     wait: OperationWaitArgs,
     project: Project,
@@ -52,7 +52,7 @@ pub(crate) struct Accepted {
 
 /// Deploys the services that `options.services` selects.
 pub(crate) async fn run(session: &mut Session<'_>, options: &Options, settings: &UpSettings) -> Result<(), CliError> {
-    let Accepted { id, wait, project, images } = Box::pin(ask(session, options, settings, "")).await?;
+    let AcceptedOperation { id, wait, project, images } = Box::pin(ask(session, options, settings, "")).await?;
     let (name, selected) = (&project.id.name, prepare::selected(&project));
     Box::pin(request::watch(session, name, &id, wait)).await?;
     if settings.is_release() {
@@ -70,7 +70,7 @@ pub(crate) async fn ask(
     options: &Options,
     settings: &UpSettings,
     tag: &str,
-) -> Result<Accepted, CliError> {
+) -> Result<AcceptedOperation, CliError> {
     let project = prepare::select(session, options)?.name;
     status::ensure_cluster_owns_projects(session).await?;
     let mut seen = status::read(session, &project, None).await?;
@@ -80,7 +80,7 @@ pub(crate) async fn ask(
     // The cluster ends an operation at the timeout of the command that has begun it.
     let mut wait = UNTIL_THE_END;
     let id = loop {
-        let mut command = Command::new(&project, kind, &order.essence());
+        let mut command = Command::new(&project, kind, &order.identity());
         tag.clone_into(&mut command.tag);
         let status = match command.await_turn(session, settings.wait_timeout).await? {
             Turn::Joined(id) => {
@@ -104,7 +104,7 @@ pub(crate) async fn ask(
         seen = status::read(session, &project, None).await?;
         order = Box::pin(converter.convert_again(session)).await?;
     };
-    Ok(Accepted { id, wait, project: order.project, images: converter.options.site.images })
+    Ok(AcceptedOperation { id, wait, project: order.project, images: converter.options.site.images })
 }
 
 /// Returns whether no operation can have changed what a conversion depends on between two statuses.
@@ -149,7 +149,7 @@ pub(crate) async fn bring_up(
 ) -> Result<Project, CliError> {
     let project = prepare::select(session, options)?.name;
     status::ensure_cluster_owns_projects(session).await?;
-    let status = request::await_rest(session, &project, settings.wait_timeout).await?;
+    let status = request::await_idle(session, &project, settings.wait_timeout).await?;
     // Standard output belongs to the one-off command.
     let stderr = RefCell::new(&mut *session.console.err);
     let (mut out, mut err) = (SharedWriter(&stderr), SharedWriter(&stderr));

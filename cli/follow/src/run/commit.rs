@@ -41,14 +41,14 @@ use crate::{address, age_key};
 const MAX_OTHER_PATHS: usize = 100;
 
 /// A commit that the branch has.
-struct Fetched {
+struct FetchedCommit {
     commit: String,
     /// The reason for refusing it, such as its size or its signature.
     refusal: Option<String>,
 }
 
 /// A commit that is ready to be deployed.
-enum Converted {
+enum ConvertedCommit {
     Project(Box<Commit>),
     Manifests(Vec<ManifestObject>),
 }
@@ -107,8 +107,8 @@ async fn due_retry(run: &mut Run<'_>) -> Result<Option<Retry>, ApiError> {
     // The automatic rollback of an earlier commit changes the project too, but the project still needs this commit, so
     // the retries continue.
     match unattended::last_return(&run.session, &run.project).await? {
-        Some(way_back) if way_back.progress.stage.is_active() => return Ok(None),
-        Some(way_back) if retry.project.operation.as_ref() != Some(&way_back.id) => {
+        Some(rollback) if rollback.progress.stage.is_active() => return Ok(None),
+        Some(rollback) if retry.project.operation.as_ref() != Some(&rollback.id) => {
             retry.project = mark.clone();
             run.attempt().retry = Some(retry.clone());
         }
@@ -127,7 +127,7 @@ async fn fetch_if_new(
     paths: &BTreeSet<String>,
     is_retry: bool,
     sandbox: &dyn Sandbox,
-) -> Result<Option<Fetched>, GitError> {
+) -> Result<Option<FetchedCommit>, GitError> {
     let remote = Remote::open(repository, paths, sandbox).await?;
     let head = remote.head().await?;
     let state = &run.tracker.state;
@@ -138,8 +138,8 @@ async fn fetch_if_new(
     }
     // The branch may have moved again.
     match remote.check_out(&head).await {
-        Err(GitError::Refused(because)) => Ok(Some(Fetched { commit: head, refusal: Some(because) })),
-        result => result.map(|commit| Some(Fetched { commit, refusal: None })),
+        Err(GitError::Refused(because)) => Ok(Some(FetchedCommit { commit: head, refusal: Some(because) })),
+        result => result.map(|commit| Some(FetchedCommit { commit, refusal: None })),
     }
 }
 
@@ -165,7 +165,7 @@ async fn observe_release(run: &mut Run<'_>) -> Result<(), CliError> {
 async fn deploy(
     run: &mut Run<'_>,
     repository: &Repository,
-    Fetched { commit, refusal }: Fetched,
+    FetchedCommit { commit, refusal }: FetchedCommit,
     mut checkout: Checkout,
     retry: Option<Retry>,
 ) -> Result<(), CliError> {
@@ -214,24 +214,24 @@ async fn deploy(
         |it: &mut Attempt| it.digests.as_ref().map_or(it.commit == commit, |known| !known.is_disjoint(&digests));
     let same = last.take_if(|it| is_same(it)).or_else(|| run.status().previous.take_if(|it| !is_forced && is_same(it)));
     if let Some(same) = same {
-        return keep(
+        return reuse_attempt(
             run,
             Attempt { has_changed: same.has_changed || same.digests.is_none(), digests: Some(digests), ..same },
         );
     }
     run.attempt().digests = Some(digests);
     let result = match converted {
-        Converted::Project(commit) => {
+        ConvertedCommit::Project(commit) => {
             let tag = run.announce_operation().await?;
             commit.ask(&mut run.session, &tag).await.map(Some)
         }
-        Converted::Manifests(manifests) => Box::pin(manifests::apply(run, manifests)).await.map(|()| None),
+        ConvertedCommit::Manifests(manifests) => Box::pin(manifests::apply(run, manifests)).await.map(|()| None),
     };
     run.record(result.map_err(|error| checkout.explain(error, &run.project))).await
 }
 
 /// Gives the new commit the outcome of an earlier commit that has the same release, instead of deploying it.
-fn keep(run: &mut Run<'_>, earlier: Attempt) -> Result<(), CliError> {
+fn reuse_attempt(run: &mut Run<'_>, earlier: Attempt) -> Result<(), CliError> {
     let (commit, is_running) = (run.attempt().commit.clone(), run.status().commit.as_ref() == Some(&earlier.commit));
     run.resume(earlier);
     if run.tracker.state.is_requested() {
@@ -253,7 +253,7 @@ async fn convert(
     repository: &Repository,
     checkout: &mut Checkout,
     directories: DirectoryChoices,
-) -> Result<(Converted, BTreeSet<String>), CliError> {
+) -> Result<(ConvertedCommit, BTreeSet<String>), CliError> {
     checkout.environment.clone_from(&repository.variables);
     checkout.key = age_key::read(&run.session).await?;
     let directory = project_directory(checkout, &repository.path)?;
@@ -272,7 +272,7 @@ async fn convert(
         checkout.report(&mut run.session)?;
         let manifests = manifests::read(checkout, files)?;
         let objects = json!(Vec::from_iter(manifests.iter().map(|manifest| manifest.object.as_map())));
-        return Ok((Converted::Manifests(manifests), digests(run, &[objects]).await?));
+        return Ok((ConvertedCommit::Manifests(manifests), digests(run, &[objects]).await?));
     }
     let (id, wait_timeout) = (run.attempt().commit.clone(), Duration::from_secs(repository.wait_seconds));
     let mut commit = Commit { id, options: compose_options(repository, directory), wait_timeout, directories };
@@ -281,7 +281,7 @@ async fn convert(
     commit.options.secret_variables = checkout.variables();
     let digests = digests(run, &opened?).await?;
     run.status().contents = Some(contents);
-    Ok((Converted::Project(Box::new(commit)), digests))
+    Ok((ConvertedCommit::Project(Box::new(commit)), digests))
 }
 
 /// Returns a keyed digest of each description. Viewers can read the digests, and could guess a password from a plain

@@ -178,7 +178,7 @@ impl<'a> Remote<'a> {
         let fetch = fetch.args(is_lazy.then_some("--filter=blob:none"));
         let fetch = fetch.args(["origin", &format!("refs/heads/{}", self.repository.branch)]);
         if let Err(error) = fetch.idle_timeout(IDLE_TIMEOUT).run().await {
-            return Err(self.excess(&error)?.unwrap_or_else(|| self.unreachable(error)));
+            return Err(self.limit_refusal(&error)?.unwrap_or_else(|| self.unreachable(error)));
         }
         let parsed = self.git().args(["rev-parse", "--verify", "FETCH_HEAD^{commit}"]).run().await?;
         let commit = parsed.stdout.trim().to_owned();
@@ -189,7 +189,7 @@ impl<'a> Remote<'a> {
             self.git().env("GIT_WORK_TREE", self.sandbox.checkout()).args(["read-tree", "--reset", "-u", &commit]);
         let Err(error) = write.idle_timeout(IDLE_TIMEOUT).run().await else { return Ok(commit) };
         let because = format!("its files cannot be written: {}", self.cause(&error));
-        Err(self.excess(&error)?.unwrap_or(GitError::Incomplete(because)))
+        Err(self.limit_refusal(&error)?.unwrap_or(GitError::Incomplete(because)))
     }
 
     async fn verify(&self, commit: &str, signers: &str) -> Result<(), GitError> {
@@ -212,7 +212,7 @@ impl<'a> Remote<'a> {
     }
 
     /// Returns the refusal of a commit if Git has failed at the limit of memory or disk space.
-    fn excess(&self, error: &ProgramError) -> io::Result<Option<GitError>> {
+    fn limit_refusal(&self, error: &ProgramError) -> io::Result<Option<GitError>> {
         let stderr = if let ProgramError::Failed { stderr, .. } = error { stderr.as_str() } else { "" };
         // The server's own failures are no limit of this node.
         let says = |words: &str| stderr.lines().any(|line| !line.starts_with("remote:") && line.contains(words));

@@ -64,7 +64,7 @@ pub(crate) fn reconcile(state: &ClusterState<'_>, context: &ReconcileContext<'_>
         }
         let is_own = |(_, record): &(&Stored, Standby)| group.volumes.iter().any(|it| record.has_volume(&it.volume));
         let earlier = active.iter().position(is_own).map(|index| active.remove(index));
-        let mut next = follow(earlier.as_ref().map(|(_, record)| record), &group, claim);
+        let mut next = next_record(earlier.as_ref().map(|(_, record)| record), &group, claim);
         let before = earlier.as_ref().map(|(_, record)| record);
         placement::Placer { state, context, fit_nodes, group: &group }.place(&mut next, before, &mut decision);
         arming::update(objects, &mut next, before, &group);
@@ -89,7 +89,7 @@ fn is_paused(objects: &Snapshot, record: &Standby) -> bool {
 }
 
 /// Returns the record of a group, with the standby node that it has had so far.
-fn follow(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Standby {
+fn next_record(earlier: Option<&Standby>, group: &Group<'_>, asking: &Stored) -> Standby {
     let is_replaced = |volume: &&StandbyVolume| {
         let mut before = earlier.iter().flat_map(|earlier| &earlier.volumes);
         before.any(|before| before.volume == volume.volume && before.marker != volume.marker)

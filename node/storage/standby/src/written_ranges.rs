@@ -22,7 +22,7 @@ pub struct WrittenRanges {
 
 /// What is known of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Knowledge {
+pub enum FileChanges {
     /// The file is not tracked. Any byte may have changed, and the same holds in the next pass.
     Untracked,
     /// Any byte may have changed, but the file is tracked from now on.
@@ -49,16 +49,16 @@ impl WrittenRanges {
     ///
     /// # Errors
     /// Fails if the file cannot be written back or mapped.
-    pub fn observe(&mut self, key: u64, file: &File, directory: BorrowedFd<'_>) -> io::Result<Knowledge> {
+    pub fn observe(&mut self, key: u64, file: &File, directory: BorrowedFd<'_>) -> io::Result<FileChanges> {
         let metadata = file.metadata()?;
         let id = Id { origin: key, inode: metadata.ino(), kind: Kind::File };
         let observation = self.tracker.observe(id, file, directory, true)?;
-        let Some(data) = observation.data else { return Ok(Knowledge::Untracked) };
-        let Some(mut changed) = observation.written else { return Ok(Knowledge::Started) };
+        let Some(data) = observation.data else { return Ok(FileChanges::Untracked) };
+        let Some(mut changed) = observation.written else { return Ok(FileChanges::Started) };
         // A write into a hole leaves no trace if it is undone before it reaches the disk, but may have been read.
         changed.extend(holes(&data, blocks::covering(0..metadata.len()).end));
         let bytes = changed.iter().map(|blocks| blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES);
-        Ok(Knowledge::Changed(bytes.collect()))
+        Ok(FileChanges::Changed(bytes.collect()))
     }
 
     /// Ends the read of a file. What has moved meanwhile counts as changed in the next pass, even if it moves back.

@@ -22,8 +22,8 @@ use tempfile::TempDir;
 
 use super::{
     flags::Flags,
+    package_source::{PackageSource, VERSION},
     plan::{Checked, Report},
-    release::{Release, VERSION},
 };
 use crate::commands::upgrade::release::is_plain;
 
@@ -142,14 +142,14 @@ impl Machine {
     }
 
     /// Copies the machine's package into the temporary directory, and verifies and unpacks it there.
-    pub(super) async fn stage(&mut self, release: &Release) -> Result<(), ApiError> {
+    pub(super) async fn stage(&mut self, package_source: &PackageSource) -> Result<(), ApiError> {
         self.write_command(&self.path("install.sh")).run(INSTALLER).await?;
         let package = self.command(&as_words(&self.installer("name", false))).run("").await?;
         if !is_plain(&package) {
             return Err(unexpected(&self.host, &package));
         }
         for name in [KEY_FILE, CHECKSUM_FILE, SIGNATURE_FILE, &package] {
-            self.write_command(&self.path(name)).run_with_file(release.open(name).await?).await?;
+            self.write_command(&self.path(name)).run_with_file(package_source.open(name).await?).await?;
         }
         self.current = self.command(&as_words(&self.installer("unpack", true))).run("").await?;
         self.package = Some(package);

@@ -47,7 +47,7 @@ const CURL_HTTP_ERROR: i32 = 22;
 const RELEASE_HINT: &str = "give the URL or the directory that holds a release's SHA256SUMS and packages";
 
 /// Packages on this machine.
-pub(super) struct LocalRelease {
+pub(super) struct LocalPackages {
     pub(super) packages: Vec<PathBuf>,
     /// The directory that a download has filled, which is deleted with this value.
     _download: Option<TempDir>,
@@ -75,22 +75,22 @@ pub(super) async fn resolve(
     session: &mut Session<'_>,
     arguments: &[PathBuf],
     trusted_keys: &[String],
-) -> Result<LocalRelease, CliError> {
+) -> Result<LocalPackages, CliError> {
     let is_url = |argument: &PathBuf| argument.starts_with("https:") || argument.starts_with("http:");
     match arguments {
         [url] if is_url(url) => download(session, &url.to_string_lossy(), trusted_keys).await,
         [directory] if directory.is_dir() => {
             let names = needed_packages(session, directory).await?;
-            Ok(LocalRelease { packages: names.iter().map(|name| directory.join(name)).collect(), _download: None })
+            Ok(LocalPackages { packages: names.iter().map(|name| directory.join(name)).collect(), _download: None })
         }
         _ if arguments.iter().any(is_url) => {
             Err(CliError::usage(UPGRADE_FAILED, "a URL cannot be combined with other packages", RELEASE_HINT))
         }
-        packages => Ok(LocalRelease { packages: packages.to_vec(), _download: None }),
+        packages => Ok(LocalPackages { packages: packages.to_vec(), _download: None }),
     }
 }
 
-async fn download(session: &mut Session<'_>, url: &str, trusted_keys: &[String]) -> Result<LocalRelease, CliError> {
+async fn download(session: &mut Session<'_>, url: &str, trusted_keys: &[String]) -> Result<LocalPackages, CliError> {
     let requires_signature = !trusted_keys.is_empty();
     if !requires_signature && !url.starts_with("https:") {
         let because = "anyone on the way could replace an unsigned download over HTTP, which all nodes run as root";
@@ -116,7 +116,7 @@ async fn download(session: &mut Session<'_>, url: &str, trusted_keys: &[String])
     for name in needed_packages(session, directory.path()).await? {
         packages.push(fetch(url, &name, directory.path()).await?);
     }
-    Ok(LocalRelease { packages, _download: Some(directory) })
+    Ok(LocalPackages { packages, _download: Some(directory) })
 }
 
 /// Reads and verifies the checksums in a directory, unless it has no signature.

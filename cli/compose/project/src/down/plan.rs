@@ -49,7 +49,7 @@ pub(crate) struct Plan {
     /// The PersistentVolumes of NFS claims. The exports keep their data.
     pub(super) volumes: Vec<Object>,
     /// Whether the record is reduced to what the data that stays needs.
-    pub(super) releases_record: bool,
+    pub(super) reduces_record: bool,
     pub(super) keeps_pin_claim: bool,
     pub(super) keeps_claims: bool,
     /// What stays, and why.
@@ -91,7 +91,7 @@ impl Plan {
         plan.one_off_pods = pods.into_iter().filter(|pod| !pod.is_owned() && plan.removes(pod)).collect();
         let support = inventory::list(session, project, &[ROUTING_KINDS, SUPPORT_KINDS].concat()).await?;
         plan.support = support.into_iter().filter(|object| plan.removes(object)).collect();
-        plan.releases_record = arguments.volumes && staying.is_empty();
+        plan.reduces_record = arguments.volumes && staying.is_empty();
 
         let is_defined = |name: &&str| scope.declared.as_ref().is_some_and(|it| it.services.contains_key(*name));
         let (inactive, orphans): (Vec<&str>, Vec<&str>) =

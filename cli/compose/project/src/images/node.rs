@@ -18,7 +18,7 @@ use quorate_proto::{
 };
 use tokio::time::sleep;
 
-use super::Failure;
+use super::ImageFailure;
 
 /// Maximum number of attempts while the cluster is unavailable or busy.
 const MAX_ATTEMPTS: usize = 5;
@@ -26,12 +26,12 @@ const MAX_ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Describes the image that is loaded under a name, or else present on a node.
-pub(super) async fn find(session: &Session<'_>, name: &str) -> Result<ImageDescription, Failure> {
+pub(super) async fn find(session: &Session<'_>, name: &str) -> Result<ImageDescription, ImageFailure> {
     Box::pin(resolve(session, name, false)).await
 }
 
 /// Pulls an image from its registry onto a node, and describes it.
-pub(super) async fn pull(session: &Session<'_>, name: &str) -> Result<ImageDescription, Failure> {
+pub(super) async fn pull(session: &Session<'_>, name: &str) -> Result<ImageDescription, ImageFailure> {
     Box::pin(resolve(session, name, true)).await
 }
 
@@ -41,17 +41,17 @@ pub(super) async fn resolve_on(
     node: &str,
     name: &str,
     pull: bool,
-) -> Result<ImageDescription, Failure> {
+) -> Result<ImageDescription, ImageFailure> {
     let action = ImageAction::ResolveOn { node: node.to_owned(), name: name.to_owned(), pull };
     Box::pin(send(session, name, in_namespace(session.namespace(), action))).await
 }
 
-async fn resolve(session: &Session<'_>, name: &str, pull: bool) -> Result<ImageDescription, Failure> {
+async fn resolve(session: &Session<'_>, name: &str, pull: bool) -> Result<ImageDescription, ImageFailure> {
     let query = ImageQuery { namespace: session.namespace().to_owned(), name: name.to_owned(), pull };
     send(session, name, Request::Image(ImageRequest::Resolve(query))).await
 }
 
-async fn send(session: &Session<'_>, name: &str, request: Request) -> Result<ImageDescription, Failure> {
+async fn send(session: &Session<'_>, name: &str, request: Request) -> Result<ImageDescription, ImageFailure> {
     let progress = Progress::spinner(&format!("Resolving {name}"));
     let report = |bytes: u64| progress.set_message(&format!("{} MiB received", bytes >> 20));
     let mut attempt = 1;
@@ -63,11 +63,11 @@ async fn send(session: &Session<'_>, name: &str, request: Request) -> Result<Ima
         attempt += 1;
     };
     let ImageResponse::Resolved(document) = response else {
-        return Err(Failure::Other(unexpected(&request, &Response::Image(response)).into()));
+        return Err(ImageFailure::Other(unexpected(&request, &Response::Image(response)).into()));
     };
     serde_json::from_slice(&document.0).map_err(|error| {
         let what = format!("failed to resolve image {name}");
-        Failure::Other(ApiError::new(Reason::Internal, what, error.to_string()).into())
+        ImageFailure::Other(ApiError::new(Reason::Internal, what, error.to_string()).into())
     })
 }
 
@@ -75,10 +75,10 @@ fn is_transient(error: &ApiError) -> bool {
     is_retryable(error) || error.reason == Reason::TooManyRequests
 }
 
-fn classify(error: ApiError) -> Failure {
+fn classify(error: ApiError) -> ImageFailure {
     match error.reason {
-        Reason::NotFound => Failure::Unobtainable(error),
-        Reason::Forbidden => Failure::Forbidden(error),
-        _ => Failure::Other(error.into()),
+        Reason::NotFound => ImageFailure::Unobtainable(error),
+        Reason::Forbidden => ImageFailure::Forbidden(error),
+        _ => ImageFailure::Other(error.into()),
     }
 }

@@ -31,7 +31,7 @@ pub(crate) enum Occasion {
     /// A task runs again, or pods are replaced on request. Files that they mount may have changed.
     Rerun,
     /// A return to an earlier release, which no copy may block.
-    WayBack,
+    Rollback,
 }
 
 /// The change from one release of a project to the next.
@@ -80,7 +80,7 @@ impl CopyPlan {
         }
         let need = match (flag, occasion) {
             (DataCopyFlag::Always, _) => Need::Backup,
-            (_, Occasion::WayBack) => Need::Optional,
+            (_, Occasion::Rollback) => Need::Optional,
             (_, Occasion::Update | Occasion::Rerun) => Need::AnyCopy,
         };
         (!written.is_empty()).then_some(Self { wanted, written, need })

@@ -87,8 +87,8 @@ fn first_to_give_way(releases: &[Release], named: &BTreeSet<String>, pressure: P
     let (_, earlier) = releases.split_last()?;
     let after_failure = needed_for_rollback(releases);
     // The releases that a plain `rollback` needs are deleted only if the quota is full.
-    let way_back = if pressure == Pressure::Full { 0..0 } else { needed_for_rollback(earlier) };
-    let is_needed = |index: &usize| after_failure.contains(index) || way_back.contains(index);
+    let plain_rollback = if pressure == Pressure::Full { 0..0 } else { needed_for_rollback(earlier) };
+    let is_needed = |index: &usize| after_failure.contains(index) || plain_rollback.contains(index);
     (0..earlier.len()).find(|index| !is_needed(index) && !named.contains(&earlier[*index].id))
 }
 

@@ -39,7 +39,7 @@ pub(crate) async fn conclude(
     let recorded = async {
         history.end(session, outcome, cause).await?;
         history.forget_oldest(session).await?;
-        directories::settle(session, &history.project, &history.releases).await
+        directories::prune_versions(session, &history.project, &history.releases).await
     };
     if let Err(error) = Box::pin(recorded).await {
         session.warn(&[format!("failed to update the project's history: {}", error.because)])?;

@@ -33,7 +33,7 @@ use crate::{
     journal::Journal,
     lifecycle,
     plan::Target,
-    readiness::{self, HealthWaiter, Obstacle, Phase, State},
+    readiness::{self, ContainerFault, HealthWaiter, Phase, State},
     write,
 };
 
@@ -52,7 +52,7 @@ const REFUSAL_TIMEOUT: Duration = Duration::from_secs(35);
 const MIN_UPTIME: Duration = Duration::from_millis(100);
 
 /// Time without a write after which a later operation may replace this one. Two quick operations thus both succeed.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SUPERSEDE_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of lines that are shown of a container that has failed.
 const LAST_LINES: u32 = 10;
@@ -165,10 +165,10 @@ impl<'a> Tracker<'a> {
                 continue;
             }
             self.has_started |= readiness::has_restarted(pod);
-            let has_failed = match readiness::obstacle(pod) {
-                None | Some(Obstacle::FirstBackOff) => false,
-                Some(Obstacle::BackOff) => true,
-                Some(Obstacle::StartError) => {
+            let has_failed = match readiness::container_fault(pod) {
+                None | Some(ContainerFault::FirstBackOff) => false,
+                Some(ContainerFault::BackOff) => true,
+                Some(ContainerFault::StartError) => {
                     let since = *self.start_errors.entry(pod.uid().to_owned()).or_insert(now);
                     now - since >= START_ERROR_TIMEOUT
                 }
@@ -237,7 +237,7 @@ impl<'a> Tracker<'a> {
 
     /// Runs a new pod that has inherited an exit instead of running, as after a return to an earlier definition.
     /// Returns whether there was such a pod.
-    async fn run_heirs(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
+    async fn run_inheriting_pod(&self, session: &Session<'_>, objects: &[Object]) -> Result<bool, ApiError> {
         let repeats =
             matches!(&self.step.action, Action::Write(update) if update.rerun == Rerun::Always) && !self.has_run;
         let mut new_pods =
@@ -391,7 +391,7 @@ async fn take_steps(
         Box::pin(note_finished_runs(journal, &trackers, &objects)).await?;
         let mut is_outdated = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
         for tracker in &trackers {
-            is_outdated |= tracker.run_heirs(session, &objects).await?;
+            is_outdated |= tracker.run_inheriting_pod(session, &objects).await?;
         }
         if is_outdated && Instant::now() < deadline {
             continue;
@@ -443,7 +443,8 @@ async fn take_steps(
 
         let startable: Vec<bool> = trackers.iter().map(|tracker| may_begin(tracker, &trackers)).collect();
         let is_busy = startable.contains(&true) || trackers.iter().any(|tracker| is_running_task(tracker, &trackers));
-        let stage = if is_busy || last_write.elapsed() < PATIENCE { Stage::Working } else { Stage::AwaitingReadiness };
+        let stage =
+            if is_busy || last_write.elapsed() < SUPERSEDE_DELAY { Stage::Working } else { Stage::AwaitingReadiness };
         if std::mem::replace(&mut journal.progress.borrow_mut().stage, stage) != stage {
             journal.save().await?;
         }

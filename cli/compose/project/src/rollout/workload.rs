@@ -166,7 +166,7 @@ pub(super) async fn apply(
     for pod in pods.filter(|pod| !run_state::is_stopped(pod)) {
         if task::has_finished(pod) {
             Box::pin(lifecycle::run_again(session, pod)).await?;
-        } else if readiness::obstacle(pod).is_some() {
+        } else if readiness::container_fault(pod).is_some() {
             inventory::delete(session, pod, Propagation::Background).await?;
         }
     }

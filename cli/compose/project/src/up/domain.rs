@@ -21,7 +21,7 @@ use tokio::{
 };
 
 /// The time that all domains of a project get for their certificates. Let's Encrypt usually takes under ten seconds.
-const WAIT: Duration = Duration::from_secs(20);
+const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for a lookup or a request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,29 +29,29 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const HTTPS_PORT: u16 = 443;
 
 /// What keeps a domain from working.
-enum Obstacle {
+enum DomainFault {
     /// A fault that waiting does not mend.
-    Lasting(String),
-    Passing(String),
+    Permanent(String),
+    Transient(String),
 }
 
 /// Prints the address of each domain that has answered a request, and warns of the others.
 pub(super) async fn check_all(session: &mut Session<'_>, project: &str, services: &[&Service]) -> Result<(), CliError> {
-    let deadline = Instant::now() + WAIT;
+    let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
     for service in services {
         // A wildcard has no address.
         for domain in service.domains.iter().filter(|domain| !domain.starts_with('*')) {
             let progress = Progress::spinner(&format!("Waiting for https://{domain}"));
             let result = loop {
                 match Box::pin(check(session, project, &service.name, domain)).await? {
-                    Err(Obstacle::Passing(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                    Err(DomainFault::Transient(_)) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                     result => break result,
                 }
             };
             drop(progress);
             match result {
                 Ok(()) => writeln!(session.console.out, "{}: https://{domain}/", service.name)?,
-                Err(Obstacle::Lasting(cause) | Obstacle::Passing(cause)) => {
+                Err(DomainFault::Permanent(cause) | DomainFault::Transient(cause)) => {
                     session.warn(&[format!("{domain} does not reach service {} yet: {cause}", service.name)])?;
                 }
             }
@@ -76,17 +76,17 @@ async fn check(
     project: &str,
     service: &str,
     domain: &str,
-) -> Result<Result<(), Obstacle>, CliError> {
+) -> Result<Result<(), DomainFault>, CliError> {
     let ingresses = inventory::list(session, project, &[&INGRESSES]).await?;
     let has_domain = |ingress: &&Object| ingress.items(&["spec", "tls"]).iter().any(|it| it["hosts"][0] == domain);
     let Some(ingress) = ingresses.iter().filter(|it| service_of(it) == Some(service)).find(has_domain) else {
-        return Ok(Err(Obstacle::Lasting("its Ingress was deleted".to_owned())));
+        return Ok(Err(DomainFault::Permanent("its Ingress was deleted".to_owned())));
     };
     let addresses = ingress.items(&["status", "loadBalancer", "ingress"]).iter().filter_map(|it| it["ip"].as_str());
     let addresses = addresses.collect::<Vec<_>>().join(" or ");
     let nodes = if addresses.is_empty() { "a node" } else { addresses.as_str() };
     if !matches!(timeout(ATTEMPT_TIMEOUT, lookup_host((domain, HTTPS_PORT))).await, Ok(Ok(_))) {
-        return Ok(Err(Obstacle::Lasting(format!("it has no DNS record; add one that leads to {nodes}"))));
+        return Ok(Err(DomainFault::Permanent(format!("it has no DNS record; add one that leads to {nodes}"))));
     }
     let name = ingress.items(&["spec", "tls"])[0]["secretName"].as_str().unwrap_or_default();
     let Some(secret) = session.find(&SECRETS, name).await? else {
@@ -94,7 +94,7 @@ async fn check(
             "it has no certificate so far, and the cluster keeps trying; {}",
             inventory::explain(session, ingress)
         );
-        return Ok(Err(Obstacle::Passing(cause)));
+        return Ok(Err(DomainFault::Transient(cause)));
     };
     // Without a CA of its own, the certificate must pass with this machine's roots, as in a browser.
     let authority = secret_value(&secret, "ca.crt").unwrap_or_default();
@@ -104,7 +104,7 @@ async fn check(
         Ok(Err(error)) => format!("{error}; check that its DNS record and port {HTTPS_PORT} lead to {nodes}"),
         Err(_) => format!("the request timed out; check that its DNS record and port {HTTPS_PORT} lead to {nodes}"),
     };
-    Ok(Err(Obstacle::Passing(cause)))
+    Ok(Err(DomainFault::Transient(cause)))
 }
 
 /// Requests a domain's front page, and returns the status.

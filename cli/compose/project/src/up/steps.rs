@@ -64,14 +64,14 @@ pub(crate) struct UpOrder {
 impl UpOrder {
     /// Returns the identity of the command. A repetition has the same identity, whatever the first command has changed
     /// in the cluster by then.
-    pub(super) fn essence(&self) -> Value {
+    pub(super) fn identity(&self) -> Value {
         let selected = prepare::selected(&self.project);
         let stamps: Vec<Option<String>> =
             directories::of(&selected).iter().map(directories::Directory::stamp).collect();
         let images: Vec<&Value> =
             selected.iter().map(|it| &it.workload.object["spec"]["template"]["spec"]["containers"]).collect();
         let settings = UpSettings { wait_timeout: Duration::ZERO, is_verbose: false, ..self.settings.clone() };
-        json!([self.project.sources.essence(), images, self.loaded, settings, self.named, stamps])
+        json!([self.project.sources.identity(), images, self.loaded, settings, self.named, stamps])
     }
 }
 
@@ -103,7 +103,7 @@ pub(crate) async fn perform(
     preflight::check_kinds(&order.project, session.namespace())?;
     session.console.out.set_for_compose(!order.settings.is_verbose);
     let mut deployment = Box::pin(Deployment::read(session, journal, &order)).await?;
-    deployment.check_keeps_way_back()?;
+    deployment.check_does_not_undo_rollback()?;
     Box::pin(deployment.check(session)).await?;
     if let Some(service) = &order.settings.one_off {
         warn_of_new_image(session, &deployment.target, service)?;
@@ -131,7 +131,7 @@ pub(crate) async fn perform(
         Box::pin(rollout::run(session, journal, &target, &plan)).await?;
         // No commit deletes a claim.
         if settings.is_release() && settings.commit.is_none() && !project.storage.released.is_empty() {
-            Box::pin(storage::release_claims(session, project)).await?;
+            Box::pin(storage::delete_excluded_claims(session, project)).await?;
         }
         Ok(())
     })
@@ -201,7 +201,7 @@ impl Deployment {
 
     /// Fails if `run` or `scale` would start, as a side effect, a definition that the project has just rolled back
     /// from. The files still have that definition, and it could damage the data again.
-    fn check_keeps_way_back(&self) -> Result<(), ApiError> {
+    fn check_does_not_undo_rollback(&self) -> Result<(), ApiError> {
         let Target { current, contents, settings, .. } = &self.target;
         let is_side_effect = settings.one_off.is_some() || matches!(settings.tasks, Tasks::None);
         let returned_to =

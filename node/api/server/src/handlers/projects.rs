@@ -219,11 +219,14 @@ fn plan_cancellation(
         return Ok(Txn::new());
     };
     // The restores of the volumes would go on, and leave the data without its release.
-    let is_way_back = matches!(
+    let restores_earlier_state = matches!(
         operation.kind,
         OperationKind::Rollback | OperationKind::Restore | OperationKind::Recovery | OperationKind::Failover
     );
-    if is_way_back && operation.progress.stage == Stage::Working && !record.status.facts.held_services.is_empty() {
+    if restores_earlier_state
+        && operation.progress.stage == Stage::Working
+        && !record.status.facts.held_services.is_empty()
+    {
         let error =
             ApiError::new(Reason::Conflict, "failed to cancel the operation", "it is replacing the project's data");
         return Err(error.hint(

@@ -65,7 +65,7 @@ pub(crate) fn create(
         return Err(subject.terminating_namespace(&name));
     }
     let mut admission = Admission::for_namespace(&name, snapshot);
-    if !records_way_back(kind, object, snapshot) {
+    if !records_rollback(kind, object, snapshot) {
         admission.admit_create(kind, object).map_err(|because| denied(subject, &name, &because, snapshot))?;
     }
     Ok(admission.add_quota_updates(Txn::new().expect(namespace.key.clone(), Some(namespace.modified))))
@@ -73,7 +73,7 @@ pub(crate) fn create(
 
 /// Returns whether an object is the summary of a Compose rollback or restore, which no quota may block. Only an
 /// operation can write one, and the length of a project's history bounds their number.
-fn records_way_back(kind: &Kind, object: &Object, snapshot: &Snapshot) -> bool {
+fn records_rollback(kind: &Kind, object: &Object, snapshot: &Snapshot) -> bool {
     kind == &CONFIGMAPS
         && matches!(Release::read(object), Some(Ok(release)) if release.source.repeats().is_some())
         && feature_gate::is_open(snapshot, Capability::ProjectOperations).is_ok_and(|is_open| is_open)

@@ -33,7 +33,7 @@ pub(super) fn update(objects: &Snapshot, record: &mut Standby, before: Option<&S
     let choice = choices.map(|text| FailoverChoice::parse(text).unwrap_or(FailoverChoice::Manual)).max();
     if let FailoverChoice::After(delay) = choice.unwrap_or(FailoverChoice::After(FAILOVER_DELAY)) {
         record.failover_seconds = Some(delay.as_secs());
-        record.manual_because = lasting_obstacle(objects, group);
+        record.manual_because = manual_failover_reason(objects, group);
     }
     let Some(before) = before else { return };
     // The primary's guard names these nodes and claims, and the copy belongs to this term.
@@ -46,7 +46,7 @@ pub(super) fn update(objects: &Snapshot, record: &mut Standby, before: Option<&S
 }
 
 /// Returns why a lease could not fence the group's pods, or why it would cause outages of its own.
-fn lasting_obstacle(objects: &Snapshot, group: &Group<'_>) -> Option<String> {
+fn manual_failover_reason(objects: &Snapshot, group: &Group<'_>) -> Option<String> {
     let pods = create::pods_using(objects, &group.claims);
     if let Some(pod) = pods.iter().find(|pod| pod.object.as_pod().spec().host_network()) {
         return Some(format!(

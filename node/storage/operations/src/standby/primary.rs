@@ -54,13 +54,13 @@ const MAX_LIVE_PASSES: usize = 5;
 
 /// The number of entries up to which the frozen pass examines all entries. Examining that many takes a few
 /// milliseconds.
-const FEW_ENTRIES: u64 = 1000;
+const MAX_FULL_PASS_ENTRIES: u64 = 1000;
 
 /// The number of rounds in a row that may fail to be confirmed, before the frozen pass examines all entries.
 const MAX_UNCONFIRMED: u32 = 2;
 
 /// The interval at which both disks are compared, and for which a difference is reported.
-const DAY: Duration = Duration::from_hours(24);
+const COMPARISON_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The number of rounds over which a comparison is spread at most. These rounds take about eight hours.
 const COMPARISON_SHARES: u64 = 3000;
@@ -99,7 +99,7 @@ struct Session<'a> {
     /// The number of rounds in a row in which an entry has changed that was not busy.
     unconfirmed: u32,
     /// The earliest time for the next freeze.
-    rested_at: Instant,
+    next_freeze_at: Instant,
     /// The time from which rounds are followed by a share of the comparison.
     compare_from: Instant,
     tracking_error: Option<String>,
@@ -187,8 +187,14 @@ impl Primary {
             (report.has_copy, report.lacks_disk, report.is_outdated) = (copier.round.is_some(), false, false);
         }
         let now = host.clock.now();
-        let mut session =
-            Session { primary: self, copier, unconfirmed: 0, rested_at: now, compare_from: now, tracking_error: None };
+        let mut session = Session {
+            primary: self,
+            copier,
+            unconfirmed: 0,
+            next_freeze_at: now,
+            compare_from: now,
+            tracking_error: None,
+        };
         let mut due = now;
         loop {
             tokio::select! {
@@ -206,7 +212,7 @@ impl Primary {
                     let _ = request.done.send(outcome.as_ref().map_or_else(|error| Err(error.to_string()), Clone::clone));
                     drop(outcome?);
                 }
-                () = sleep(due.max(session.rested_at).since(host.clock.now())) => {
+                () = sleep(due.max(session.next_freeze_at).since(host.clock.now())) => {
                     let (began, unconfirmed) = (host.clock.now(), session.unconfirmed);
                     let outcome = Box::pin(session.round()).await?;
                     due = if session.unconfirmed > unconfirmed { began } else { began + INTERVAL };
@@ -253,7 +259,10 @@ impl Primary {
                 let is_behind = standby.node.is_some() && is_late;
                 Report {
                     delay: is_behind.then(|| one_line(self.delay.borrow().as_deref().unwrap_or(USUAL_DELAY))),
-                    difference: progress.report.difference.filter(|time| wall.abs_diff(*time) < DAY.as_secs()),
+                    difference: progress
+                        .report
+                        .difference
+                        .filter(|time| wall.abs_diff(*time) < COMPARISON_INTERVAL.as_secs()),
                     ..progress.report.clone()
                 }
             };
@@ -278,10 +287,10 @@ impl Primary {
 }
 
 /// The outcome of a round that has left its session intact. The error says why nothing was committed.
-type Outcome = Result<(), String>;
+type RoundOutcome = Result<(), String>;
 
 impl Session<'_> {
-    async fn round(&mut self) -> Result<Outcome, SessionError> {
+    async fn round(&mut self) -> Result<RoundOutcome, SessionError> {
         let Primary { host, standby, .. } = self.primary;
         let claims = self.primary.steady_claims();
         if let Err(reason) = claims {
@@ -293,7 +302,7 @@ impl Session<'_> {
         if findings.emptied.is_some() && self.primary.steady_claims() != claims {
             return Ok(Err("its files keep changing".to_owned()));
         }
-        self.review(&findings)?;
+        self.check_findings(&findings)?;
         if self.copier.pending_bytes == 0 && self.primary.steady_claims() == claims {
             return self.commit(round, began).await.map(Ok);
         }
@@ -306,11 +315,11 @@ impl Session<'_> {
             self.copier.pass(Scope::Busy).await?;
             (previous, sent) = (sent, self.copier.pending_bytes - before);
         }
-        let examines_all = findings.entries <= FEW_ENTRIES || self.unconfirmed >= MAX_UNCONFIRMED;
+        let examines_all = findings.entries <= MAX_FULL_PASS_ENTRIES || self.unconfirmed >= MAX_UNCONFIRMED;
         Box::pin(self.frozen_pass(if examines_all { Scope::All } else { Scope::Busy })).await
     }
 
-    async fn frozen_pass(&mut self, scope: Scope) -> Result<Outcome, SessionError> {
+    async fn frozen_pass(&mut self, scope: Scope) -> Result<RoundOutcome, SessionError> {
         let Primary { host, standby, .. } = self.primary;
         let (claims, names) = (self.primary.steady_claims(), standby.claim_names());
         if let Err(reason) = claims {
@@ -324,7 +333,7 @@ impl Session<'_> {
         let findings = self.copier.hold_pass(scope, &mut held, MAX_FROZEN_BYTES).await?;
         let thawed = frozen.thaw().await;
         let frozen_for = thawed.as_ref().map_or(FREEZE_LIMIT, |frozen_for| *frozen_for);
-        self.rested_at = host.clock.now() + frozen_for * REST_PER_FREEZE;
+        self.next_freeze_at = host.clock.now() + frozen_for * REST_PER_FREEZE;
         // The confirmation comes before the held segments are sent. The later it runs, the more likely it is to meet a
         // change from after the thaw.
         let needs_confirmation = scope == Scope::Busy && findings.is_some() && thawed.is_ok();
@@ -363,7 +372,7 @@ impl Session<'_> {
         if !is_confirmed || self.primary.steady_claims() != claims {
             return Ok(Err("its files keep changing".to_owned()));
         }
-        self.review(&findings)?;
+        self.check_findings(&findings)?;
         self.commit(round, began).await?;
         if frozen_for * REST_PER_FREEZE > INTERVAL {
             let millis = frozen_for.as_millis();
@@ -373,16 +382,16 @@ impl Session<'_> {
         Ok(Ok(()))
     }
 
-    async fn last_round(&mut self, operation: String) -> Result<Outcome, SessionError> {
+    async fn last_round(&mut self, operation: String) -> Result<RoundOutcome, SessionError> {
         let Primary { host, standby, .. } = self.primary;
         let (began, round) = (host.clock.now(), Round { operation: Some(operation), ..present_round(host, standby) });
         let findings = self.copier.pass(Scope::All).await?;
-        self.review(&findings)?;
+        self.check_findings(&findings)?;
         self.commit(round, began).await.map(Ok)
     }
 
     /// Fails if the result of a pass must not become the copy.
-    fn review(&mut self, findings: &Findings) -> Result<(), SessionError> {
+    fn check_findings(&mut self, findings: &Findings) -> Result<(), SessionError> {
         if findings.tracking_error != self.tracking_error {
             self.tracking_error.clone_from(&findings.tracking_error);
             tracing::info!(
@@ -410,7 +419,7 @@ impl Session<'_> {
         }
         let request = SourceRequest::Compare { shares: COMPARISON_SHARES };
         if unless_differing(self.copier.ask_source(request).await?)?.is_complete {
-            self.compare_from = self.compare_from + DAY;
+            self.compare_from = self.compare_from + COMPARISON_INTERVAL;
         }
         Ok(())
     }

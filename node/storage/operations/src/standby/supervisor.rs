@@ -109,7 +109,7 @@ impl Task for Janitor {
         names.remove("");
         let (mut result, mut is_settled) = (Ok(()), true);
         for name in &names {
-            match Box::pin(tidy(&self.host, name)).await {
+            match Box::pin(remove_obsolete_files(&self.host, name)).await {
                 Ok(is_done) => is_settled &= is_done,
                 Err(error) => result = Err(TaskError::new(error)),
             }
@@ -120,7 +120,7 @@ impl Task for Janitor {
 
 /// Deletes the files of a standby that this node no longer needs. Returns `false` if the check must be repeated later,
 /// because the remaining files can become obsolete without a change of this node's snapshot.
-async fn tidy(host: &VolumeHost, name: &str) -> Result<bool, StepError> {
+async fn remove_obsolete_files(host: &VolumeHost, name: &str) -> Result<bool, StepError> {
     let keeper = host.standbys.keeper(name);
     // A keeper that is locked is in use, and records its round itself.
     let Ok(mut keeper) = keeper.try_lock() else { return Ok(false) };

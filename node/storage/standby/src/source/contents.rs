@@ -34,7 +34,7 @@ pub(super) struct Change<'a> {
     pub(super) is_busy: bool,
 }
 
-pub(super) struct Sent {
+pub(super) struct SentFile {
     /// The hash of a small file.
     pub(super) contents: Option<u64>,
     /// Whether blocks of a large file were new.
@@ -57,7 +57,7 @@ pub(super) fn send(
     output: &mut Output<'_>,
     change: &Change<'_>,
     findings: &mut Findings,
-) -> Result<Sent, StandbyError> {
+) -> Result<SentFile, StandbyError> {
     let (id, size) = (change.handle.status.id, change.handle.status.stamp.size);
     let sent = blocks::open(&change.handle.path()).and_then(|file| {
         // A write through a memory mapping changes the stamp only if its page has been written back since the previous
@@ -65,8 +65,8 @@ pub(super) fn send(
         let is_clean = change.may_settle && tracker::write_back(&file)?;
         let mut transfer = Transfer { state, output, findings, file, id, size };
         Ok(match size <= SMALL_FILE {
-            true => Sent { contents: Some(transfer.small_file(change)?), has_differed: false, is_clean },
-            false => Sent { contents: None, has_differed: transfer.large_file(change)?, is_clean },
+            true => SentFile { contents: Some(transfer.small_file(change)?), has_differed: false, is_clean },
+            false => SentFile { contents: None, has_differed: transfer.large_file(change)?, is_clean },
         })
     });
     sent.context("copy", &change.folder.path_of(change.name))

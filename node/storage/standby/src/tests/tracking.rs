@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use super::{Pair, describe, shell};
 use crate::{
     tracker::Safeguard,
-    written_ranges::{Knowledge, WrittenRanges},
+    written_ranges::{FileChanges, WrittenRanges},
 };
 
 /// The number of rounds within which the lack of a safeguard must show.
@@ -169,7 +169,7 @@ fn root_range_that_moves_during_a_read_and_back_is_read_again() {
     shell(&directory, "fallocate --insert-range -o 0 -l 8192 shifted");
     written.end_read(1, &file).unwrap();
     shell(&directory, "fallocate --collapse-range -o 0 -l 8192 shifted");
-    let Knowledge::Changed(ranges) = observe(&mut written) else { panic!("the file is not tracked") };
+    let FileChanges::Changed(ranges) = observe(&mut written) else { panic!("the file is not tracked") };
     assert!(ranges.iter().any(|range| range.contains(&500_000)), "{ranges:?}");
 }
 

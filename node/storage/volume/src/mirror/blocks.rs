@@ -27,7 +27,7 @@ use nix::{
     fcntl::{OFlag, OpenHow, PosixFadviseAdvice, ResolveFlag, openat2, posix_fadvise},
     unistd::{Whence, lseek},
 };
-use quorate_standby::written_ranges::{Knowledge, WrittenRanges};
+use quorate_standby::written_ranges::{FileChanges, WrittenRanges};
 
 use crate::manifest;
 
@@ -154,7 +154,7 @@ impl Trees {
         };
         let is_known = self.updates.remove(&earlier.ino()) == Some(provenance(&earlier));
         let knowledge = match method {
-            Method::Whole => Knowledge::Untracked,
+            Method::Whole => FileChanges::Untracked,
             _ => self.written.observe(earlier.ino(), &source, self.volume.as_fd())?,
         };
         let length = metadata.len();
@@ -162,7 +162,7 @@ impl Trees {
         let is_sparse = metadata.blocks().saturating_mul(manifest::BLOCK_SIZE) < length;
         let pair = FilePair { source, copy, is_sparse };
         let outcome = match knowledge {
-            Knowledge::Changed(mut ranges) if is_known && method == Method::Trace => {
+            FileChanges::Changed(mut ranges) if is_known && method == Method::Trace => {
                 // The file may have grown between the last look at its length and the last observation.
                 ranges.push(earlier.len()..length);
                 pair.update_ranges(ranges.into_iter().map(|range| range.start..range.end.min(length)))?;
@@ -170,7 +170,7 @@ impl Trees {
             }
             knowledge => {
                 pair.update_whole(length, report)?;
-                if knowledge == Knowledge::Untracked { Outcome::Untracked } else { Outcome::Started }
+                if knowledge == FileChanges::Untracked { Outcome::Untracked } else { Outcome::Started }
             }
         };
         self.written.end_read(earlier.ino(), &pair.source)?;

@@ -58,14 +58,14 @@ const FAILED: &str = "failed to roll back";
 
 /// How a release is deployed again.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Recall {
+pub(crate) struct RedeployOptions {
     pub(crate) data_copy: DataCopyFlag,
     pub(crate) wait_timeout: Duration,
     /// Whether the release runs on the present data instead of restored data.
     pub(crate) keeps_data: bool,
 }
 
-impl Default for Recall {
+impl Default for RedeployOptions {
     fn default() -> Self {
         Self { data_copy: DataCopyFlag::Auto, wait_timeout: DEFAULT_TIMEOUT, keeps_data: false }
     }
@@ -86,16 +86,16 @@ impl EarlierRelease {
         journal: &Journal,
         history: &History,
         release: &Release,
-        recall: Recall,
+        options: RedeployOptions,
     ) -> Result<Self, CliError> {
         let contents = history.contents(session, release).await?;
-        let mut earlier = Box::pin(Self::read(session, journal, history, release, contents, recall)).await?;
+        let mut earlier = Box::pin(Self::read(session, journal, history, release, contents, options)).await?;
         let objects = inventory::list(session, &history.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
         // The operation's own release says nothing about the tasks that had run before it.
         let was_current = earlier.is_current && !history.ends_with_own(journal);
         let except = finished_tasks(release, earlier.contents(), was_current, &objects);
         earlier.target.settings.tasks = Tasks::Changed { except };
-        if recall.keeps_data {
+        if options.keeps_data {
             Box::pin(directories::keep_written(session, &mut earlier.target.project)).await?;
         }
         Box::pin(earlier.check(session, journal)).await?;
@@ -110,7 +110,8 @@ impl EarlierRelease {
         release: &Release,
         contents: Contents,
     ) -> Result<Self, CliError> {
-        let mut update = Box::pin(Self::read(session, journal, history, release, contents, Recall::default())).await?;
+        let mut update =
+            Box::pin(Self::read(session, journal, history, release, contents, RedeployOptions::default())).await?;
         update.occasion = Occasion::Update;
         update.target.settings.is_unattended = true;
         Box::pin(update.check(session, journal)).await?;
@@ -122,11 +123,11 @@ impl EarlierRelease {
         session: &mut Session<'_>,
         history: &History,
         release: &Release,
-        recall: Recall,
+        options: RedeployOptions,
     ) -> Result<Plan, CliError> {
         let journal = Journal::detached(session.client.request_id(), ProjectFacts::default());
         let contents = history.contents(session, release).await?;
-        let earlier = Box::pin(Self::read(session, &journal, history, release, contents, recall)).await?;
+        let earlier = Box::pin(Self::read(session, &journal, history, release, contents, options)).await?;
         Ok(Box::pin(earlier.plan(session)).await?)
     }
 
@@ -136,7 +137,7 @@ impl EarlierRelease {
         history: &History,
         release: &Release,
         contents: Contents,
-        Recall { data_copy, wait_timeout, .. }: Recall,
+        RedeployOptions { data_copy, wait_timeout, .. }: RedeployOptions,
     ) -> Result<Self, CliError> {
         let mut project = contents.to_project(&history.project, session.namespace(), release.number);
         preflight::check_kinds(&project, session.namespace())?;
@@ -148,7 +149,7 @@ impl EarlierRelease {
         let settings = UpSettings { waits_for_health: true, tasks, wait_timeout, data_copy, ..UpSettings::default() };
         let (named, kept, spared) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
         let target = Target { project, contents, current, settings, named, kept, spared };
-        Ok(Self { target, occasion: Occasion::WayBack, is_current })
+        Ok(Self { target, occasion: Occasion::Rollback, is_current })
     }
 
     /// Makes every check and fetch that must precede the first stop.
@@ -257,8 +258,8 @@ pub(crate) async fn show_difference(
     history: &History,
     release: &Release,
 ) -> Result<bool, CliError> {
-    let recall = Recall { data_copy: DataCopyFlag::Never, ..Recall::default() };
-    let plan = Box::pin(EarlierRelease::preview(session, history, release, recall)).await?;
+    let options = RedeployOptions { data_copy: DataCopyFlag::Never, ..RedeployOptions::default() };
+    let plan = Box::pin(EarlierRelease::preview(session, history, release, options)).await?;
     let steps = plan.describe();
     if steps.is_empty() {
         return Ok(false);
@@ -320,25 +321,25 @@ async fn mark_kept_files(session: &Session<'_>, project: &str, files: &BTreeSet<
 }
 
 /// Lets the next restore of a project's volumes replace all their files.
-pub(crate) async fn keep_no_files(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
+pub(crate) async fn clear_kept_files(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
     mark_kept_files(session, project, &BTreeSet::new()).await
 }
 
 /// A restore that has not succeeded.
-pub(crate) enum Failure {
+pub(crate) enum RestoreFailure {
     /// All data is as it was.
     Unchanged(CliError),
     /// Some data may be replaced, now or later.
     Uncertain(CliError),
 }
 
-impl From<CliError> for Failure {
+impl From<CliError> for RestoreFailure {
     fn from(error: CliError) -> Self {
         Self::Uncertain(error)
     }
 }
 
-impl From<ApiError> for Failure {
+impl From<ApiError> for RestoreFailure {
     fn from(error: ApiError) -> Self {
         Self::Uncertain(error.into())
     }
@@ -356,7 +357,7 @@ pub(crate) async fn replace_data(
     journal: &Journal,
     project: &str,
     wait_timeout: Duration,
-    replace: impl AsyncFnOnce(&mut Session<'_>) -> Result<(), Failure>,
+    replace: impl AsyncFnOnce(&mut Session<'_>) -> Result<(), RestoreFailure>,
 ) -> Result<(), CliError> {
     if journal.notes.borrow().has_data {
         return Ok(());
@@ -364,9 +365,9 @@ pub(crate) async fn replace_data(
     Box::pin(lifecycle::stop_new_pods(session, journal, project)).await?;
     match Box::pin(replace(session)).await {
         Ok(()) => {}
-        Err(Failure::Unchanged(error)) => {
+        Err(RestoreFailure::Unchanged(error)) => {
             writeln!(session.console.err, "No data was replaced, so the present release stays")?;
-            keep_no_files(session, project).await?;
+            clear_kept_files(session, project).await?;
             let earlier = journal.notes.borrow().held_earlier.clone();
             if let Err(other) =
                 Box::pin(lifecycle::start_again(session, journal, project, &earlier, wait_timeout)).await
@@ -375,15 +376,15 @@ pub(crate) async fn replace_data(
             }
             return Err(error);
         }
-        Err(Failure::Uncertain(error)) => return Err(stays_stopped(error)),
+        Err(RestoreFailure::Uncertain(error)) => return Err(add_stopped_hint(error)),
     }
-    keep_no_files(session, project).await?;
+    clear_kept_files(session, project).await?;
     journal.notes.borrow_mut().has_data = true;
     Ok(journal.save().await?)
 }
 
 /// Adds the state of the services to the errors of a restore.
-fn stays_stopped(mut error: CliError) -> CliError {
+fn add_stopped_hint(mut error: CliError) -> CliError {
     if let CliError::Api(errors) = &mut error
         && let Some(last) = errors.last_mut()
     {

@@ -18,7 +18,7 @@ use crate::commands::upgrade::release::fetch;
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-pub(super) struct Release {
+pub(super) struct PackageSource {
     /// A directory or a URL. Machines that have this version need none.
     place: Option<String>,
     /// The key that `install.sh` has trusted for this program.
@@ -27,7 +27,7 @@ pub(super) struct Release {
     downloaded: Mutex<BTreeSet<String>>,
 }
 
-impl Release {
+impl PackageSource {
     /// Finds the source of the packages. `install.sh` has recorded its location and its key beside the file `contexts`.
     pub(super) fn locate(from: Option<&str>, contexts: &Path) -> Result<Self, ApiError> {
         let path = contexts.with_file_name(format!("release-{VERSION}"));
