@@ -47,7 +47,12 @@ impl Debouncer {
         };
         let (since, attempts) =
             previous.filter(continues).map_or((now, 1), |streak| (streak.since, streak.attempts + 1));
-        let is_settled = if has_failed {
+        // A command that was derived from a firewall's former rules could open what its new rules close.
+        let settled_failure = self.settled.as_ref().and_then(Outcome::failure);
+        let is_fix_outdated = settled_failure.zip(outcome.failure()).is_some_and(|(old, new)| old.fix != new.fix);
+        let is_settled = if is_fix_outdated {
+            true
+        } else if has_failed {
             attempts >= FAILURES && now >= since + FAILURE_PERIOD
         } else {
             attempts >= RECOVERIES || !self.is_failing()
@@ -103,6 +108,13 @@ mod tests {
     fn intermittent_attempts_change_nothing() {
         assert_eq!(settled(".aaa.aaa.aaa.", 6).trim_end(), ".");
         assert_eq!(settled("aaaa.a.a.a..", 6), "   a       .");
+    }
+
+    #[test]
+    fn new_advice_replaces_the_old_at_once() {
+        let settled = Some(Outcome::failed("blocked", "accept the port"));
+        let mut debouncer = Debouncer { settled, streak: None };
+        assert!(debouncer.record(Outcome::failed("blocked", "read the rules"), Instant::now()));
     }
 
     #[test]

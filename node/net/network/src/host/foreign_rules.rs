@@ -188,8 +188,9 @@ impl ForeignRules {
                 // Such a rule may name the pod's port instead of the published one.
                 Traffic::Published(_, port) => has_destination_port(rule, port) || admits_chosen,
                 Traffic::Outbound(_) => admits_chosen,
-                // Only the cluster's own policies know its pods.
-                Traffic::Services(_) | Traffic::BetweenPods(_) => false,
+                // An outside client that enters at another node arrives from that node's address in the pod range.
+                Traffic::BetweenPods(_) => names_clients(rule) || names_port(rule),
+                Traffic::Services(_) => false,
             }
         };
         self.rules(traffic.hook()).into_iter().any(decides)
@@ -427,7 +428,7 @@ mod tests {
             table("ip6 other", "input", "input", "drop", ""),
             table("inet some", "in", "input", "accept", "ip saddr 192.0.2.7 drop\n"),
             table("inet site", "input", "input", "drop", ""),
-            table("inet site", "routed", "forward", "accept", "ip saddr 192.0.2.7 drop\nreject\n"),
+            table("inet site", "routed", "forward", "accept", "ct state invalid drop\nreject\n"),
             table("inet a;reboot", "input", "input", "drop", ""),
         ]
         .concat();
@@ -456,6 +457,8 @@ mod tests {
             (forward("drop", "ip saddr 192.0.2.7 tcp dport 8080 accept\n"), database),
             (forward("drop", "iifname \"lan0\" accept\n"), database),
             (forward("drop", "ip saddr 10.214.0.0/16 ip daddr 192.0.2.7 accept\n"), Traffic::Outbound(&network)),
+            (forward("drop", "ip saddr 192.0.2.7 ct original proto-dst 5432 accept\n"), Traffic::BetweenPods(&network)),
+            (forward("drop", "ip saddr 192.0.2.7 drop\n"), Traffic::BetweenPods(&network)),
             (input("tcp dport 80 drop\n"), HTTP),
             (input("ip saddr 192.0.2.0/24 accept\n"), HTTP),
         ] {
