@@ -206,8 +206,8 @@ pub struct Endpoint {
     pub ready: bool,
     /// Whether the pod is terminating. Its connections may drain.
     pub terminating: bool,
-    /// Whether the pod passes its readiness checks, even if it is terminating. A terminating pod
-    /// that serves receives new connections only while no other pod is ready.
+    /// Whether the pod passes its readiness checks, even if it is terminating, or may pass them on a silent node. A
+    /// terminating pod that serves receives new connections only while no other pod is ready.
     pub serving: bool,
     /// The pod's `spec.hostname`, if its `spec.subdomain` is this service.
     pub hostname: Option<String>,
@@ -450,6 +450,8 @@ fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpo
         return None;
     }
     let terminating = pod.is_terminating();
+    // The leader marks a pod as lost if only its daemon is silent. A displaced pod's name belongs to its replacement.
+    let may_still_serve = pod.as_pod().is_lost() && !terminating && !pod.as_pod().is_displaced();
     Some(Endpoint {
         pod: pod.name().to_owned(),
         address: pod.as_pod().ip()?,
@@ -457,7 +459,7 @@ fn endpoint(service: &str, pod: &Object, dual_stack: &DualStack) -> Option<Endpo
         node: pod.as_pod().node_name()?.to_owned(),
         ready: pod.as_pod().is_ready() && !terminating,
         terminating,
-        serving: pod.as_pod().is_ready(),
+        serving: pod.as_pod().is_ready() || may_still_serve,
         hostname: pod.as_pod().hostname_in(service).map(str::to_owned),
     })
 }

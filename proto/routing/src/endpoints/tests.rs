@@ -190,3 +190,14 @@ fn unselected_finished_and_ipless_pods_are_not_endpoints() {
     let services = derive(&snapshot(&[service(), other, ended, starting]));
     assert_eq!(services[0].pods, []);
 }
+
+#[test]
+fn pod_of_a_silent_node_keeps_its_own_name_until_it_is_evicted() {
+    let has_name = |pod: &Value| derive(&snapshot(&[service(), pod.clone()]))[0].pods[0].has_own_name();
+    let mut pod = pod("a", false);
+    assert!(!has_name(&pod));
+    pod["status"]["reason"] = "NodeLost".into();
+    assert!(has_name(&pod));
+    pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    assert!(!has_name(&pod));
+}
