@@ -1,18 +1,22 @@
 //! Whether the requests for each host of an Ingress are served.
 //!
 //! A request is served if its backend responds with a status below 500 before the client has left. Anyone can make a
-//! healthy application fail some request, so a failure counts only if its client cannot have caused it: the backend
-//! accepts no connection, or a URL fails that has worked before.
+//! healthy application fail some request, so a failure only makes the host suspect. The proxy then asks each pod itself,
+//! without the client's query, headers and body.
+//!
+//! Invariant: only the proxy's own requests make a host failing, and only they end that.
 
 use std::{
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    mem,
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use hyper::{
     Method, Request, Response, StatusCode, Uri,
     header::{HOST, HeaderValue, RETRY_AFTER, USER_AGENT},
@@ -29,17 +33,20 @@ use crate::{
 /// Requests are judged in periods of at least this length.
 const PERIOD: Duration = Duration::from_secs(20);
 
-/// A host is failing after this many bad periods in a row. A restart of its pods is shorter.
-const BAD_PERIODS: u32 = 3;
+/// A host is failing after this many failed probes in a row. A restart of its pods is shorter.
+const FAILED_PROBES: u32 = 3;
 
-/// A period is bad if at least one request in this many fails, as with one broken pod of three.
+/// A page other than the start page is probed only if at least one request in this many fails.
 const BAD_SHARE: u64 = 4;
 
 /// A client that leaves sooner has changed its mind.
 const MIN_PATIENCE: Duration = Duration::from_millis(1500);
 
 /// Time in which the backend must respond to a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Maximum number of pods that one probe asks.
+const MAX_PROBED_PODS: usize = 16;
 
 /// The number of URLs that a host remembers. A new one replaces the one in its slot, so the popular ones stay.
 const KNOWN_URLS: usize = 128;
@@ -48,7 +55,6 @@ const KNOWN_URLS: usize = 128;
 pub(crate) struct HostOutcomes {
     served: AtomicU64,
     failed: AtomicU64,
-    has_served: AtomicBool,
     /// The fingerprints of the URLs that have worked.
     known_urls: [AtomicU32; KNOWN_URLS],
     history: Mutex<History>,
@@ -57,10 +63,10 @@ pub(crate) struct HostOutcomes {
 #[derive(Default)]
 struct History {
     period_start: Option<Instant>,
-    bad_periods: u32,
-    /// The time of the first failure in those periods.
+    failed_probes: u32,
+    /// The time of the failure that has made the host suspect.
     since: Option<Timestamp>,
-    /// Repeats the last failed request while no client tells whether the host has recovered.
+    /// The next probe, while the host is suspect.
     probe: Option<Probe>,
     is_probing: bool,
 }
@@ -80,7 +86,7 @@ pub(crate) struct Attempt<'a> {
     clock: &'a dyn Clock,
     started: Instant,
     host: &'a HeaderValue,
-    /// `None` if the request may change something, so that its failure may be due to its content.
+    /// `None` if the request may change something, so that the proxy must not repeat it.
     uri: Option<Uri>,
     has_ended: bool,
 }
@@ -90,7 +96,6 @@ impl Default for HostOutcomes {
         Self {
             served: AtomicU64::new(0),
             failed: AtomicU64::new(0),
-            has_served: AtomicBool::new(false),
             known_urls: [const { AtomicU32::new(0) }; KNOWN_URLS],
             history: Mutex::default(),
         }
@@ -105,77 +110,85 @@ impl HostOutcomes {
         backend: &'a Arc<Backend>,
         clock: &'a dyn Clock,
     ) -> Attempt<'a> {
-        let uri = matches!(*method, Method::GET | Method::HEAD).then(|| uri.clone());
+        // A query may hold a token, or ask for an action.
+        let uri = (matches!(*method, Method::GET | Method::HEAD) && uri.query().is_none()).then(|| uri.clone());
         Attempt { outcomes: self, backend, clock, started: clock.now(), host, uri, has_ended: false }
     }
 
     /// Returns the slot of a URL, and its fingerprint.
     fn slot(&self, uri: &Uri) -> (&AtomicU32, u32) {
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((uri.path(), uri.query()));
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(uri.path());
         let [index, a, b, c, d, ..] = hash.to_le_bytes();
         (&self.known_urls[usize::from(index) % KNOWN_URLS], u32::from_le_bytes([a, b, c, d]))
     }
 
-    /// Returns whether a URL should work. Every site has a start page.
-    fn is_known(&self, uri: &Uri) -> bool {
+    fn has_worked(&self, uri: &Uri) -> bool {
         let (slot, fingerprint) = self.slot(uri);
-        slot.load(Relaxed) == fingerprint || (uri.path() == "/" && uri.query().is_none())
+        slot.load(Relaxed) == fingerprint
     }
 
-    /// Ends the period if it is due. Returns a probe to send if the host is suspect, and has had no request.
+    /// Ends the period if it is due. Returns a probe to send if the host is suspect.
     pub(crate) fn advance(&self, now: Instant) -> Option<Probe> {
         let mut history = self.history.lock();
-        if now.since(*history.period_start.get_or_insert(now)) < PERIOD {
+        if history.is_probing || now.since(*history.period_start.get_or_insert(now)) < PERIOD {
             return None;
         }
-        let (served, failed) = (self.served.swap(0, Relaxed), self.failed.swap(0, Relaxed));
-        if served + failed == 0 {
-            let probe = history.probe.clone().filter(|_| !history.is_probing);
-            history.is_probing |= probe.is_some();
-            if history.probe.is_none() {
-                // The next period begins with its first request.
-                history.period_start = Some(now);
-            }
-            return probe;
-        }
-        if failed * BAD_SHARE >= served + failed {
-            history.bad_periods = history.bad_periods.saturating_add(1);
-        } else {
-            *history = History { is_probing: history.is_probing, ..History::default() };
-        }
         history.period_start = Some(now);
-        None
+        let (served, failed) = (self.served.swap(0, Relaxed), self.failed.swap(0, Relaxed));
+        let next = history.probe.as_mut()?;
+        // One broken page matters only while visitors keep asking for it.
+        let page = mem::take(&mut next.uri);
+        let is_widespread = failed * BAD_SHARE >= served + failed;
+        let probe = Probe { uri: if is_widespread { page } else { Uri::default() }, ..next.clone() };
+        history.is_probing = true;
+        Some(probe)
     }
 
     /// Returns when the requests began to fail, if that has lasted long enough to be a problem.
     pub(crate) fn failing_since(&self) -> Option<Timestamp> {
         let history = self.history.lock();
-        history.since.filter(|_| history.bad_periods >= BAD_PERIODS)
+        history.since.filter(|_| history.failed_probes >= FAILED_PROBES)
     }
 
-    /// Sends a probe, and counts it like a client's request.
+    /// Sends a probe, and records its result.
     pub(crate) async fn probe(&self, probe: Probe, dialer: &Dialer) {
-        let has_failed = probe.fails(dialer).await;
-        if has_failed { &self.failed } else { &self.served }.fetch_add(1, Relaxed);
-        self.history.lock().is_probing = false;
+        self.record_probe(probe.fails(dialer).await);
+    }
+
+    fn record_probe(&self, has_failed: bool) {
+        let mut history = self.history.lock();
+        if has_failed {
+            history.failed_probes = history.failed_probes.saturating_add(1);
+            history.is_probing = false;
+        } else {
+            *history = History { period_start: history.period_start, ..History::default() };
+        }
     }
 }
 
 impl Probe {
     /// A backend that is gone or has no endpoint does not fail. It was stopped, or its workload has a problem.
-    async fn fails(self, dialer: &Dialer) -> bool {
+    async fn fails(&self, dialer: &Dialer) -> bool {
         let Some(backend) = self.backend.upgrade() else { return false };
+        let pods = backend.affinity_keys();
+        let requests = pods.iter().take(MAX_PROBED_PODS).map(|pod| self.fails_at(&backend, pod, dialer));
+        join_all(requests).await.contains(&true)
+    }
+
+    async fn fails_at(&self, backend: &Backend, affinity_key: &str, dialer: &Dialer) -> bool {
         let mut request = Request::new(RequestBody::default());
-        *request.uri_mut() = self.uri;
-        request.headers_mut().insert(HOST, self.host);
+        *request.uri_mut() = self.uri.clone();
+        request.headers_mut().insert(HOST, self.host.clone());
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quorate-probe"));
         if backend.protocol.http2 && convert_to_http2(&mut request, backend.protocol.tls).is_none() {
             return false;
         }
-        match timeout(PROBE_TIMEOUT, backend.send(request, None, dialer)).await {
+        match timeout(PROBE_TIMEOUT, backend.send(request, Some(affinity_key), dialer)).await {
             Ok(Ok((response, _))) => is_failure(&response),
             Ok(Err(UpstreamError::NoEndpoints)) => false,
-            Ok(Err(_)) | Err(_) => true,
+            Ok(Err(_)) => true,
+            // Any other page may be a long poll.
+            Err(_) => self.uri.path() == "/",
         }
     }
 }
@@ -190,17 +203,15 @@ fn is_failure<Body>(response: &Response<Body>) -> bool {
 impl Attempt<'_> {
     /// Counts the backend's response.
     pub(crate) fn respond<Body>(mut self, response: &Response<Body>) {
-        if is_failure(response) {
-            return self.fail();
-        }
         self.has_ended = true;
-        self.outcomes.served.fetch_add(1, Relaxed);
-        // Reading first keeps the cache lines shared between the threads.
-        if !self.outcomes.has_served.load(Relaxed) {
-            self.outcomes.has_served.store(true, Relaxed);
+        if is_failure(response) {
+            let page = self.uri.take().filter(|uri| self.outcomes.has_worked(uri));
+            return self.count_failure(page.unwrap_or_default());
         }
+        self.outcomes.served.fetch_add(1, Relaxed);
         if let Some(uri) = self.uri.as_ref().filter(|_| response.status().as_u16() < 400) {
             let (slot, fingerprint) = self.outcomes.slot(uri);
+            // Reading first keeps the cache lines shared between the threads.
             if slot.load(Relaxed) != fingerprint {
                 slot.store(fingerprint, Relaxed);
             }
@@ -209,41 +220,27 @@ impl Attempt<'_> {
 
     /// Counts a request that has got no response from the backend.
     pub(crate) fn end(mut self, error: &UpstreamError) {
-        match error {
-            UpstreamError::NoEndpoints => self.has_ended = true,
-            UpstreamError::Connect(..) => self.count_failure(),
-            UpstreamError::Request(..) | UpstreamError::Removed(_) => self.fail(),
+        self.has_ended = true;
+        if !matches!(error, UpstreamError::NoEndpoints) {
+            self.count_failure(Uri::default());
         }
     }
 
-    /// Counts a failure that the request itself may have caused.
-    fn fail(&mut self) {
-        self.has_ended = true;
-        let has_served = self.outcomes.has_served.load(Relaxed);
-        if self.uri.as_ref().is_some_and(|uri| !has_served || self.outcomes.is_known(uri)) {
-            self.count_failure();
-        }
-    }
-
-    fn count_failure(&mut self) {
-        self.has_ended = true;
-        if self.outcomes.failed.fetch_add(1, Relaxed) > 0 {
-            return;
-        }
-        // A query may hold a token, or ask for an action.
-        let uri = self.uri.take().filter(|uri| uri.query().is_none() && self.outcomes.is_known(uri));
-        let probe =
-            Probe { backend: Arc::downgrade(self.backend), host: self.host.clone(), uri: uri.unwrap_or_default() };
+    /// Makes the host suspect. The first failure of a period chooses the `page` of its probe.
+    fn count_failure(&self, page: Uri) {
+        let is_first = self.outcomes.failed.fetch_add(1, Relaxed) == 0;
         let mut history = self.outcomes.history.lock();
-        history.probe = Some(probe);
-        history.since.get_or_insert_with(|| self.clock.wall());
+        if is_first || history.probe.is_none() {
+            history.probe = Some(Probe { backend: Arc::downgrade(self.backend), host: self.host.clone(), uri: page });
+            history.since.get_or_insert_with(|| self.clock.wall());
+        }
     }
 }
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if !self.has_ended && self.clock.now().since(self.started) >= MIN_PATIENCE && self.backend.has_endpoints() {
-            self.fail();
+            self.count_failure(Uri::default());
         }
     }
 }
@@ -259,14 +256,17 @@ mod tests {
     /// The status of a request whose client gives up after ten seconds.
     const HANGS: u16 = 0;
 
-    /// Makes one request in each second for which `request_at` has a path and a status. Returns the first and the last
-    /// second at which the host is failing, and the number of probes that were due.
-    fn run(request_at: impl Fn(u64) -> Option<(&'static str, u16)>) -> (Option<(u64, u64)>, usize) {
+    /// Makes one request in each second for which `request_at` has a path and a status. `probe_fails` takes the second
+    /// and the path of a probe. Returns the first and the last second at which the host is failing.
+    fn run(
+        request_at: impl Fn(u64) -> Option<(&'static str, u16)>,
+        probe_fails: impl Fn(u64, &str) -> bool,
+    ) -> Option<(u64, u64)> {
         let (outcomes, host) = (HostOutcomes::default(), HeaderValue::from_static("shop.test"));
         let backend = Arc::new(Backend::new(BackendProtocol::default(), None));
         let active = vec![Address::Pod("127.0.0.1:1".parse().unwrap())];
         backend.set_addresses(Addresses { active, ..Addresses::default() });
-        let (mut failing, mut probes) = (Vec::new(), 0);
+        let mut failing = Vec::new();
         for second in 0..400 {
             if let Some((path, status)) = request_at(second) {
                 let clock = FakeClock::new(Timestamp::UNIX_EPOCH);
@@ -276,34 +276,42 @@ mod tests {
                     _ => attempt.respond(&Response::builder().status(status).body(()).unwrap()),
                 }
             }
-            probes += usize::from(outcomes.advance(Instant(Duration::from_secs(second))).is_some());
+            if let Some(probe) = outcomes.advance(Instant(Duration::from_secs(second))) {
+                outcomes.record_probe(probe_fails(second, &probe.uri.to_string()));
+            }
             failing.extend(outcomes.failing_since().map(|_| second));
         }
-        (failing.first().copied().zip(failing.last().copied()), probes)
+        failing.first().copied().zip(failing.last().copied())
     }
 
     #[test]
-    fn host_fails_while_a_url_that_has_worked_does_not() {
-        for status in [500, 502, 503, HANGS] {
-            let outage = |second| Some(("/cart", if (21..=120).contains(&second) { status } else { 200 }));
-            assert_eq!(run(outage), (Some((80, 139)), 0), "{status}");
+    fn host_fails_while_its_start_page_does_whatever_the_clients_ask_for() {
+        let is_down = |second| (21..=120).contains(&second);
+        for failure in [("/", 500), ("/orders/7", 502), ("/?t=1", 503), ("/cart", HANGS)] {
+            let outage = |second| Some(if is_down(second) { failure } else { ("/", 200) });
+            assert_eq!(run(outage, |second, _| is_down(second)), Some((80, 139)), "{failure:?}");
         }
-        let one_pod_of_three = |second| Some(("/", if second % 3 == 0 { 500 } else { 200 }));
-        assert_eq!(run(one_pod_of_three).0, Some((60, 399)));
-        assert_eq!(run(|_| Some(("/app", 500))).0, Some((60, 399)), "it has never worked");
     }
 
     #[test]
-    fn host_without_visitors_stays_failing_and_is_probed() {
-        assert_eq!(run(|second| (second <= 100).then_some(("/", 500))), (Some((60, 399)), 1));
+    fn host_stays_failing_without_visitors_or_with_few_failures() {
+        assert_eq!(run(|second| (second == 0).then_some(("/", 500)), |_, _| true), Some((60, 399)));
+        let one_pod_of_ten = |second| Some(("/", if second % 10 == 0 { 500 } else { 200 }));
+        assert_eq!(run(one_pod_of_ten, |_, _| true), Some((60, 399)));
+    }
+
+    #[test]
+    fn page_that_has_worked_counts_only_while_visitors_want_it() {
+        let visits = |second| (second <= 120).then_some(("/cart", if second > 20 { 500 } else { 200 }));
+        assert_eq!(run(visits, |_, path| path == "/cart"), Some((80, 139)));
     }
 
     #[test]
     fn restart_and_scanner_do_not_count() {
-        assert_eq!(run(|second| Some(("/", if second < 30 { 502 } else { 200 }))).0, None);
-        assert_eq!(run(|second| Some(("/", if second % 10 == 0 { 504 } else { 200 }))).0, None);
-        for attack in [("/crash", 500), ("/?id='", 500), ("/slow", HANGS)] {
-            assert_eq!(run(|second| Some(if second == 0 { ("/", 200) } else { attack })), (None, 0), "{attack:?}");
+        assert_eq!(run(|second| Some(("/", if second < 50 { 502 } else { 200 })), |second, _| second < 50), None);
+        for attack in [("/", 500), ("/", HANGS), ("/crash", 500), ("/?id='", 500), ("/slow", HANGS)] {
+            let requests = |second| Some(if second == 0 { ("/slow", 200) } else { attack });
+            assert_eq!(run(requests, |_, path| path != "/"), None, "{attack:?}");
         }
     }
 }

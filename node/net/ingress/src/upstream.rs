@@ -160,6 +160,11 @@ impl Backend {
         !self.endpoints.load().is_empty()
     }
 
+    /// Returns the affinity key of each active endpoint, with which a request reaches just that one.
+    pub(crate) fn affinity_keys(&self) -> Vec<String> {
+        self.endpoints.load().iter().map(|endpoint| endpoint.affinity_key.clone()).collect()
+    }
+
     /// Returns whether the value of an affinity cookie names an active endpoint.
     pub(crate) fn has_affinity_key(&self, key: &str) -> bool {
         self.endpoints.load().iter().any(|endpoint| endpoint.affinity_key == key)
