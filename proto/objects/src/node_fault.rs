@@ -184,7 +184,7 @@ impl NodeFault {
             | Self::PeersUnreachable
             | Self::PublishedPortsUnreachable => "the node tests this again by itself; so does `quorate doctor` there",
             Self::PortsNotListening => {
-                "publish the port on which the program listens, and let it listen on 0.0.0.0 instead of 127.0.0.1"
+                "read the program's logs, and check that it listens on this port, and on 0.0.0.0 instead of 127.0.0.1"
             }
             Self::SafeMode => "this is a bug: delete the objects that were applied last, and report the daemon's log",
             Self::ObjectsSkipped | Self::IngressDegraded => {

@@ -144,14 +144,14 @@ pub(crate) fn is_writable(mount: &MountInfo) -> bool {
     !refuses_writes && !mount.mount_options.contains_key("ro")
 }
 
-/// Names a path that has become read-only. One that was mounted so, like an immutable `/usr`, is meant to be.
+/// Names the paths that have become read-only. One that was mounted so, like an immutable `/usr`, is meant to be.
 fn find_read_only(
     paths: &BTreeSet<PathBuf>,
     mounts: &[MountInfo],
     once_writable: &mut BTreeSet<PathBuf>,
 ) -> Option<String> {
     once_writable.retain(|path| paths.contains(path));
-    let mut found = None;
+    let mut found = Vec::new();
     for path in paths {
         let Some(mount) = mount_of(path, mounts) else { continue };
         let is_mounted_read_only = mount.mount_options.contains_key("ro");
@@ -159,10 +159,10 @@ fn find_read_only(
             once_writable.insert(path.clone());
         } else if !is_mounted_read_only || once_writable.contains(path) {
             // After an I/O error, the kernel changes only the file system's own option.
-            found.get_or_insert(path);
+            found.push((path, "has become read-only"));
         }
     }
-    found.map(|path| format!("the file system of {}, which a pod writes to, has become read-only", path.display()))
+    describe_paths(&found)
 }
 
 async fn find_full(paths: BTreeSet<PathBuf>, before: &FullPaths) -> FullPaths {
@@ -185,16 +185,20 @@ async fn find_full(paths: BTreeSet<PathBuf>, before: &FullPaths) -> FullPaths {
 }
 
 fn describe(full: &FullPaths) -> Option<String> {
+    let state = |shortage: &Shortage| match shortage {
+        Shortage::Bytes => "is full",
+        Shortage::Inodes => "has run out of inodes",
+    };
+    describe_paths(&Vec::from_iter(full.iter().map(|(path, shortage)| (path, state(shortage)))))
+}
+
+fn describe_paths(states: &[(&PathBuf, &str)]) -> Option<String> {
     let mut named = Vec::new();
-    for (path, shortage) in full.iter().take(MAX_NAMED_PATHS) {
-        let state = match shortage {
-            Shortage::Bytes => "is full",
-            Shortage::Inodes => "has run out of inodes",
-        };
+    for (path, state) in states.iter().take(MAX_NAMED_PATHS) {
         named.push(format!("the file system of {}, which a pod writes to, {state}", path.display()));
     }
-    if full.len() > MAX_NAMED_PATHS {
-        named.push(format!("and {} more", full.len() - MAX_NAMED_PATHS));
+    if states.len() > MAX_NAMED_PATHS {
+        named.push(format!("and {} more", states.len() - MAX_NAMED_PATHS));
     }
     (!named.is_empty()).then(|| named.join("; "))
 }

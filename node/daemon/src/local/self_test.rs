@@ -30,7 +30,6 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::{BoxFuture, join_all};
 use quorate_agent::Agent;
 use quorate_network::{
     PodNetwork,
@@ -47,12 +46,15 @@ use quorate_proto::{
         self_test::{Check, CheckReport, Outcome, SettledOutcomes},
     },
 };
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep},
 };
 
-use self::{debounce::Debouncer, disk::DiskCheck, probe_pod::ProbePods};
+use self::{
+    debounce::Debouncer, disk::DiskCheck, endpoints::EndpointWatch, probe_pod::ProbePods, traffic::TrafficWatch,
+};
 use super::{LocalNode, faults::NodeFaults, network::Enforced};
 use crate::cache::Snapshots;
 
@@ -70,6 +72,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Minimum time between an attempt and one that a change of the host causes. Every new pod is such a change.
 const HOST_CHANGE_PAUSE: Duration = Duration::from_secs(5);
+
+/// Every step of an attempt has a timeout of its own, so one that takes this long hangs.
+const STALL_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// Maximum number of firewalls whose commands a message has.
 const MAX_BLOCKERS: usize = 3;
@@ -169,57 +174,87 @@ impl SelfTest {
         Ok(Response::Overview(Document(json.into())))
     }
 
-    /// Runs the checks until it is dropped.
-    pub(crate) fn run(self, mut node: Subject) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            // The runtime creates the bridge, and the data plane the rules. Each reports its own failure.
-            let has_runtime = node.agent.info().wait_for(Option::is_some).await.is_ok();
-            let has_rules = node.enforced.wait_for(|state| state.services.is_some()).await.is_ok();
-            if !(has_runtime && has_rules) {
-                return;
+    /// Starts the tasks of the checks.
+    pub(crate) fn spawn(self, node: Subject, runner: &Runner) {
+        let disk = DiskCheck::new(node.volumes_dir.clone());
+        let tester = Arc::new(Tester { shared: self.0, node, disk, probe_pods: Mutex::default() });
+        for check in Check::ALL {
+            let task = RepeatedCheck {
+                check,
+                requests: tester.shared.requests.subscribe(),
+                host_changes: tester.shared.host_changes.subscribe(),
+                debouncer: Debouncer::default(),
+                answered: 0,
+                tester: Arc::clone(&tester),
+            };
+            runner.spawn("self_test", task);
+        }
+        runner.spawn("self_test", TrafficWatch::new(Arc::clone(&tester)));
+        runner.spawn("self_test", EndpointWatch::new(tester));
+    }
+}
+
+/// Makes one attempt of a check in each pass.
+struct RepeatedCheck {
+    tester: Arc<Tester>,
+    check: Check,
+    requests: watch::Receiver<u64>,
+    host_changes: watch::Receiver<()>,
+    debouncer: Debouncer,
+    /// The number of runs that had been requested when the last attempt began.
+    answered: u64,
+}
+
+impl Task for RepeatedCheck {
+    const STALL_TIMEOUT: Duration = STALL_TIMEOUT;
+
+    async fn start(&mut self) -> Next {
+        self.tester.wait_for_node().await
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        let host_changed = async {
+            sleep(HOST_CHANGE_PAUSE).await;
+            self.host_changes.changed().await
+        };
+        tokio::select! {
+            changed = self.requests.changed() => Ok(changed?),
+            changed = host_changed, if !matches!(self.check, Check::Containers | Check::Disk) => Ok(changed?),
+        }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (tester, check) = (&self.tester, self.check);
+        let request = *self.requests.borrow_and_update();
+        let is_requested = std::mem::replace(&mut self.answered, request) != request;
+        self.host_changes.mark_unchanged();
+        let outcome = match Box::pin(tester.attempt(check, is_requested)).await {
+            Finding::Conclusive(outcome) => {
+                if self.debouncer.record(outcome.clone(), Instant::now()) {
+                    tester.publish(check, outcome.clone());
+                }
+                outcome
             }
-            self.0.is_running.store(true, Ordering::Relaxed);
-            let disk = DiskCheck::new(node.volumes_dir.clone());
-            let tester = Tester { shared: self.0, node, disk, probe_pods: Mutex::default() };
-            let checks = join_all(Check::ALL.map(|check| tester.repeat(check)));
-            tokio::join!(checks, tester.watch_traffic(), tester.watch_endpoints());
-        })
+            Finding::Inconclusive(reason) => {
+                self.debouncer.interrupt();
+                Outcome::Skipped(reason.to_owned())
+            }
+        };
+        tester.shared.attempts.send_modify(|attempts| _ = attempts.insert(check, Attempt { request, outcome }));
+        Ok(Next::After(tester.interval(check, &self.debouncer)))
     }
 }
 
 impl Tester {
-    async fn repeat(&self, check: Check) {
-        let mut requests = self.shared.requests.subscribe();
-        let mut host_changes = self.shared.host_changes.subscribe();
-        let (mut debouncer, mut answered) = (Debouncer::default(), 0);
-        loop {
-            let request = *requests.borrow_and_update();
-            let is_requested = std::mem::replace(&mut answered, request) != request;
-            host_changes.mark_unchanged();
-            let outcome = match Box::pin(self.attempt(check, is_requested)).await {
-                Finding::Conclusive(outcome) => {
-                    if debouncer.record(outcome.clone(), Instant::now()) {
-                        self.publish(check, outcome.clone());
-                    }
-                    outcome
-                }
-                Finding::Inconclusive(reason) => {
-                    debouncer.interrupt();
-                    Outcome::Skipped(reason.to_owned())
-                }
-            };
-            self.shared.attempts.send_modify(|attempts| _ = attempts.insert(check, Attempt { request, outcome }));
-
-            let host_changed = async {
-                sleep(HOST_CHANGE_PAUSE).await;
-                host_changes.changed().await
-            };
-            tokio::select! {
-                () = sleep(self.interval(check, &debouncer)) => {}
-                _ = requests.changed() => {}
-                _ = host_changed, if !matches!(check, Check::Containers | Check::Disk) => {}
-            }
+    /// Waits until the runtime has created the bridge, and the data plane the rules. Each reports its own failure.
+    async fn wait_for_node(&self) -> Next {
+        let has_runtime = self.node.agent.info().wait_for(Option::is_some).await.is_ok();
+        let has_rules = self.node.enforced.clone().wait_for(|state| state.services.is_some()).await.is_ok();
+        if !(has_runtime && has_rules) {
+            return Next::Done;
         }
+        self.shared.is_running.store(true, Ordering::Relaxed);
+        Next::Now
     }
 
     fn interval(&self, check: Check, debouncer: &Debouncer) -> Duration {

@@ -368,7 +368,7 @@ impl AgentLaunch {
                 links: Arc::clone(&deps.links),
                 faults: deps.faults.clone(),
             };
-            runner.spawn_server("self_test", |_| self.self_test.run(subject));
+            self.self_test.spawn(subject, runner);
         }
         if let Some(data_dir) = deps.data_dir.clone() {
             let host = VolumeHost {

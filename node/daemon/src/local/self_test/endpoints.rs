@@ -6,6 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{Ipv4Addr, SocketAddrV4},
     sync::Arc,
+    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -21,10 +22,10 @@ use quorate_routing::{
     endpoints::{PodPort, ServiceEndpoints},
     network_policy::{Connection, PolicyTable},
 };
-use tokio::time::sleep;
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::{
-    NETWORK_INTERVAL, Tester,
+    NETWORK_INTERVAL, STALL_TIMEOUT, Tester,
     handshake::{self, Answer},
     pod_ports::{ServicePort, ingress_backends},
     probe_pod::ProbePod,
@@ -115,23 +116,40 @@ fn describe(blocked: &[&Destination]) -> Option<String> {
     Some(format!("its pods or its Ingress proxy get no answer from TCP port {port} of a ready pod on {node}{others}"))
 }
 
-impl Tester {
-    /// Keeps [`NodeFault::EndpointsUnreachable`] current.
-    pub(super) async fn watch_endpoints(&self) {
-        let mut failures = BTreeMap::<Destination, u32>::new();
-        loop {
-            let before = std::mem::take(&mut failures);
-            for destination in self.find_blocked().await {
-                let count = before.get(&destination).map_or(1, |count| count.saturating_add(1));
-                failures.insert(destination, count);
-            }
-            let lasting = failures.iter().filter(|(_, count)| **count >= FAILURES);
-            let blocked: Vec<&Destination> = lasting.map(|(destination, _)| destination).collect();
-            self.node.faults.set(NodeFault::EndpointsUnreachable, describe(&blocked));
-            sleep(NETWORK_INTERVAL).await;
-        }
+/// Keeps [`NodeFault::EndpointsUnreachable`] current.
+pub(super) struct EndpointWatch {
+    tester: Arc<Tester>,
+    /// The number of periods in a row for which each destination has been blocked.
+    failures: BTreeMap<Destination, u32>,
+}
+
+impl EndpointWatch {
+    pub(super) const fn new(tester: Arc<Tester>) -> Self {
+        Self { tester, failures: BTreeMap::new() }
+    }
+}
+
+impl Task for EndpointWatch {
+    const STALL_TIMEOUT: Duration = STALL_TIMEOUT;
+
+    async fn start(&mut self) -> Next {
+        self.tester.wait_for_node().await
     }
 
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let before = std::mem::take(&mut self.failures);
+        for destination in Box::pin(self.tester.find_blocked()).await {
+            let count = before.get(&destination).map_or(1, |count| count.saturating_add(1));
+            self.failures.insert(destination, count);
+        }
+        let lasting = self.failures.iter().filter(|(_, count)| **count >= FAILURES);
+        let blocked: Vec<&Destination> = lasting.map(|(destination, _)| destination).collect();
+        self.tester.node.faults.set(NodeFault::EndpointsUnreachable, describe(&blocked));
+        Ok(Next::After(NETWORK_INTERVAL))
+    }
+}
+
+impl Tester {
     async fn find_blocked(&self) -> Vec<Destination> {
         if self.has_network_fault() || self.node.upstream.borrow().is_none() {
             return Vec::new();

@@ -19,10 +19,10 @@ use quorate_objects::{
     object::Object,
     ports::Protocol,
     snapshot::Snapshot,
-    unserved::{self, Symptom},
+    unserved::{self, FailingPort, Symptom},
 };
 use quorate_problems::ingress::{Backend, follow, routes};
-use quorate_proto::clock::Timestamp;
+use quorate_proto::{clock::Timestamp, ids::NodeId};
 use quorate_routing::{
     endpoints::{Endpoint, PodPort, ServiceEndpoints, host_ports},
     ingress::builtin_ingresses,
@@ -108,7 +108,23 @@ fn pod_name(pod: &Object) -> PodName {
     PodName { namespace: pod.namespace().unwrap_or_default().to_owned(), workload, pod: pod.name().to_owned() }
 }
 
+/// Returns a history with the failing ports that the node's status lists.
+pub(super) fn reported_history(snapshot: &Snapshot, own: NodeId, now: Timestamp) -> PortHistory {
+    let mut history = PortHistory::default();
+    let node = snapshot.node_by_id(own).map(|node| node.object.unparsed());
+    for FailingPort { namespace, pod, port, since, .. } in node.iter().flat_map(FailingPort::reported_by) {
+        let Some(stored) = snapshot.find(&PODS, Some(&namespace), &pod) else { continue };
+        let since = since.and_then(|second| Timestamp::from_second(second).ok()).unwrap_or(now);
+        history.resume(&pod_name(&stored.object.unparsed()), port, since);
+    }
+    history
+}
+
 impl ListedPorts {
+    fn has_neighbour(&self, port: u16) -> bool {
+        [port.wrapping_sub(1), port.wrapping_add(1)].iter().any(|neighbour| self.ports.contains_key(neighbour))
+    }
+
     /// Returns the ports to observe. `of_interest` are those that have served or are failing.
     fn select(&self, seen: &Handshakes, of_interest: &BTreeSet<u16>) -> Vec<(u16, Exposure)> {
         let starts_range =
@@ -175,12 +191,15 @@ impl Tester {
         let pods = listed_ports(&self.snapshot(), &services, &self.node.own.name);
         drop(services);
         let mut counts = BTreeMap::<&str, usize>::new();
+        let no_clients = Handshakes::default();
         let mut pending = Vec::new();
         for (pod, listed) in &pods {
             let count = counts.entry(&pod.namespace).or_default();
             let selected = listed.select(seen, &history.ports_of_interest(pod));
             for (port, exposure) in selected.into_iter().take(MAX_PORTS_PER_NAMESPACE.saturating_sub(*count)) {
                 *count += 1;
+                // An FTP server opens each port of a small range for one client only, so its clients prove nothing.
+                let seen = if listed.has_neighbour(port) { &no_clients } else { seen };
                 pending.push(observe(pod.clone(), SocketAddrV4::new(listed.address, port), exposure, seen));
             }
         }

@@ -14,6 +14,9 @@ const BAD_PERIODS: u32 = 3;
 /// The periods after which a workload without pods, or a failure without clients, is forgotten.
 const FORGET_AFTER: u32 = 30;
 
+/// Clients that try more ports of a pod that serves none are taken for a scanner.
+const MAX_GUESSED_PORTS: usize = 2;
+
 /// Maximum number of served ports that are remembered for a workload.
 const MAX_SERVED_PORTS: usize = 64;
 
@@ -82,6 +85,13 @@ impl PodName {
 }
 
 impl PortHistory {
+    /// Continues a failure that the previous daemon has reported, so that a restart does not end its problem.
+    pub(super) fn resume(&mut self, pod: &PodName, port: u16, since: Timestamp) {
+        let workload = self.workloads.entry(pod.workload_key()).or_default();
+        workload.served.insert(port);
+        workload.outages.insert(port, since);
+    }
+
     /// Returns the ports that a pod's workload has served, or that are failing in it.
     pub(super) fn ports_of_interest(&self, pod: &PodName) -> BTreeSet<u16> {
         let failing = self.streaks.range((pod.clone(), 0)..=(pod.clone(), u16::MAX)).map(|((_, port), _)| *port);
@@ -94,6 +104,10 @@ impl PortHistory {
     pub(super) fn record(&mut self, observed: &[Observation], now: Timestamp) -> Vec<FailingPort> {
         self.record_service(observed);
         let before = std::mem::take(&mut self.streaks);
+        let mut tried_ports = BTreeMap::<&PodName, usize>::new();
+        for observation in observed {
+            *tried_ports.entry(&observation.pod).or_default() += usize::from(observation.has_clients);
+        }
         let mut failing = Vec::new();
         let mut outages = BTreeMap::<(String, String), BTreeMap<u16, Timestamp>>::new();
         for observation in observed {
@@ -102,6 +116,11 @@ impl PortHistory {
             let Some(workload) = self.workloads.get(&pod.workload_key()) else { continue };
             let has_served = workload.served.contains(port);
             if !has_served && self.serving_pods.contains(pod) {
+                continue;
+            }
+            // Nothing but its clients says that such a port should be open, and a scanner is a client too.
+            let is_guessed = !has_served && observation.exposure == Exposure::Unlisted;
+            if is_guessed && (!observation.has_clients || tried_ports[pod] > MAX_GUESSED_PORTS) {
                 continue;
             }
             let key = (pod.clone(), *port);
@@ -226,6 +245,22 @@ mod tests {
         ] {
             assert_eq!(run(exposure, &[periods]), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn scan_of_an_idle_pod_raises_no_lasting_alarm() {
+        assert_eq!(run(Exposure::Unlisted, &["RRRRR"; 3]), "     ");
+        assert_eq!(run(Exposure::Unlisted, &["RRRRrr"]), "  !!  ");
+    }
+
+    #[test]
+    fn reported_failure_outlasts_a_restart() {
+        let pod = PodName { namespace: "shop".to_owned(), workload: "db".to_owned(), pod: "db-1".to_owned() };
+        let mut history = PortHistory::default();
+        history.resume(&pod, 80, Timestamp::UNIX_EPOCH);
+        let symptom = Some(Symptom::Refused);
+        let refused = Observation { pod, port: 80, exposure: Exposure::Published, has_clients: false, symptom };
+        assert_eq!(history.record(&[refused], Timestamp::MAX)[0].since, Some(0));
     }
 
     #[test]

@@ -1,15 +1,16 @@
 //! Judges the node's real traffic once in each period: that to its pods, that to the outside, and its volume.
 
-use std::{fs, net::SocketAddrV4};
+use std::{fs, net::SocketAddrV4, sync::Arc, time::Duration};
 
 use quorate_network::{Handshakes, host::Traffic};
 use quorate_objects::node_fault::NodeFault;
 use quorate_offload::blocking;
-use tokio::time::sleep;
+use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::{
-    NETWORK_INTERVAL, Tester, firewall_fix,
+    NETWORK_INTERVAL, STALL_TIMEOUT, Tester, firewall_fix,
     handshake::{self, Answer},
+    pod_ports::reported_history,
     port_history::PortHistory,
 };
 
@@ -39,36 +40,58 @@ fn full_table_size() -> Option<u64> {
     (size > 0 && count * 100 >= size * FULL_PERCENT).then_some(size)
 }
 
-impl Tester {
-    /// Keeps the faults current that follow from the traffic.
-    pub(super) async fn watch_traffic(&self) {
-        let (mut ports, mut blocked_server) = (PortHistory::default(), None);
-        let (mut full_periods, mut blocked_periods, mut relayed_periods) = (0, 0, 0);
-        let faults = &self.node.faults;
-        loop {
-            let size = full_table_size();
-            let is_full = has_lasted(&mut full_periods, size.is_some());
-            let describe = |size| format!("its table of {size} connections is nearly full, so new ones may be dropped");
-            faults.set(NodeFault::ConnectionTableFull, size.filter(|_| is_full).map(describe));
+/// Keeps the faults current that follow from the traffic.
+pub(super) struct TrafficWatch {
+    tester: Arc<Tester>,
+    ports: PortHistory,
+    /// The outside server that only the node could reach in the last period.
+    blocked_server: Option<SocketAddrV4>,
+    full_periods: u32,
+    blocked_periods: u32,
+    relayed_periods: u32,
+}
 
-            let seen = blocking(Handshakes::read).await.unwrap_or_else(|error| {
-                // A relaying node has no rules, and any other reports their loss.
-                tracing::debug!(%error, "failed to read the recent handshakes");
-                Handshakes::default()
-            });
-            self.observe_pod_ports(&seen, &mut ports).await;
+impl TrafficWatch {
+    /// Call this before the node reports its status, which replaces what the previous daemon has found.
+    pub(super) fn new(tester: Arc<Tester>) -> Self {
+        let ports = reported_history(&tester.snapshot(), tester.node.own.node, tester.node.clock.wall());
+        Self { tester, ports, blocked_server: None, full_periods: 0, blocked_periods: 0, relayed_periods: 0 }
+    }
+}
 
-            blocked_server = self.find_blocked_server(&seen, blocked_server).await;
-            let is_blocked = has_lasted(&mut blocked_periods, blocked_server.is_some());
-            faults.set(NodeFault::OutboundBlocked, if is_blocked { Some(self.describe_blocked().await) } else { None });
+impl Task for TrafficWatch {
+    const STALL_TIMEOUT: Duration = STALL_TIMEOUT;
 
-            let relayed = self.relayed_members();
-            let is_relayed = has_lasted(&mut relayed_periods, !relayed.is_empty());
-            faults.set(NodeFault::MembersRelayed, is_relayed.then(|| relayed.join(" ")));
-            sleep(NETWORK_INTERVAL).await;
-        }
+    async fn start(&mut self) -> Next {
+        self.tester.wait_for_node().await
     }
 
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (tester, faults) = (&self.tester, &self.tester.node.faults);
+        let size = full_table_size();
+        let is_full = has_lasted(&mut self.full_periods, size.is_some());
+        let describe = |size| format!("its table of {size} connections is nearly full, so new ones may be dropped");
+        faults.set(NodeFault::ConnectionTableFull, size.filter(|_| is_full).map(describe));
+
+        let seen = blocking(Handshakes::read).await.unwrap_or_else(|error| {
+            // A relaying node has no rules, and any other reports their loss.
+            tracing::debug!(%error, "failed to read the recent handshakes");
+            Handshakes::default()
+        });
+        Box::pin(tester.observe_pod_ports(&seen, &mut self.ports)).await;
+
+        self.blocked_server = Box::pin(tester.find_blocked_server(&seen, self.blocked_server)).await;
+        let is_blocked = has_lasted(&mut self.blocked_periods, self.blocked_server.is_some());
+        faults.set(NodeFault::OutboundBlocked, if is_blocked { Some(tester.describe_blocked().await) } else { None });
+
+        let relayed = tester.relayed_members();
+        let is_relayed = has_lasted(&mut self.relayed_periods, !relayed.is_empty());
+        faults.set(NodeFault::MembersRelayed, is_relayed.then(|| relayed.join(" ")));
+        Ok(Next::After(NETWORK_INTERVAL))
+    }
+}
+
+impl Tester {
     pub(super) fn has_network_fault(&self) -> bool {
         NETWORK_FAULTS.into_iter().any(|fault| self.node.faults.message(fault).is_some())
     }
