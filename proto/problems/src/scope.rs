@@ -12,11 +12,14 @@ use quorate_objects::{
     pod::run_state,
     snapshot::Snapshot,
 };
-use quorate_proto::rpc::problem::{Problem, Scope, Subject};
+use quorate_proto::{
+    clock::Timestamp,
+    rpc::problem::{Problem, Scope, Subject},
+};
 
 use crate::{
     pod,
-    report::subject,
+    report::{changed, seconds_between, subject},
     workload::{CONTROLLERS, desired_pods, top_controller},
 };
 
@@ -43,6 +46,9 @@ const OUTAGE_REASONS: [&str; 20] = [
     "VolumeNotAttached",
     "VolumeOnHold",
 ];
+
+/// Seconds that a node needs to find that a ready pod's port does not serve.
+const PORT_JUDGEMENT: i64 = 60;
 
 /// Returns whether a reason says that a service does not serve.
 #[must_use]
@@ -100,21 +106,29 @@ impl Identity {
     }
 }
 
+/// Without a readiness probe, a pod is ready as soon as it runs, and only its node can tell whether it serves.
+fn is_known_to_work(pod: &Object, now: Timestamp) -> bool {
+    let has_probe = pod.as_pod().spec().all_containers().any(|container| container.readiness_probe().is_some());
+    let ready_since = pod.as_pod().status().condition("Ready").and_then(changed);
+    let is_unproven = ready_since.is_some_and(|since| (0..PORT_JUDGEMENT).contains(&seconds_between(since, now)));
+    pod::is_done(pod) || (pod.as_pod().is_ready() && (has_probe || !is_unproven))
+}
+
 /// The services that are not known to work, by namespace.
 #[derive(Debug, Default)]
 pub struct Outages(BTreeMap<String, BTreeSet<Scope>>);
 
 impl Outages {
-    /// Finds the services that lack a ready pod, however briefly, or that have one of `problems`.
+    /// Finds the services that lack a working pod, however briefly, or that have one of `problems`.
     #[must_use]
-    pub fn find(snapshot: &Snapshot, problems: &[Problem]) -> Self {
+    pub fn find(snapshot: &Snapshot, problems: &[Problem], now: Timestamp) -> Self {
         let mut outages = Self::default();
         for problem in problems.iter().filter(|problem| is_outage(&problem.reason)) {
             outages.add(problem.object.namespace.as_deref(), problem.scope.clone());
         }
         let mut working = BTreeMap::<Subject, u64>::new();
         for pod in snapshot.list(&PODS).map(|stored| &stored.object) {
-            if pod.as_pod().is_ready() || pod::is_done(&pod.unparsed()) {
+            if is_known_to_work(&pod.unparsed(), now) {
                 *working.entry(subject(top_controller(snapshot, pod))).or_default() += 1;
             }
         }

@@ -2,8 +2,8 @@
 //!
 //! Each is an entry of one ConfigMap, so that a patch changes it without touching the others.
 //!
-//! Invariant: a silence follows its problem through pods, reasons and releases, but covers neither another port nor
-//! a more severe fault.
+//! Invariant: a silence follows its problem through pods, reasons and releases, but covers neither another port, nor
+//! a more severe fault, nor a later outage with another reason.
 
 use quorate_objects::{kinds::CONFIGMAPS, object::Object, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_proto::{
@@ -31,6 +31,9 @@ pub struct Terms {
     pub scope: Scope,
     /// Its severity then. An entry from before release 0.6 has none, and covers its object and reason as a whole.
     pub severity: Option<Severity>,
+    /// The time at which it was set, in RFC 3339.
+    #[serde(rename = "setAt")]
+    pub set_at: Option<String>,
 }
 
 /// A stored silence.
@@ -104,7 +107,10 @@ impl Entry {
         if problem.severity < severity || self.terms.scope != problem.scope {
             return false;
         }
-        let is_same_outage = problem.scope.service.is_some() && is_outage(&self.reason) && is_outage(&problem.reason);
+        let time = |text: &Option<String>| text.as_deref()?.parse::<Timestamp>().ok();
+        let began_later = time(&problem.since).zip(time(&self.terms.set_at)).is_some_and(|(since, set)| since > set);
+        let are_outages = is_outage(&self.reason) && is_outage(&problem.reason);
+        let is_same_outage = problem.scope.service.is_some() && are_outages && !began_later;
         let silenced = || Problem { object: self.object.clone(), reason: self.reason.clone(), ..problem.clone() };
         is_same_outage || Identity::of(&silenced()) == Identity::of(problem)
     }

@@ -34,6 +34,9 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: Explain) -> Result
         }
         Explain { field, .. } => return field::run(&field.unwrap_or_default(), &mut session.console),
     };
+    // `problems` names the claim of a Compose project as its volume.
+    let as_claim = |word: String| word.strip_prefix("volume/").map(|name| format!("pvc/{name}")).unwrap_or(word);
+    let what: Vec<String> = what.into_iter().map(as_claim).collect();
     let mut named = Vec::new();
     for target in targets::parse(&what)? {
         named.push(target.require_name("explain")?);

@@ -7,6 +7,7 @@ use quorate_client::{error::CliError, session::Session};
 use quorate_objects::{kinds::CONFIGMAPS, settings::NAMESPACE};
 use quorate_problems::silence::{self, Entry, Terms};
 use quorate_proto::{
+    clock::{Timestamp, rfc3339},
     error::{ApiError, Reason},
     rpc::{
         Reference,
@@ -51,7 +52,7 @@ pub(super) async fn run(session: &mut Session<'_>, command: ProblemsCommand) -> 
     let stored = session.find_by_reference(reference).await?;
     let list = fetch(&session.client, session.named_namespace.clone()).await?;
     let entries = stored.as_ref().map(silence::entries).unwrap_or_default();
-    let mut changes = plan(&name, silence.as_ref(), &list, entries);
+    let mut changes = plan(&name, silence.as_ref(), &list, entries, session.clock.wall());
     if let Some(named) = &session.named_namespace {
         changes.retain(|change| change.namespace.as_ref().is_none_or(|own| own == named));
     }
@@ -91,7 +92,13 @@ fn new_silence(session: &Session<'_>, because: String, period: Option<Duration>)
 }
 
 /// Returns the changes for the problems with this name, and for the stored silences of such problems.
-fn plan(name: &ProblemName, silence: Option<&Silence>, list: &ProblemList, entries: Vec<Entry>) -> Vec<Change> {
+fn plan(
+    name: &ProblemName,
+    silence: Option<&Silence>,
+    list: &ProblemList,
+    entries: Vec<Entry>,
+    now: Timestamp,
+) -> Vec<Change> {
     let is_named = |object: &Subject, scope: &Scope, reason: &str| {
         let names = [scope.name(object), Scope::default().name(object)];
         let is_on_port = name.port.is_none() || name.port == scope.port;
@@ -101,7 +108,7 @@ fn plan(name: &ProblemName, silence: Option<&Silence>, list: &ProblemList, entri
         key,
         namespace: object.namespace.clone(),
         subject: scope.describe(object),
-        terms: silence.map(|silence| Terms { silence: silence.clone(), scope, severity }),
+        terms: silence.map(|silence| Terms { silence: silence.clone(), scope, severity, set_at: Some(rfc3339(now)) }),
     };
     let mut changes = Vec::new();
     for Entry { key, object, reason, terms } in entries {

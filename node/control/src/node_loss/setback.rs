@@ -15,6 +15,7 @@ use quorate_storage::standby::Standby;
 use quorate_storage::{csi, persistent_volume, replicated_volume::Slot};
 
 use super::rehearsal::{HORIZON, Rehearsal};
+use crate::object::taint::{UNREACHABLE, tolerations};
 
 const RELEASE_HINT: &str = "once the machine is off, give its node the taint `node.kubernetes.io/out-of-service`";
 
@@ -154,6 +155,8 @@ pub(super) fn of_missing_pod(rehearsal: &Rehearsal<'_>, pod: &Stored) -> Setback
     }
     let minutes = HORIZON.as_secs() / 60;
     let remains = rehearsal.objects.get(&pod.key).is_some_and(|pod| !pod.object.is_terminating());
+    let tolerates_loss =
+        tolerations(&pod.object).iter().any(|it| it.key.as_deref().is_none_or(|key| key == UNREACHABLE));
     match owner.kind.as_str() {
         "DaemonSet" => not_replaced("the pod of a DaemonSet does not move", "let the DaemonSet select more nodes"),
         "StatefulSet" if rehearsal.objects.get(&pod.key).is_some() => {
@@ -166,6 +169,10 @@ pub(super) fn of_missing_pod(rehearsal: &Rehearsal<'_>, pod: &Stored) -> Setback
         "Job" | "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
             match controller.and_then(|controller| rehearsal.reasons.get(&controller.key)) {
                 Some(reason) => not_replaced(reason, "remove that obstacle"),
+                None if remains && !tolerates_loss => not_replaced(
+                    "its selectors or its volumes rule out every other node",
+                    "use a selector that matches several nodes",
+                ),
                 None if remains => not_replaced(
                     &format!("it tolerates an unreachable node for more than {minutes} minutes"),
                     "give its toleration fewer `tolerationSeconds`",

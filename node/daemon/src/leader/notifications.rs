@@ -123,7 +123,7 @@ async fn notify(leader: &LeaderTasks, notifier: &mut Option<Notifier>) -> Result
         // The leader's memory is ahead of the store while that refuses writes.
         let state = notifier.as_ref().map_or(stored.state(), Notifier::state);
         if state.records.iter().any(|record| record.resolved.is_none()) {
-            outages = offload(|| Outages::find(&snapshot, &problems));
+            outages = offload(|| Outages::find(&snapshot, &problems, leader.clock.wall()));
             silenced.iter().for_each(|problem| outages.excuse(problem));
         }
     }

@@ -18,9 +18,10 @@ fn outage_continues_between_two_reasons_and_ends_with_a_ready_pod() {
     assert_eq!(reported.scope.service.as_deref(), Some("web"));
     let continues = |objects: &[Object]| {
         assert_eq!(summary(objects), "");
-        Outages::find(&snapshot(objects), &[]).continues(&reported)
+        Outages::find(&snapshot(objects), &[], time(0)).continues(&reported)
     };
     assert!(continues(&deployment(1, vec![pod("b", false, 5, &running(5))])));
+    assert!(continues(&deployment(1, vec![pod("b", true, 5, &running(5))])), "it may listen on nothing");
     assert!(!continues(&deployment(1, vec![ready_pod("b")])));
     assert!(!continues(&deployment(0, Vec::new())));
 }
@@ -52,7 +53,7 @@ fn scheduled_service_is_judged_by_its_last_run() {
 
 fn silence_of(problem: &Problem) -> Entry {
     let silence = Silence { because: "known".to_owned(), until: None };
-    let terms = Terms { silence, scope: problem.scope.clone(), severity: Some(problem.severity) };
+    let terms = Terms { silence, scope: problem.scope.clone(), severity: Some(problem.severity), set_at: Some(ago(0)) };
     let stored = object("configmap", "silences", &json!({"data": {silence::key(problem): json!(terms).to_string()}}));
     silence::entries(&stored).remove(0)
 }
@@ -61,6 +62,8 @@ fn silence_of(problem: &Problem) -> Entry {
 fn silence_follows_its_service_but_covers_no_other_port_and_no_worse_fault() {
     let crash = problems(&crashing()).remove(0);
     assert!(silence_of(&crash).covers(&Problem { reason: "ImageUnavailable".to_owned(), ..crash.clone() }));
+    let later = Problem { reason: "ImageUnavailable".to_owned(), since: Some(ago(-600)), ..crash.clone() };
+    assert!(!silence_of(&crash).covers(&later), "the service has worked in between");
     assert!(!silence_of(&crash).covers(&Problem { reason: "OutOfMemory".to_owned(), ..crash.clone() }));
     assert!(!silence_of(&Problem { severity: Severity::Warning, ..crash.clone() }).covers(&crash));
 

@@ -56,7 +56,9 @@ pub(crate) fn status_message(pod: &Object, node_state: &str, outcome: LostPodOut
              before {}",
             rfc3339(when)
         ),
-        LostPodOutcome::Tolerated => format!("{node_state}: the pod tolerates this and stays bound to {node}"),
+        LostPodOutcome::Tolerated => {
+            format!("{node_state}: the pod stays bound to {node}, because it can run nowhere else or tolerates this")
+        }
         LostPodOutcome::Suspended(reason) => format!("{node_state}; {reason}"),
     }
 }

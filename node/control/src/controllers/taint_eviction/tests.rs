@@ -541,9 +541,8 @@ fn pod_bound_to_lost_node_reports_node_lost() {
     cluster.advance(1);
     assert_eq!(
         pod_statuses(&cluster, "n3"),
-        [
-            "NodeLost no heartbeat from n3 for over 6s: the pod tolerates this and stays bound to n3 | False NodeNotReady"
-        ]
+        ["NodeLost no heartbeat from n3 for over 6s: the pod stays bound to n3, because it can run nowhere else or \
+             tolerates this | False NodeNotReady"]
     );
 }
 

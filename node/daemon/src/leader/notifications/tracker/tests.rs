@@ -92,7 +92,8 @@ fn outage_is_not_resolved_when_its_reason_changes() {
         (100..400, vec![outage("pending", "Unschedulable")]),
         (400..500, Vec::new()),
     ] {
-        site.tracker.outages = Outages::find(&quorate_objects::snapshot::Snapshot::default(), &problems);
+        site.tracker.outages =
+            Outages::find(&quorate_objects::snapshot::Snapshot::default(), &problems, Timestamp::UNIX_EPOCH);
         site.run(period, |_| problems.clone());
     }
     assert_eq!(site.messages, ["10: +lost", "110: +pending", "430: -lost -pending"]);
