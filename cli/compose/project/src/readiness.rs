@@ -204,7 +204,7 @@ fn lost_node(pod: &Object) -> Option<String> {
     Some(format!("node {node} is unreachable"))
 }
 
-fn lacks_address(service: &Object) -> bool {
+pub(crate) fn lacks_address(service: &Object) -> bool {
     service.as_service().is_load_balancer() && service.as_service().load_balancer_ingress().is_empty()
 }
 

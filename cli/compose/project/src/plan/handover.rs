@@ -113,6 +113,10 @@ fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>) -> bool {
     let Some(stored) = change.stored.as_ref().filter(|stored| stored.kind() == SERVICES.kind) else { return false };
     let desired = change.manifest.object.items(PORTS);
     let is_published = stored.as_service().is_load_balancer();
+    // A Service without an address serves nobody, and an earlier port may be the reason why it has none.
+    if readiness::lacks_address(stored) {
+        return false;
+    }
     let mut earlier = stored.items(PORTS).to_vec();
     earlier.retain(|port| !is_published || !taken.contains(&port_name(port)));
     let stays = |port: &Value| {

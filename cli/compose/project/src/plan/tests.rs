@@ -38,6 +38,9 @@ fn serving(services: &str) -> Observed {
         let mut object = compose::to_manifest(resource, "apply").unwrap().object;
         let applied = object.clone().into_value().to_string();
         object.set(&["metadata", "annotations", LAST_APPLIED], applied);
+        if object.kind() == "Service" && object.as_service().is_load_balancer() {
+            object.set(&["status", "loadBalancer", "ingress"], json!([{"ip": "192.0.2.1"}]));
+        }
         objects.push(object);
     }
     for service in &project.services {
@@ -85,6 +88,22 @@ fn port_that_moves_to_another_service_does_not_wait() {
     let plan = plan(&services("'80:80', '81:81'", ""), &services("'81:81'", "'80:80'"));
     let published = plan.changes().find(|change| change.manifest.object.name() == "a-published").unwrap();
     assert_eq!(published.manifest.object.items(&["spec", "ports"]).len(), 1);
+}
+
+#[test]
+fn port_that_has_got_no_address_is_dropped_at_once() {
+    let service = |port: u16| format!("a: {{image: a, restart: always, ports: ['{port}:80']}}");
+    let written_ports = |observed: &Observed| {
+        let plan = Plan::new(&target(&service(9443)), observed, Occasion::Update).unwrap();
+        let published = plan.changes().find(|change| change.manifest.object.name() == "a-published").unwrap();
+        published.manifest.object.items(&["spec", "ports"]).len()
+    };
+    let mut observed = serving(&service(7443));
+    assert_eq!(written_ports(&observed), 2);
+    for object in &mut observed.objects {
+        object.merge(&json!({"status": {"loadBalancer": null}}));
+    }
+    assert_eq!(written_ports(&observed), 1);
 }
 
 #[test]
