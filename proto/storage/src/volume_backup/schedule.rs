@@ -146,7 +146,13 @@ pub fn resolve_schedule(claim: &Object, namespace: Option<&Object>, site: Option
     let count = |field: fn(&ScheduleSettings) -> Option<u32>| field(&own).or_else(|| field(inherited.as_ref()?));
     let keep = count(|settings| settings.keep);
     // A shorter interval alone must not shorten the history.
-    let inherited_days = if keep.is_none() { fallback.daily_backups_for(every_seconds) } else { fallback.keep_daily };
+    let has_site_interval = own.every.is_none() && inherited.as_ref().is_none_or(|settings| settings.every.is_none());
+    let inherited_days = match keep {
+        None => fallback.daily_backups_for(every_seconds),
+        // The count may have been chosen while the site made one backup a day.
+        Some(keep) if has_site_interval && fallback.keep_daily > 0 => fallback.keep_daily.max(keep),
+        Some(_) => fallback.keep_daily,
+    };
     Some(Schedule {
         every_seconds,
         keep: keep.unwrap_or(fallback.keep),

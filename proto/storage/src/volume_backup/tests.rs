@@ -71,6 +71,13 @@ fn each_count_of_the_calendar_is_inherited_separately() {
 }
 
 #[test]
+fn own_count_keeps_its_days_when_the_site_backs_up_more_often() {
+    let site = Schedule { keep_daily: 7, ..Schedule::new(3600, 7) };
+    let resolved = resolve_schedule(&claim("a", &json!({KEEP: "30"})), None, Some(site));
+    assert_eq!(resolved, Some(Schedule { keep: 30, keep_daily: 30, ..site }));
+}
+
+#[test]
 fn ephemeral_claim_inherits_no_schedule() {
     let site = Some(Schedule::new(60, 1));
     let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "1", "controller": true}]);
