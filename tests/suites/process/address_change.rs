@@ -55,7 +55,7 @@ fn high_latency_cluster_forms_and_survives_leader_loss() {
         cluster.add_latency(name, Duration::from_millis(200));
     }
     cluster.bootstrap();
-    let status = cluster.wait_for_output("n1", "status", |status| status.contains("timeout 3200 to 5600 ms"));
+    let status = cluster.wait_for_output("n1", "cluster status", |status| status.contains("timeout 3200 to 5600 ms"));
     assert!(status.lines().any(|line| line.split_whitespace().take(2).eq(["n1", "leader"])), "{status}");
     cluster.kill("n1");
     cluster.apply("n2", "kept", &config_map("kept"));
