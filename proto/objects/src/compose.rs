@@ -5,7 +5,7 @@ pub mod project;
 pub mod release;
 
 pub use self::health::{UNHEALTHY_AFTER, time_until_unhealthy, unhealthy_containers};
-use crate::object::Object;
+use crate::{kinds::PODS, object::Object};
 
 /// The annotation of a claim that a restore has created, with the ID of the backup. A project adopts such a claim.
 pub const RESTORED_FROM: &str = "quorate.dev/restored-from";
@@ -120,4 +120,10 @@ pub fn is_export_pod(pod: &Object) -> bool {
 #[must_use]
 pub fn is_import_unfinished(claim: &Object) -> bool {
     claim.annotation(POPULATION_SOURCE) == Some(VOLUME_IMPORT) && claim.annotation(POPULATED).is_none()
+}
+
+/// Returns whether an object is a pod that the schedule of a service has started. Those of `compose run` have no owner.
+#[must_use]
+pub fn is_scheduled_run(object: &Object) -> bool {
+    object.kind() == PODS.kind && object.label(ONE_OFF_LABEL).is_some() && object.is_owned()
 }

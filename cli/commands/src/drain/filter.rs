@@ -5,7 +5,7 @@
 use quorate_args::Drain;
 use quorate_client::output::namespaced_name;
 use quorate_compose::PROJECT_LABEL;
-use quorate_objects::{kinds::DAEMONSETS, object::Object};
+use quorate_objects::{compose::is_scheduled_run, kinds::DAEMONSETS, object::Object};
 use thiserror::Error;
 
 /// The result of filtering a node's pods.
@@ -68,6 +68,9 @@ pub(super) fn filter_pods(pods: Vec<Object>, allowed: &Drain) -> Result<Filtered
                 continue;
             }
             Some(_) => {}
+            None if is_scheduled_run(&pod) => {
+                filtered.warnings.push(format!("the scheduled run {name} ends early, and is not repeated"));
+            }
             None => unmanaged.push(name.clone()),
         }
         if has_local_data(&pod) {
@@ -118,6 +121,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn scheduled_run_needs_no_force() {
+        let quorate_args::Verb::Drain(plain) = quorate_args::parse(["quorate", "drain", "n1"]).unwrap().verb else {
+            panic!("unexpected verb")
+        };
+        let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "cleanup", "uid": "1"});
+        for (owners, is_evicted) in [(json!([owner]), true), (json!([]), false)] {
+            let labels = json!({quorate_compose::ONE_OFF_LABEL: "cleanup"});
+            let metadata = json!({"name": "cleanup-run-1", "labels": labels, "ownerReferences": owners});
+            let pod = Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata})).unwrap();
+            assert_eq!(filter_pods(vec![pod], &plain).is_ok(), is_evicted);
+        }
+    }
 
     #[test]
     fn shared_memory_and_compose_tmpfs_are_not_data() {

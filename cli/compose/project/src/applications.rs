@@ -9,6 +9,7 @@ use quorate_objects::{
     kinds::{DAEMONSETS, DEPLOYMENTS, INGRESSES, PODS, SERVICES, STATEFULSETS},
     object::Object,
 };
+use quorate_policy::workload::scheduled_service::ScheduledService;
 use quorate_proto::error::{ApiError, Reason};
 
 use crate::ps;
@@ -23,6 +24,7 @@ struct Application {
     has_workloads: bool,
     ready: i64,
     desired: i64,
+    has_active_job: bool,
     addresses: BTreeSet<String>,
 }
 
@@ -60,6 +62,8 @@ fn lines(objects: &[Object]) -> Vec<String> {
             let workload = object.as_workload();
             let desired = workload.desired_pods().unwrap_or(0);
             application.has_workloads = true;
+            let neighbours = objects.iter().filter(|other| other.namespace() == object.namespace());
+            application.has_active_job |= ScheduledService::of(object).is_some_and(|job| !job.is_resting(neighbours));
             application.desired += desired;
             // The surplus of one workload's update must not hide another's missing pod.
             application.ready += workload.ready_replicas().or(workload.number_available()).unwrap_or(0).min(desired);
@@ -82,8 +86,11 @@ fn lines(objects: &[Object]) -> Vec<String> {
 
 impl Application {
     fn describe(&self) -> String {
-        let state =
-            if self.desired == 0 { "stopped".to_owned() } else { format!("{}/{} ready", self.ready, self.desired) };
+        let state = match self.desired {
+            0 if self.has_active_job => "scheduled".to_owned(),
+            0 => "stopped".to_owned(),
+            desired => format!("{}/{desired} ready", self.ready),
+        };
         let mut addresses: Vec<&str> = self.addresses.iter().map(String::as_str).collect();
         addresses.sort_by_key(|address| !address.contains("://"));
         if addresses.len() > MAX_ADDRESSES {
@@ -111,5 +118,9 @@ mod tests {
         let objects = [deployment("blog", 0, 0), deployment("shop", 1, 2), deployment("shop", 1, 0), ingress];
         let objects = objects.map(|object| Object::from_value(object).unwrap());
         assert_eq!(lines(&objects), ["shop   1/2 ready    http://shop.test/", "blog   stopped"]);
+
+        let mut job = deployment("jobs", 0, 0);
+        job["metadata"]["annotations"] = json!({"quorate.dev/schedule": "@daily"});
+        assert_eq!(lines(&[Object::from_value(job).unwrap()]), ["jobs   scheduled"]);
     }
 }

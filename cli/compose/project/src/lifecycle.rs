@@ -23,6 +23,7 @@ use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of
 use quorate_compose::{Condition, ONE_OFF_LABEL, Options, PROJECT_LABEL};
 use quorate_objects::{
     compose::STOPPED_WITHOUT_PODS as STOPPED,
+    compose::is_scheduled_run,
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, REPLICASETS, SERVICES},
     object::Object,
     pod::{
@@ -30,10 +31,7 @@ use quorate_objects::{
         task::{self, has_finished},
     },
 };
-use quorate_policy::workload::{
-    rollout::{is_same_template, template},
-    scheduled_service,
-};
+use quorate_policy::workload::rollout::{is_same_template, template};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -168,9 +166,7 @@ pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, proje
 /// Waits for the scheduled runs of a project, which the cluster ends when an operation other than a release begins.
 pub(crate) async fn await_end_of_runs(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
     let pods = inventory::list(session, project, &[&PODS]).await?;
-    for run in pods
-        .iter()
-        .filter(|pod| scheduled_service::is_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost())
+    for run in pods.iter().filter(|pod| is_scheduled_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost())
     {
         // The run may finish before the cluster has deleted it.
         inventory::delete(session, run, Propagation::Background).await?;

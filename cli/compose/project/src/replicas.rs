@@ -8,8 +8,7 @@ use quorate_commands::{
     resource::pod_selection::container_spec,
 };
 use quorate_compose::{ONE_OFF_LABEL, dns_label};
-use quorate_objects::{accessors::ContainerStatus, kinds::PODS, object::Object};
-use quorate_policy::workload::scheduled_service;
+use quorate_objects::{accessors::ContainerStatus, compose::is_scheduled_run, kinds::PODS, object::Object};
 use quorate_proto::error::{ApiError, Reason};
 
 /// The hint of an error about a service that is missing or in the wrong state.
@@ -23,7 +22,7 @@ pub(crate) fn is_replica(object: &Object) -> bool {
 
 /// Returns whether an object is a replica or a scheduled run.
 pub(crate) fn belongs_to_service(object: &Object) -> bool {
-    is_replica(object) || scheduled_service::is_run(object)
+    is_replica(object) || is_scheduled_run(object)
 }
 
 /// Lists the pods of a workload, including those that are terminating or have finished.

@@ -35,6 +35,7 @@ use quorate_objects::{
     kinds::{DAEMONSETS, Kind, PERSISTENTVOLUMECLAIMS, PODS, Registry, SECRETS},
     object::Object,
 };
+use quorate_policy::workload::scheduled_service::ScheduledService;
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
@@ -258,6 +259,14 @@ async fn check_conflicts(
     if objects::joins_service(service, settings.arguments) && service.workload.object["kind"] == *DAEMONSETS.kind {
         let because = format!("service {name} is global, so its DaemonSet would take over a pod with its addresses");
         return conflict(because, "publish the ports with -p");
+    }
+    let (_, command) = exec::split_service(&settings.arguments.words);
+    let workload = compose::to_manifest(&service.workload, "create")?.object;
+    if let Some(job) = ScheduledService::of(&workload).filter(|_| command.is_empty())
+        && inventory::list(session, project, &[&PODS]).await?.iter().any(|pod| job.is_running_in(pod))
+    {
+        let hint = format!("wait for its end, or end it with `quorate compose restart {name}`");
+        return conflict(format!("job {name} is running, and never overlaps itself"), &hint);
     }
     let pods = replicas::of_workload(session, project, name).await?;
     if pods.iter().all(|pod| pod.as_pod().is_finished()) {

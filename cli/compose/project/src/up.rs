@@ -26,6 +26,7 @@ use quorate_commands::{
 };
 use quorate_compose::{ONE_OFF_LABEL, Options, Project, ResolvedImage, Service};
 use quorate_objects::kinds::{DEPLOYMENTS, PERSISTENTVOLUMECLAIMS, PODS};
+use quorate_policy::workload::scheduled_service::SCHEDULE;
 use quorate_proto::rpc::project::{OperationKind, ProjectStatus, Stage};
 use serde_json::json;
 
@@ -286,6 +287,9 @@ fn adjust(mut project: Project, options: &Options, settings: &UpSettings) -> Res
         };
         if service.workload.object["kind"] != *DEPLOYMENTS.kind {
             return Err(refuse("it runs to completion or on every node", "set `deploy.replicas` in the file"));
+        }
+        if service.workload.object["metadata"]["annotations"][SCHEDULE].is_string() {
+            return Err(refuse("it runs on a schedule", &format!("`quorate compose run --rm {name}` runs it once")));
         }
         if let Some(path) = storage::own_anonymous_volume(service).filter(|_| *replicas > 1) {
             let because = format!("its replicas would write to the same anonymous volume {}", path.escape_debug());

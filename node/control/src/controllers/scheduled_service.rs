@@ -12,7 +12,10 @@ use quorate_objects::{
     object::Object,
     snapshot::{Snapshot, Stored},
 };
-use quorate_policy::workload::scheduled_service::{self, HANDLED_UNTIL, ScheduledService};
+use quorate_policy::workload::{
+    rollout::REVISION,
+    scheduled_service::{self, HANDLED_UNTIL, ScheduledService},
+};
 use quorate_proto::{clock::time_between, kv::txn::Txn, rpc::project::OperationKind};
 use serde_json::json;
 
@@ -52,7 +55,9 @@ pub(crate) fn reconcile(
     let must_end =
         is_resting || operation.is_some_and(|kind| !matches!(kind, OperationKind::Release | OperationKind::Creation));
     let pods: Vec<&Stored> = state.objects.list_in(&PODS, namespace).map(AsRef::as_ref).collect();
-    decision.propose_each(obsolete_runs(service, &pods, must_end).map(|run| delete_pod(Txn::new(), run, context.wall)));
+    let is_superseded = |run: &Object| run.annotation(REVISION) != workload.annotation(REVISION) && cannot_start(run);
+    let obsolete = obsolete_runs(service, &pods, |run| must_end || is_superseded(run));
+    decision.propose_each(obsolete.into_iter().map(|run| delete_pod(Txn::new(), run, context.wall)));
 
     if !context.is_wall_confirmed {
         return decision.wait_for_confirmed_time(&stored.key, context);
@@ -89,17 +94,25 @@ fn active_operation(objects: &Snapshot, workload: &Object) -> Option<OperationKi
     record.status.active().map(|operation| operation.kind)
 }
 
-/// Returns the finished runs beyond the limit, and the active ones if they `must_end`.
+/// Returns the finished runs beyond the limit, and the active ones that `must_end`.
 fn obsolete_runs<'a>(
     service: ScheduledService<'_>,
     pods: &[&'a Stored],
-    must_end: bool,
-) -> impl Iterator<Item = &'a Stored> + use<'a> {
+    must_end: impl Fn(&Object) -> bool,
+) -> Vec<&'a Stored> {
     let runs = pods.iter().copied().filter(|pod| service.has_started(&pod.object) && !pod.object.is_terminating());
     let (mut finished, active): (Vec<&Stored>, Vec<&Stored>) = runs.partition(|run| run.object.as_pod().is_finished());
     finished.sort_by_key(|run| run.created);
     finished.truncate(finished.len().saturating_sub(KEPT_RUNS));
-    finished.into_iter().chain(active.into_iter().filter(move |_| must_end))
+    finished.into_iter().chain(active.into_iter().filter(|run| must_end(&run.object))).collect()
+}
+
+/// Returns whether a run fits no node, or its container has failed to start. It would block all later runs.
+fn cannot_start(run: &Object) -> bool {
+    let status = run.as_pod().status();
+    let is_unschedulable = status.condition("PodScheduled").is_some_and(|scheduled| !scheduled.is_true());
+    let mut reasons = status.all_container_statuses().filter_map(|container| container.state().waiting()?.reason());
+    is_unschedulable || reasons.any(|reason| !matches!(reason, "ContainerCreating" | "PodInitializing"))
 }
 
 /// Builds the pod of a run. It keeps the service's label, so that the service's NetworkPolicy applies to it.
@@ -110,13 +123,16 @@ fn new_run(workload: &Object, context: &ReconcileContext<'_>) -> Option<Object> 
     let owner = json!({"apiVersion": workload.api_version(), "kind": workload.kind(), "name": workload.name(), "uid": workload.uid()});
     pod.set(&["metadata", "ownerReferences"], json!([owner]));
     pod.set(&["spec", "restartPolicy"], "Never");
+    if let Some(revision) = workload.annotation(REVISION) {
+        pod.set(&["metadata", "annotations", REVISION], revision);
+    }
     Some(pod)
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::pod::run_state::STOPPED;
-    use quorate_policy::workload::scheduled_service::{SCHEDULE, is_run};
+    use quorate_objects::{compose::is_scheduled_run, pod::run_state::STOPPED};
+    use quorate_policy::workload::scheduled_service::SCHEDULE;
     use quorate_proto::kv::key::Key;
 
     use super::*;
@@ -126,7 +142,7 @@ mod tests {
 
     /// Returns a project with a server and an hourly job, and their keys.
     fn project() -> (Cluster, Key, Key) {
-        let mut cluster = Cluster::with_nodes(1);
+        let mut cluster = Cluster::with_nodes(3);
         let [mut web, mut job] = [deployment("web", 1, "web:1"), deployment("cleanup", 0, "web:1")];
         for workload in [&mut web, &mut job] {
             workload["metadata"]["labels"] = json!({PROJECT_LABEL: "shop"});
@@ -139,7 +155,7 @@ mod tests {
     }
 
     fn runs(cluster: &Cluster, is_finished: bool) -> Vec<Key> {
-        let all = cluster.objects.list(&PODS).filter(|pod| is_run(&pod.object));
+        let all = cluster.objects.list(&PODS).filter(|pod| is_scheduled_run(&pod.object));
         all.filter(|pod| pod.object.as_pod().is_finished() == is_finished).map(|pod| pod.key.clone()).collect()
     }
 
@@ -164,6 +180,34 @@ mod tests {
             finish(&mut cluster);
         }
         assert_eq!(runs(&cluster, true).len(), KEPT_RUNS);
+    }
+
+    #[test]
+    fn run_on_a_lost_node_blocks_the_next_only_until_it_is_evicted() {
+        let (mut cluster, ..) = project();
+        cluster.advance(HOUR);
+        let [lost] = <[Key; 1]>::try_from(runs(&cluster, false)).unwrap();
+        cluster.partitioned = vec![cluster.get(&lost).object.as_pod().node_name().unwrap().into()];
+        cluster.advance(10);
+        cluster.advance(HOUR);
+        assert!(cluster.get(&lost).object.is_terminating());
+        assert_eq!(runs(&cluster, false).len(), 2);
+    }
+
+    #[test]
+    fn release_ends_a_run_only_if_that_cannot_start() {
+        for (selector, is_kept) in [(json!({"disk": "none"}), false), (json!({}), true)] {
+            let (mut cluster, _, job) = project();
+            cluster.patch(&job, &json!({"spec": {"template": {"spec": {"nodeSelector": selector}}}}));
+            cluster.run();
+            cluster.advance(HOUR);
+            let first = runs(&cluster, false);
+            cluster.advance(HOUR / 2);
+            assert_eq!((first.len(), &runs(&cluster, false)), (1, &first));
+            cluster.patch(&job, &json!({"spec": {"template": {"spec": {"nodeSelector": null, "hostname": "new"}}}}));
+            cluster.run();
+            assert_eq!(runs(&cluster, false).contains(&first[0]), is_kept);
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@
 
 use jiff::Timestamp;
 use quorate_objects::{
-    compose::{ONE_OFF_LABEL, PROJECT_LABEL, STOPPED_WITHOUT_PODS},
-    kinds::{DEPLOYMENTS, PODS},
+    compose::{ONE_OFF_LABEL, PROJECT_LABEL, STOPPED_WITHOUT_PODS, is_scheduled_run},
+    kinds::DEPLOYMENTS,
     object::Object,
     pod::run_state,
 };
@@ -80,21 +80,18 @@ impl<'a> ScheduledService<'a> {
     /// Returns whether an object is a pod that the schedule has started.
     #[must_use]
     pub fn has_started(self, pod: &Object) -> bool {
-        is_run(pod) && pod.is_owned_by(self.workload)
+        is_scheduled_run(pod) && pod.is_owned_by(self.workload)
     }
 
     /// Returns whether a pod runs the service's command, on the schedule or for `compose run`.
     #[must_use]
     pub fn is_running_in(self, pod: &Object) -> bool {
         let is_of_project = pod.label(PROJECT_LABEL) == self.workload.label(PROJECT_LABEL);
-        is_of_project && pod.label(ONE_OFF_LABEL) == Some(self.workload.name()) && !pod.as_pod().is_finished()
+        // An evicted pod remains until its node returns, which may be never.
+        let is_given_up = pod.as_pod().is_lost() && pod.is_terminating();
+        let has_ended = pod.as_pod().is_finished() || is_given_up;
+        is_of_project && pod.label(ONE_OFF_LABEL) == Some(self.workload.name()) && !has_ended
     }
-}
-
-/// Returns whether an object is a pod that any schedule has started. Those of `compose run` have no owner.
-#[must_use]
-pub fn is_run(object: &Object) -> bool {
-    object.kind() == PODS.kind && object.label(ONE_OFF_LABEL).is_some() && object.is_owned()
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ impl Job {
             last_result: match last.and_then(|run| run.as_pod().status().phase()) {
                 Some("Succeeded") => "succeeded",
                 Some("Failed") => "failed",
+                _ if last.is_some_and(|run| run.as_pod().is_lost()) => "its node is lost",
                 Some("Running") => "running",
                 _ => "starting",
             },

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use quorate_objects::{
+    compose::is_scheduled_run,
     kinds::{DAEMONSETS, PERSISTENTVOLUMECLAIMS},
     object::Object,
     pod::container_options::PodDefinition,
@@ -41,7 +42,7 @@ pub fn check_replaceable_pods(snapshot: &Snapshot, claims: &[&Object], force: bo
         if let Some(claim) = claims.iter().find(|claim| claim.is_controlled_by(pod)) {
             return Err(CreateError::Ephemeral { claim: claim.name().to_owned(), pod: pod.name().to_owned() });
         }
-        if !force && !pod.has_controller() {
+        if !force && !pod.has_controller() && !is_scheduled_run(pod) {
             return Err(CreateError::BarePod { pod: pod.name().to_owned() });
         }
     }
