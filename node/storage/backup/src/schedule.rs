@@ -104,6 +104,14 @@ impl Schedule {
         }
     }
 
+    /// Returns the number of files with which another interval reaches at least as far back, within the limit.
+    #[must_use]
+    pub fn keep_for(&self, every: Duration) -> usize {
+        let history = self.every.as_secs().saturating_mul(self.keep as u64);
+        let needed = usize::try_from(history.div_ceil(every.as_secs().max(1))).unwrap_or(MAX_KEEP);
+        needed.clamp(self.keep, MAX_KEEP)
+    }
+
     /// Returns the `data` of the ConfigMap.
     #[must_use]
     pub fn to_data(&self) -> BTreeMap<&'static str, String> {
@@ -166,6 +174,12 @@ mod tests {
         assert_eq!(parse(&json!({})), Err(ScheduleError::RecipientCount));
         assert_eq!(parse(&json!({"recipients": "age1"})), Err(InvalidRecipient.into()));
         assert_eq!(parse(&json!({"path": "/tmp"})), Err(ScheduleError::UnknownKey("path".to_owned())));
+    }
+
+    #[test]
+    fn shorter_interval_keeps_the_history() {
+        let keep = |minutes| Schedule::default().keep_for(Duration::from_mins(minutes));
+        assert_eq!([60, 1, 24 * 60, 48 * 60].map(keep), [168, MAX_KEEP, 7, 7]);
     }
 
     #[test]

@@ -2,7 +2,10 @@
 //!
 //! The files' schedule is a ConfigMap. A command line that has changed it in any release still does.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use quorate_args::{
     BackupSchedule, Verb,
@@ -11,7 +14,7 @@ use quorate_args::{
 use quorate_backup::schedule::{NAME, NAMESPACE, Schedule, ScheduleError};
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::volume::target;
-use quorate_objects::{kinds::CONFIGMAPS, object::Object};
+use quorate_objects::{kinds::CONFIGMAPS, meta::duration, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     rpc::{Propagation, Reference},
@@ -72,6 +75,14 @@ pub(crate) async fn run(session: &mut Session<'_>, arguments: BackupSchedule) ->
     } else {
         // This is also the way to repair an invalid schedule, whose settings cannot be kept.
         let mut warnings = Vec::new();
+        let previous = current.as_ref().and_then(|current| current.as_ref().ok());
+        let keep = keep.or_else(|| Some(previous?.keep_for(every?)));
+        let history = |every: Duration, keep: usize| every.as_secs().saturating_mul(keep as u64);
+        if let (Some(previous), Some(every), Some(keep)) = (previous, every, keep)
+            && history(every, keep) < history(previous.every, previous.keep)
+        {
+            warnings.push(format!("the files now reach back only {}", duration::format(history(every, keep))));
+        }
         let current = match current {
             Some(Ok(current)) => current,
             Some(Err(error)) => {
