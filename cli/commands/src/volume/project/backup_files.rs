@@ -5,6 +5,7 @@
 mod place;
 
 use std::{
+    collections::BTreeSet,
     fs::{self, Permissions},
     io::{self, BufRead as _, BufReader},
     os::unix::fs::PermissionsExt as _,
@@ -30,10 +31,14 @@ use quorate_proto::{
         volume::{BackupPath, BackupSnapshot, VolumeRequest},
     },
 };
-use quorate_storage::volume_backup::selection::{self, WantedClaim};
+use quorate_storage::{
+    in_place::InPlace,
+    volume_backup::selection::{self, WantedClaim},
+};
 use serde::Deserialize;
 use tempfile::TempDir;
 
+use self::place::{ClaimPath, Layout};
 use super::Project;
 use crate::{
     copy::{read_responses, unpack_entries, with_path},
@@ -87,8 +92,10 @@ pub(super) async fn run(session: &mut Session<'_>, name: &str, command: &BackupF
         }
         BackupFiles::Get { path, destination, snapshot } => {
             let found = find(session, &project, &listed, path, snapshot.as_deref()).await?;
-            let name =
-                Path::new(path.rsplit(':').next().unwrap_or(path)).file_name().unwrap_or(found.wanted.claim.as_ref());
+            // The root of a volume has no name in the backup.
+            let named =
+                if found.wanted.path.is_empty() { path.rsplit(':').next().unwrap_or(path) } else { &found.wanted.path };
+            let name = Path::new(named).file_name().unwrap_or(found.wanted.claim.as_ref());
             let destination = if destination.is_dir() { destination.join(name) } else { destination.clone() };
             let skipped = Box::pin(fetch(session, found, &destination)).await?;
             session.warn(&skipped)?;
@@ -120,15 +127,27 @@ async fn find(
 ) -> Result<Found, CliError> {
     let mut claims: Vec<&str> =
         listed.iter().rev().flat_map(|backup| &backup.volumes).map(|it| it.claim.as_str()).collect();
-    let Some((claim, path)) = place::resolve(given, &project.workloads, &claims) else {
-        claims.sort_unstable();
-        claims.dedup();
+    let mut known = BTreeSet::new();
+    claims.retain(|claim| known.insert(*claim));
+    // An invalid place has no backup.
+    let places = project.claims.iter().filter_map(|claim| Some((claim.name(), InPlace::of(claim).ok()??)));
+    let directory = project.directory_volume().and_then(|volume| volume.host_path.as_deref());
+    let layout = Layout { workloads: &project.workloads, claims: &claims, places: places.collect(), directory };
+    let Some(resolved) = layout.resolve(given) else {
         let error =
             ApiError::new(Reason::NotFound, FAILED, format!("no backup has a volume or a mounted path `{given}`"));
         return Err(error
             .hint(format!("begin with ./ for a mounted directory, or with one of: {}", claims.join(", ")))
             .into());
     };
+    let nested = layout.nested_claims(&resolved);
+    if !nested.is_empty() {
+        session.warn(&[format!(
+            "`{given}` lacks the mounted directories, which are volumes of their own: {}",
+            nested.join(", ")
+        )])?;
+    }
+    let ClaimPath { claim, path } = resolved;
     let (now, namespace) = (session.clock.wall(), session.namespace().to_owned());
     let present = project.claims.iter().find(|stored| stored.name() == claim);
     let wanted =

@@ -1,6 +1,6 @@
 //! Finds the claim that has a path of a Compose file (pure).
 
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use quorate_compose::first_version;
 use quorate_objects::{
@@ -8,54 +8,126 @@ use quorate_objects::{
     json_list::items,
     object::Object,
 };
+use quorate_storage::in_place::InPlace;
 
 use crate::copy::plain_path;
 
-/// Returns the claim of `VOLUME/PATH`, `./PATH`, `/PATH` or `SERVICE:/PATH`, and the path in it. `claims` are those of the
-/// backups, the newest first.
-pub(super) fn resolve(given: &str, workloads: &[Object], claims: &[&str]) -> Option<(String, String)> {
-    let (claim, path) = match given.split_once(':').filter(|(name, _)| !name.contains('/')) {
-        Some((name, path)) => {
-            let mut mounted =
-                workloads.iter().filter_map(|workload| in_service(workload, &dns_label(name), Path::new(path)));
-            mounted.next().or_else(|| in_files(&format!("{name}/{path}"), claims))
-        }
-        None => in_files(given, claims),
-    }?;
-    Some((claim, plain_path(Path::new(&path))?.to_str()?.to_owned()))
+/// A path in the backups of a claim.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ClaimPath {
+    pub(super) claim: String,
+    /// It is relative, and empty for the whole claim.
+    pub(super) path: String,
 }
 
-fn in_files(given: &str, claims: &[&str]) -> Option<(String, String)> {
+/// What tells where the paths of a project are.
+pub(super) struct Layout<'a> {
+    pub(super) workloads: &'a [Object],
+    /// The claims of the backups, the newest first.
+    pub(super) claims: &'a [&'a str],
+    /// The claims whose data is at a path of their node.
+    pub(super) places: Vec<(&'a str, InPlace)>,
+    /// The project's directory on that node.
+    pub(super) directory: Option<&'a str>,
+}
+
+impl ClaimPath {
+    fn new(claim: &str, path: &Path) -> Option<Self> {
+        Some(Self { claim: claim.to_owned(), path: plain_path(path)?.to_str()?.to_owned() })
+    }
+}
+
+impl Layout<'_> {
+    /// Resolves `VOLUME/PATH`, `./PATH`, `../PATH`, `/PATH` or `SERVICE:/PATH`.
+    pub(super) fn resolve(&self, given: &str) -> Option<ClaimPath> {
+        match given.split_once(':').filter(|(name, _)| !name.contains('/')) {
+            Some((name, path)) => {
+                let service = dns_label(name);
+                let mounted = self.workloads.iter().find_map(|it| self.in_service(it, &service, Path::new(path)));
+                mounted.or_else(|| in_files(&format!("{name}/{path}"), self.claims))
+            }
+            None if given.starts_with(['.', '/']) => {
+                let on_node = normalize(&Path::new(self.directory.unwrap_or_default()).join(given));
+                self.in_place(&on_node).or_else(|| in_files(given, self.claims))
+            }
+            None => in_files(given, self.claims),
+        }
+    }
+
+    /// Returns the claims that are mounted below a directory of the project's own claim, which lacks their files.
+    pub(super) fn nested_claims(&self, found: &ClaimPath) -> Vec<&str> {
+        let Some((_, outer)) = self.places.iter().find(|(claim, _)| *claim == found.claim) else {
+            let is_whole_project = found.claim == PROJECT_CLAIM && found.path.is_empty();
+            return self
+                .claims
+                .iter()
+                .copied()
+                .filter(|claim| is_whole_project && claim.starts_with("bind-"))
+                .collect();
+        };
+        let directory = Path::new(&outer.directory).join(&found.path);
+        let is_nested =
+            |inner: &InPlace| !outer.contains(&inner.directory) && Path::new(&inner.directory).starts_with(&directory);
+        self.places
+            .iter()
+            .filter(|(claim, inner)| *claim != found.claim && is_nested(inner))
+            .map(|(claim, _)| *claim)
+            .collect()
+    }
+
+    /// Finds the innermost claim that has a path of the node.
+    fn in_place(&self, path: &Path) -> Option<ClaimPath> {
+        let text = path.to_str()?;
+        let containing = self.places.iter().filter(|(_, place)| place.contains(text));
+        let (claim, place) = containing.max_by_key(|(_, place)| place.directory.len())?;
+        ClaimPath::new(claim, path.strip_prefix(&place.directory).ok()?)
+    }
+
+    /// Follows the innermost mount of a container that contains a path.
+    fn in_service(&self, workload: &Object, service: &str, path: &Path) -> Option<ClaimPath> {
+        let spec = workload.as_workload().pod_spec_json()?;
+        let container = items(&spec["containers"]).iter().find(|container| container["name"] == service)?;
+        let mounts = items(&container["volumeMounts"]).iter();
+        let containing =
+            mounts.filter_map(|mount| Some((mount, path.strip_prefix(mount["mountPath"].as_str()?).ok()?)));
+        let (mount, rest) = containing.min_by_key(|(_, rest)| rest.components().count())?;
+        let volume = items(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
+        let inside = Path::new(mount["subPath"].as_str().unwrap_or_default()).join(rest);
+        match volume["hostPath"]["path"].as_str() {
+            Some(on_node) => self.in_place(&normalize(&Path::new(on_node).join(inside))),
+            None => ClaimPath::new(volume["persistentVolumeClaim"]["claimName"].as_str()?, &inside),
+        }
+    }
+}
+
+/// Resolves `.` and `..` without the file system, which is that of another machine.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        if component != Component::ParentDir || !normal.pop() {
+            normal.push(component);
+        }
+    }
+    normal
+}
+
+fn in_files(given: &str, claims: &[&str]) -> Option<ClaimPath> {
     // Each shipment of a directory has a claim with a suffix.
-    let find = |name: &str| {
-        claims.iter().find(|claim| **claim == name || first_version(claim) == name).map(|claim| (*claim).to_owned())
-    };
+    let find = |name: &str| claims.iter().find(|claim| **claim == name || first_version(claim) == name).copied();
     let (volume, rest) = given.split_once('/').unwrap_or((given, ""));
     if !given.starts_with(['.', '/'])
         && let Some(claim) = find(volume).or_else(|| find(&dns_label(volume)))
     {
-        return Some((claim, rest.to_owned()));
+        return ClaimPath::new(claim, Path::new(rest));
     }
     let path = Path::new(given.strip_prefix("./").unwrap_or(given));
     for mounted in path.ancestors().filter(|mounted| mounted.file_name().is_some() || path.is_relative()) {
         if let Some(claim) = find(&dns_label(&format!("bind-{}", mounted.display()))) {
-            return Some((claim, path.strip_prefix(mounted).ok()?.to_str()?.to_owned()));
+            return ClaimPath::new(claim, path.strip_prefix(mounted).ok()?);
         }
     }
     // The project claim has the Compose files, and the single files that they mount.
-    Some((find(PROJECT_CLAIM).filter(|_| given.starts_with('.'))?, given.to_owned()))
-}
-
-/// Follows the innermost mount of a container that contains a path.
-fn in_service(workload: &Object, service: &str, path: &Path) -> Option<(String, String)> {
-    let spec = workload.as_workload().pod_spec_json()?;
-    let container = items(&spec["containers"]).iter().find(|container| container["name"] == service)?;
-    let mounts = items(&container["volumeMounts"]).iter();
-    let containing = mounts.filter_map(|mount| Some((mount, path.strip_prefix(mount["mountPath"].as_str()?).ok()?)));
-    let (mount, rest) = containing.min_by_key(|(_, rest)| rest.components().count())?;
-    let volume = items(&spec["volumes"]).iter().find(|volume| volume["name"] == mount["name"])?;
-    let inside = Path::new(mount["subPath"].as_str().unwrap_or_default()).join(rest);
-    Some((volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(), inside.to_str()?.to_owned()))
+    ClaimPath::new(find(PROJECT_CLAIM).filter(|_| given.starts_with('.'))?, Path::new(given))
 }
 
 #[cfg(test)]
@@ -87,8 +159,40 @@ mod tests {
             ("db_data/../x", None),
             ("typo/a", None),
         ] {
-            let found = resolve(given, &workloads, &claims).map(|(claim, path)| format!("{claim} {path}"));
+            let layout = Layout { workloads: &workloads, claims: &claims, places: Vec::new(), directory: None };
+            let found = layout.resolve(given).map(|ClaimPath { claim, path }| format!("{claim} {path}"));
             assert_eq!(found.as_deref(), expected, "{given}");
         }
+    }
+
+    #[test]
+    fn paths_of_the_node_lead_to_their_volumes_in_place() {
+        let mounts = json!([{"name": "a", "mountPath": "/up"}, {"name": "b", "mountPath": "/one.txt"}]);
+        let host = |name: &str, path: &str| json!({"name": name, "hostPath": {"path": path}});
+        let volumes = json!([host("a", "/srv/shop/up"), host("b", "/srv/shop/one.txt")]);
+        let spec = json!({"containers": [{"name": "web", "volumeMounts": mounts}], "volumes": volumes});
+        let web = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {"template": {"spec": spec}}});
+        let place = |directory, files| InPlace::parse(directory, files).unwrap();
+        let layout = Layout {
+            workloads: &[Object::from_value(web).unwrap()],
+            claims: &["bind-up", "bind-ext", "compose-home"],
+            places: vec![
+                ("compose-home", place("/srv/shop", Some(r#"["one.txt"]"#))),
+                ("bind-up", place("/srv/shop/up", None)),
+                ("bind-ext", place("/srv/ext", None)),
+            ],
+            directory: Some("/srv/shop"),
+        };
+        for (given, expected) in [
+            ("web:/up/a", "bind-up a"),
+            ("web:/one.txt", "compose-home one.txt"),
+            ("../ext/b", "bind-ext b"),
+            ("/srv/shop/up", "bind-up "),
+            (".", "compose-home "),
+        ] {
+            let ClaimPath { claim, path } = layout.resolve(given).unwrap();
+            assert_eq!(format!("{claim} {path}"), expected, "{given}");
+        }
+        assert_eq!(layout.nested_claims(&layout.resolve(".").unwrap()), ["bind-up"]);
     }
 }
