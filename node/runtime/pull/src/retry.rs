@@ -13,19 +13,19 @@ const MAX_RETRIES: u32 = 3;
 /// The same for a rate limit. With a first delay of a second, the five add up to half a minute.
 const MAX_RATE_LIMITED_RETRIES: u32 = 5;
 
+/// With a longer `Retry-After`, the usual retries already last half a minute.
+const MAX_SHORT_PAUSE: Duration = Duration::from_secs(10);
+
 /// The longest `Retry-After` that a pull waits for. The pod's own backoff reaches the same.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// Returns the delay before the next request, or `None` if there is to be none. `retries` have been
 /// made, the first after `initial`.
 pub(crate) fn delay(retries: u32, initial: Duration, error: &RequestError) -> Option<Duration> {
-    let is_open_limit = matches!(error, RequestError::RateLimited(_)) && error.retry_after().is_none();
-    delay_within(
-        if is_open_limit { MAX_RATE_LIMITED_RETRIES } else { MAX_RETRIES },
-        retries,
-        initial,
-        error.retry_after(),
-    )
+    let is_short = error.retry_after().is_none_or(|pause| pause <= MAX_SHORT_PAUSE);
+    let is_short_limit = matches!(error, RequestError::RateLimited(_)) && is_short;
+    let max_retries = if is_short_limit { MAX_RATE_LIMITED_RETRIES } else { MAX_RETRIES };
+    delay_within(max_retries, retries, initial, error.retry_after())
 }
 
 fn delay_within(max_retries: u32, retries: u32, initial: Duration, retry_after: Option<Duration>) -> Option<Duration> {

@@ -248,6 +248,12 @@ async fn temporary_failure_of_a_manifest_is_retried() {
     });
     node.pull(&limited.image_name()).await.unwrap();
 
+    let paced = Server::registry(&Image::with_files(&["c"]), |call, reply| match call.repeats {
+        0..5 if call.path.contains("/manifests/") => Reply::error(429, "TOOMANYREQUESTS").header("Retry-After", "0"),
+        _ => reply,
+    });
+    node.pull(&paced.image_name()).await.unwrap();
+
     let closed = faulty_manifest(|| Reply::new(503, "").header("Retry-After", "3600"));
     node.fails(&closed.image_name(), Cause::Other, "it asks for a pause of 3600 s").await;
     assert_eq!(closed.calls("/manifests/").len(), 1);
