@@ -79,10 +79,13 @@ impl Log<'_, '_> {
 
     /// Asks whether new machines should join the current context's cluster. If so, returns one of its members.
     fn ask_for_member(&self, name: &str, context: &Context, first: &Machine) -> Result<Option<SshHost>, CliError> {
-        let question =
-            format!("You have the cluster \"{name}\". Add {} to it, instead of creating a second one?", first.host);
-        if !confirmation::ask(&question, &mut io::stdin().lock(), &mut self.0.borrow_mut())? {
-            return Ok(None);
+        let question = format!("You have the cluster \"{name}\". Add {} to it?", first.host);
+        let ask = |question: &str| confirmation::ask(question, &mut io::stdin().lock(), &mut self.0.borrow_mut());
+        if !ask(&question)? {
+            // Enter and Ctrl-D must change nothing.
+            let hint = "answer one of the two questions with y";
+            let unconfirmed = CliError::usage(FAILED, "it was not confirmed; no machine was changed", hint);
+            return if ask("Create a second cluster, and switch to it?")? { Ok(None) } else { Err(unconfirmed) };
         }
         let member = context.endpoints.iter().find_map(|endpoint| SshEndpoint::parse(endpoint));
         let hint = format!("name one of its machines first, as in `quorate init USER@MEMBER {}`", first.host);

@@ -140,7 +140,7 @@ impl Unmet {
             Self::Overlay { error, .. } if error.kind() == io::ErrorKind::PermissionDenied => "run it as root",
             Self::Overlay { .. } => "choose a --data-dir on ext4, XFS or Btrfs, and load the kernel module overlay",
             Self::SeLinux => "if you need labels, use Docker with \"selinux-enabled\": true",
-            Self::Registries(_) => "correct the file; see docs/reference/settings.md",
+            Self::Registries(_) => "install that package, or correct that file; see docs/reference/settings.md",
             Self::AppArmorParser => "install the package apparmor, then restart the daemon",
             Self::Handler { .. } => "install the program, or change --runtime-handler",
         };
