@@ -33,7 +33,6 @@ use quorate_objects::{
 use quorate_peer::PeerTransport;
 use quorate_proto::{
     clock::Clock,
-    error::chain,
     ids::NodeId,
     rpc::{
         Request, Response,
@@ -104,7 +103,7 @@ impl MetricsReader {
             let node = stored.object.name().to_owned();
             let read = match stored.object.as_node().id() {
                 Some(id) if id == self.local.node => return self.read_local().await,
-                Some(id) => self.read_remote(id).await.map_err(|error| chain(&error)),
+                Some(id) => self.read_remote(id).await.map_err(|error| quorate_peer::describe_error(&error, id, &node)),
                 None => Err("the node is not a member".to_owned()),
             };
             match read {

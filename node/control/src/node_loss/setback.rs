@@ -1,6 +1,7 @@
 //! Words for the pods that a rehearsal has not replaced, and the obstacles that only an agent would meet.
 
 use quorate_objects::{
+    compose::PROJECT_LABEL,
     image::{Variants, pod_images},
     kinds::{NODES, PERSISTENTVOLUMECLAIMS},
     object::Object,
@@ -106,16 +107,17 @@ pub(super) fn of_data(objects: &Snapshot, pod: &Object, stranded: &[VolumeLoss],
         ties_pod && stranded.iter().any(is_claim)
     };
     let used = used_volumes(objects, pod).find(is_stranded)?;
+    let noun = if used.claim.label(PROJECT_LABEL).is_some() { "volume" } else { "claim" };
     let standby = Standby::of_claim(objects, used.claim).filter(|standby| standby.report.has_copy);
     if standby.as_ref().is_some_and(Standby::is_armed) {
-        let cause = format!("the standby of its claim {} takes over only with a quorum", used.claim.name());
+        let cause = format!("the standby of its {noun} {} takes over only with a quorum", used.claim.name());
         return Some(Setback::new(PodOutcome::DataOnNode, cause, "keep three healthy voters"));
     }
     if standby.is_some() {
-        let cause = format!("the standby of its claim {} takes over only on request", used.claim.name());
+        let cause = format!("the standby of its {noun} {} takes over only on request", used.claim.name());
         return Some(Setback::new(PodOutcome::DataOnNode, cause, "be ready to run `quorate compose failover`"));
     }
-    let cause = format!("the data of its claim {} is only on {lost}", used.claim.name());
+    let cause = format!("the data of its {noun} {} is only on {lost}", used.claim.name());
     let hint = "give it a standby, as with `x-quorate: {standby: true}`, or be ready to run `quorate restore`";
     Some(Setback::new(PodOutcome::DataOnNode, cause, hint))
 }

@@ -173,7 +173,7 @@ impl NodeClusterBackend {
         .await;
         let (writer, reader) = result
             .map_err(|_| unreachable(format!("node {name} did not respond within {} s", REMOTE_TIMEOUT.as_secs())))?
-            .map_err(|error| unreachable(chain(&error)))?;
+            .map_err(|error| unreachable(peer::describe_error(&error, node, name)))?;
         let responses = stream::try_unfold((writer, reader), |(writer, mut reader)| async move {
             match peer::receive::<Response>(&mut reader, cap::API).await {
                 Ok(response) => Ok(Some((response, (writer, reader)))),

@@ -137,7 +137,7 @@ impl PodStreams {
             .map_err(|_| {
                 refuse(Reason::Unavailable, format!("the node did not respond within {} s", CONNECT_TIMEOUT.as_secs()))
             })?
-            .map_err(|error| refuse(Reason::Unavailable, chain(&error)))?;
+            .map_err(|error| refuse(Reason::Unavailable, peer::describe_error(&error, id, node)))?;
 
         let upstream = async {
             while let Some(frame) = input.next().await {

@@ -10,6 +10,6 @@ mod transport;
 
 pub use transport::{
     ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority, Upstream, Writer,
-    call, call_bytes, open, open_request, receive, receive_body, receive_bytes, receive_length, send, send_bytes,
-    send_frame, skip_body,
+    call, call_bytes, describe_error, open, open_request, receive, receive_body, receive_bytes, receive_length, send,
+    send_bytes, send_frame, skip_body,
 };

@@ -143,6 +143,12 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 }
 
+/// Describes an error for people, who know a node by its name and not by its ID.
+#[must_use]
+pub fn describe_error(error: &(dyn std::error::Error + 'static), node: NodeId, name: &str) -> String {
+    quorate_proto::error::chain(error).replace(&node.to_string(), name)
+}
+
 /// A peer stream error.
 #[derive(Debug, Error)]
 pub enum LinkError {

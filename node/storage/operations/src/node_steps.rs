@@ -305,7 +305,7 @@ async fn wait_until_unused(step: &Step) -> Result<(), StepError> {
         if are_held(step, &claims) {
             let pods = step.host.agent.pods_using(step.namespace(), &claims).await?;
             let Some(pod) = pods.first() else { break };
-            step.waiting(format!("pod {pod} has not stopped yet"));
+            step.waiting(format!("the containers of {pod} have not stopped yet"));
         }
         tokio::time::sleep(STOP_POLL_INTERVAL).await;
     }
