@@ -68,6 +68,8 @@ pub enum Command {
     Drain {
         /// The node's name.
         node: String,
+        /// Whether its volumes move to other nodes first.
+        move_volumes: bool,
         /// Whether to evict pods that no controller will recreate.
         force: bool,
         /// Whether to evict pods with `emptyDir` volumes.
@@ -470,7 +472,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread")]
     async fn disconnect_cancels_a_command_and_frees_its_slots() {
         let executor = Executor::new(Arc::new(FakeRunner));
-        let drain = r#"{"drain": {"node": "n1", "force": false, "deleteEmptyDirData": false}}"#;
+        let drain = r#"{"drain": {"node": "n1", "moveVolumes": true, "force": false, "deleteEmptyDirData": false}}"#;
         let large = [None, Some(LARGE_BODY + 1)].map(|size| start(&executor, drain, size).unwrap());
         assert_eq!(start(&executor, drain, Some(80)).unwrap_err().reason, Reason::TooManyRequests);
         assert!(executor.reserve(&user("bob"), None).is_ok(), "other tenants keep their share");

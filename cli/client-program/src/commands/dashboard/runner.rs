@@ -112,12 +112,12 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
             let undo = Rollout::Undo { what, to_revision: Some(revision), trial };
             quorate_commands::run(session, Verb::Rollout(undo), &mut io::empty()).await
         }
-        Command::Drain { node, force, delete_empty_dir_data } => {
+        Command::Drain { node, move_volumes, force, delete_empty_dir_data } => {
             let arguments = Drain {
                 names: vec![node],
                 selector: None,
                 pod_selector: String::new(),
-                move_volumes: false,
+                move_volumes,
                 ignore_daemonsets: true,
                 delete_emptydir_data: delete_empty_dir_data,
                 force,

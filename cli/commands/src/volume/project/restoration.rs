@@ -89,8 +89,11 @@ impl Restoration {
         local_node: Option<&str>,
     ) -> Result<Self, CliError> {
         let what = failed(name);
-        if arguments.snapshot.is_none() {
-            Box::pin(standby::check_no_failover(session, name, &what)).await?;
+        match Box::pin(standby::check_no_failover(session, name, &what)).await {
+            Err(error) if error.reason == Reason::Conflict && arguments.snapshot.is_some() => {
+                session.warn(&[format!("{}, which this restore discards", error.because)])?;
+            }
+            checked => checked?,
         }
         let project = Box::pin(Project::load(session, name)).await?;
         let nodes = match super::list_nodes(session).await {

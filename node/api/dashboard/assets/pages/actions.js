@@ -4,6 +4,7 @@
 import { may, mayAddNode, mayOn } from "../api/access.js";
 import { command, request } from "../api/client.js";
 import { pathOf } from "../api/kinds.js";
+import { useApplications } from "../api/projects.js";
 import { count } from "../model/format.js";
 import { controllerOf } from "../model/status.js";
 import { ask, notify } from "../ui/dialog.js";
@@ -113,13 +114,19 @@ function cordon(kind, node, verb) {
 
 /** @param {KubeObject} node */
 function drain(node) {
-  const options = { node: node.metadata.name, force: false, deleteEmptyDirData: false };
+  const options = { node: node.metadata.name, moveVolumes: true, force: false, deleteEmptyDirData: false };
+  const isOnlyThere = (/** @type {import("../api/volumes.js").Volume} */ volume) => volume.node === options.node && !volume.replicas?.length;
+  const tied = () => useApplications("").applications.filter(({ volumes }) => volumes.some(isOnlyThere)).map(({ name, namespace }) => name || namespace);
   ask({
     title: `Drain ${named(node)}?`,
     verb: "Drain",
     isDestructive: true,
     body: () => [
       h("p", null, "The node is cordoned, and its pods are evicted as fast as disruption budgets allow. Pods of DaemonSets stay. Closing this dialog stops the drain."),
+      checkbox("Move its volumes to other machines first (--move-volumes)", options, "moveVolumes"),
+      tied().length > 0 && h("p", null, options.moveVolumes
+        ? `The data of ${tied().join(", ")} moves, which stops their services for a moment.`
+        : h("strong", null, `This stops ${tied().join(", ")} until you uncordon the machine, because the data is only there.`)),
       checkbox("Also evict pods that no controller will recreate (--force)", options, "force"),
       checkbox("Also evict pods with emptyDir volumes, whose data is lost (--delete-emptydir-data)", options, "deleteEmptyDirData"),
     ],

@@ -32,7 +32,8 @@ export function observedNode(node) {
 /** @param {KubeObject} pod @param {boolean} [isNodeLost] Whether the caller knows its node to be unreachable. @returns {Status} */
 export function observedPod(pod, isNodeLost = false) {
   const status = podStatus(pod);
-  const isLost = isNodeLost || memberOf(useHealth().cluster, pod.spec.nodeName)?.ready === "Unknown";
+  // The user of a namespace cannot see the members.
+  const isLost = isNodeLost || pod.status?.reason === "NodeLost" || memberOf(useHealth().cluster, pod.spec.nodeName)?.ready === "Unknown";
   return isLost && status.tone !== "idle" ? { tone: "bad", label: "Unreachable" } : unlessStale(status);
 }
 

@@ -10,7 +10,7 @@ import { h } from "../ui/dom.js";
 import { askToRun, choice } from "../ui/form.js";
 import { button, checkbox } from "../ui/widgets.js";
 import { observedWorkload } from "./observed.js";
-import { failOver, machineOptions, mayChangeData, mayChooseMachine, mayReplaceData, restore, restoreProject } from "./recovery.js";
+import { failOver, machineOptions, mayChangeData, mayChooseMachine, mayReplaceData, restore, restoreProject, workloadsWithData } from "./recovery.js";
 import { mayDeploy, rollBack } from "./releases.js";
 
 /** @import { KubeObject } from "../api/kinds.js" */
@@ -30,15 +30,15 @@ function backUp(title, request) {
   askToRun({ title: `Back up ${title}?`, verb: "Back up", body }, () => request);
 }
 
-/** @param {string} title @param {Volume[]} volumes @param {(node: string) => object} request */
-function move(title, volumes, request) {
+/** @param {string} title @param {Volume[]} volumes @param {(node: string) => object} request @param {KubeObject[]} [workloads] */
+function move(title, volumes, request, workloads) {
   const chosen = { node: "" };
   const isElsewhere = (/** @type {string[]} */ [name]) => volumes.some(({ node }) => node !== name);
   const body = () => [
     h("p", null,
       "The data is copied while its services run. They then stop for the last changes, and start on the new machine. Volumes of one service move together.",
       volumes.some(({ hostPath }) => hostPath) && " Bind mounts get the same paths there, and the original directories stay in place."),
-    choice("Machine", [["", "Choose a machine"], ...machineOptions().filter(isElsewhere)], chosen, "node"),
+    choice("Machine", [["", "Choose a machine"], ...machineOptions(workloads).filter(isElsewhere)], chosen, "node"),
   ];
   askToRun({ title: `Move ${title}?`, verb: "Move", isDestructive: true, isIncomplete: () => !chosen.node, body }, () => request(chosen.node));
 }
@@ -71,6 +71,7 @@ export function backupButtons(application, style) {
     : backUp(`the volumes of namespace ${namespace}`, { volume: { namespace, action: { backup: { claims } } } });
   return [
     !outage && claims.length > 0 && button("Back up", start, style),
+    outage?.standby && mayReplaceData(application) && button("Fail over", () => failOver(application), style),
     name && mayReplaceData(application) && button("Restore", () => restoreProject(application), style),
   ];
 }
@@ -122,7 +123,7 @@ export function projectButtons(application, releases) {
     lastGood && mayDeploy(application) && button(`Roll back to release ${lastGood.number}`, () => rollBack(application, lastGood, releases), "primary"),
     lifecycleButtons(application),
     backupButtons(application),
-    mayMove && button("Move", () => move(`project ${name}`, volumes, (node) => projectCommand(application, { move: { node } }))),
+    mayMove && button("Move", () => move(`project ${name}`, volumes, (node) => projectCommand(application, { move: { node } }), workloadsWithData(application))),
     standbys.some(({ copy }) => copy) && mayReplaceData(application) && button("Fail over", () => failOver(application)),
     remove,
   ];

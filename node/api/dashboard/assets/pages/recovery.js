@@ -8,11 +8,12 @@ import { projectCommand } from "../api/projects.js";
 import { useBackups } from "../api/volumes.js";
 import { freeBytes } from "../model/disks.js";
 import { bytes, duration } from "../model/format.js";
+import { allowsNode } from "../model/placement.js";
 import { h } from "../ui/dom.js";
 import { askToRun, choice } from "../ui/form.js";
 import { icon } from "../ui/icons.js";
 import { projectLink } from "../ui/router.js";
-import { button, failure } from "../ui/widgets.js";
+import { button, checkbox, failure } from "../ui/widgets.js";
 import { isStale, observedNode } from "./observed.js";
 
 /** @import { KubeObject } from "../api/kinds.js" */
@@ -28,25 +29,33 @@ export const mayReplaceData = ({ namespace }) => mayChangeData({ namespace }) &&
 
 export const mayChooseMachine = () => may({ verb: "update", group: "", resource: "persistentvolumes" });
 
-/** @returns {string[][]} The machines that accept pods, by their free space. */
-export function machineOptions() {
+/**
+ * @param {KubeObject[]} [workloads] Those that must follow the data.
+ * @returns {string[][]} The machines that accept pods and that their constraints allow, by their free space.
+ */
+export function machineOptions(workloads = []) {
   const isWitness = (/** @type {KubeObject} */ node) => node.metadata.labels?.["quorate.dev/role"] === "witness";
-  const nodes = useObjects(KINDS.nodes).items.filter((node) => observedNode(node).tone === "ok" && !isWitness(node));
+  const isAllowed = (/** @type {KubeObject} */ node) => workloads.every((workload) => allowsNode(workload, node));
+  const nodes = useObjects(KINDS.nodes).items.filter((node) => observedNode(node).tone === "ok" && !isWitness(node) && isAllowed(node));
   return nodes.sort((a, b) => (freeBytes(b) ?? 0) - (freeBytes(a) ?? 0)).map((node) => {
     const [{ name }, free] = [node.metadata, freeBytes(node)];
     return [name, free === undefined ? name : `${name} (${bytes(free)} free)`];
   });
 }
 
+/** @param {Application} application Returns the workloads that mount one of its volumes. */
+export const workloadsWithData = ({ workloads }) =>
+  workloads.filter(({ spec }) => spec.template?.spec.volumes?.some((/** @type {any} */ volume) => volume.persistentVolumeClaim));
+
 /** @param {number} time Unix seconds. The age comes first, because a phone cuts an option off. */
 const dated = (time) => `${duration(Date.now() / 1000 - time)} ago (${new Date(1000 * time).toLocaleString()})`;
 
 /**
- * @param {{title: string, volumes: Volume[], effect?: string, outage?: Outage}} subject
+ * @param {{title: string, volumes: Volume[], workloads?: KubeObject[], effect?: string, outage?: Outage}} subject
  * @param {(snapshot?: string, node?: string) => object} request
  */
-export function restore({ title, volumes, effect, outage }, request) {
-  const chosen = { snapshot: "", node: "" };
+export function restore({ title, volumes, workloads, effect, outage }, request) {
+  const chosen = { snapshot: "", node: "", dropsStandby: false };
   // The cluster refuses another machine while the present one is Ready, and needs one while it is not.
   const needsMachine = Boolean(outage?.machines.length);
   // It also refuses to prefer a backup to a standby's newer copy, unless the backup is named.
@@ -56,19 +65,25 @@ export function restore({ title, volumes, effect, outage }, request) {
     const own = value.filter((backup) => backup.volumes.some(({ claim }) => volumes.some((volume) => volume.claim === claim))).toReversed();
     const backups = own.map(({ id, time, isForeign }) => [id, `${dated(time)}, ${id.slice(0, 8)}${isForeign ? ", of another cluster" : ""}`]);
     const latest = ["", own.length ? `The latest, from ${dated(own[0].time)}` : "The latest"];
-    const machines = outage && mayChooseMachine() ? machineOptions() : [];
+    const allowed = outage && mayChooseMachine() ? machineOptions(workloads) : [];
+    // The data is worth restoring even where its services cannot start, but that is never the default.
+    const isExcluded = Boolean(outage) && mayChooseMachine() && !allowed.length && machineOptions().length > 0;
+    const machines = isExcluded ? [["", "Choose a machine"], ...machineOptions()] : allowed;
     if (needsSnapshot) chosen.snapshot ||= own[0]?.id ?? "";
     if (!machines.some(([name]) => name === chosen.node)) chosen.node = machines[0]?.[0] ?? "";
     return [
       h("p", null, "Its services stop, and its data is replaced with the backup. Everything that was written since then is missing afterwards. ", effect),
       needsMachine && h("p", null, `The data on ${outage?.machines.join(", ")} is given up, even if that machine returns.`),
+      outage?.standby && h("p", null, h("strong", null, `The standby on ${outage.standby.node} has the data from ${dated(outage.standby.time)}. Fail over to keep it.`)),
+      outage?.standby && checkbox("Discard the standby's copy", chosen, "dropsStandby"),
+      isExcluded && h("p", null, "The project's constraints exclude every available machine. Its services start only once you change them."),
       choice("Backup", needsSnapshot ? backups : [latest, ...backups], chosen, "snapshot"),
       machines.length > 0 && choice("Machine", machines, chosen, "node"),
       needsMachine && !machines.length && h("p.muted", null, "This needs another machine that is Ready, and an administrator to choose it."),
       error && failure(error),
     ];
   };
-  const isIncomplete = () => (needsMachine && !chosen.node) || (needsSnapshot && !chosen.snapshot);
+  const isIncomplete = () => (needsMachine && !chosen.node) || (needsSnapshot && !(chosen.snapshot && chosen.dropsStandby));
   askToRun({ title: `Restore ${title}?`, verb: "Restore", isDestructive: true, isIncomplete, body }, () => request(chosen.snapshot || undefined, chosen.node || undefined));
 }
 
@@ -76,7 +91,7 @@ export function restore({ title, volumes, effect, outage }, request) {
 export function restoreProject(application) {
   const { name, volumes, outage } = application;
   const effect = "The project's files on its machine are replaced too, and its services return to the release that wrote the backup.";
-  restore({ title: `project ${name}`, volumes, effect, outage }, (snapshot, node) => projectCommand(application, { restore: { snapshot, node } }));
+  restore({ title: `project ${name}`, volumes, workloads: workloadsWithData(application), effect, outage }, (snapshot, node) => projectCommand(application, { restore: { snapshot, node } }));
 }
 
 /** @param {Application} application */
