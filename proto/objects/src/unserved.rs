@@ -50,10 +50,12 @@ pub enum Symptom {
     Silent,
     /// The port answers its own node, but none of its clients.
     OnlyLocal,
+    /// The pod has lost its default route. That concerns all its connections, so the port is 0.
+    RouteLost,
 }
 
 impl Symptom {
-    const ALL: [Self; 3] = [Self::Refused, Self::Silent, Self::OnlyLocal];
+    const ALL: [Self; 4] = [Self::Refused, Self::Silent, Self::OnlyLocal, Self::RouteLost];
 
     /// The name in the condition. It is stored, so it must not change.
     const fn name(self) -> &'static str {
@@ -61,6 +63,7 @@ impl Symptom {
             Self::Refused => "refused",
             Self::Silent => "silent",
             Self::OnlyLocal => "local",
+            Self::RouteLost => "route",
         }
     }
 }

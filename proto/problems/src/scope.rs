@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The reasons which say that a service does not serve, or not with all its pods. One often gives way to another.
-const OUTAGE_REASONS: [&str; 20] = [
+const OUTAGE_REASONS: [&str; 21] = [
     "ContainerCannotStart",
     "CrashLoop",
     "DriverNotRegistered",
@@ -40,6 +40,7 @@ const OUTAGE_REASONS: [&str; 20] = [
     "ReplicasMissing",
     "RequestsFailing",
     "ResourceClaimNotReady",
+    "RouteLost",
     "Unhealthy",
     "Unschedulable",
     "VolumeInUse",

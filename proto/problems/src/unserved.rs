@@ -44,8 +44,12 @@ fn report_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) {
             .hint(
                 "check the node's firewall, and the routes and the firewall in the container; a restart resets those",
             ),
+            Symptom::RouteLost => {
+                Finding::warning("RouteLost", format!("it has lost its default route on {}", node.name()))
+                    .hint("find the program in it that changes routes; a new pod gets them back")
+            }
         };
-        finding.scope.port = Some(port);
+        finding.scope.port = (symptom != Symptom::RouteLost).then_some(port);
         report.add(&stored.object, [dated(finding, since)]);
     }
 }

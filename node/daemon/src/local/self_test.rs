@@ -14,6 +14,7 @@ mod handshake;
 mod peers;
 mod pod_checks;
 mod pod_ports;
+mod pod_routes;
 mod port_history;
 mod probe_pod;
 mod published_ports;

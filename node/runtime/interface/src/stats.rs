@@ -117,6 +117,8 @@ pub struct NetworkStats {
     pub errors: [u64; 2],
     /// Dropped packets.
     pub dropped: [u64; 2],
+    /// Whether the namespace has a default route for IPv4. It is read only for containers.
+    pub has_default_route: bool,
 }
 
 impl FromIterator<DeviceStatus> for NetworkStats {
@@ -127,6 +129,7 @@ impl FromIterator<DeviceStatus> for NetworkStats {
             packets: add(sum.packets, device.recv_packets, device.sent_packets),
             errors: add(sum.errors, device.recv_errs, device.sent_errs),
             dropped: add(sum.dropped, device.recv_drop, device.sent_drop),
+            ..sum
         })
     }
 }

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::Ipv4Addr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -17,7 +17,6 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use procfs::{FromRead as _, net::InterfaceDeviceStatus};
 use quorate_image::{digest::Digest, platform::Platform, store::Store};
 use quorate_monitor::Monitor;
 use quorate_proto::{
@@ -38,6 +37,7 @@ use quorate_runtime::{
         self, blocking,
         marker::Marker,
         netns, node_stats, port_forward, probe,
+        stats::read_network,
         volume::{self, fs_group::RemappedRoot},
     },
 };
@@ -199,9 +199,8 @@ impl Native {
     /// Reads the counters of a pod's interfaces. Its monitor is in the host network, and shows the host's.
     async fn pod_traffic(&self, sandbox: &str) -> Result<NetworkStats, RuntimeError> {
         let network = self.with_container(sandbox, Containers::pod_network).await?;
-        let read = || InterfaceDeviceStatus::from_file("/proc/thread-self/net/dev").map_err(io::Error::other);
-        let devices = netns::run(sandbox, network, "reading the pod's traffic".to_owned(), read).await?;
-        Ok(devices.0.into_values().filter(|device| device.name != "lo").collect())
+        let read = || read_network(Path::new("/proc/thread-self/net")).map_err(io::Error::other);
+        netns::run(sandbox, network, "reading the pod's traffic".to_owned(), read).await
     }
 
     async fn record_marker(&self, marker: Marker, pod: &PodRef, name: &str, id: &str) -> Result<(), RuntimeError> {

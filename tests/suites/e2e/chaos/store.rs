@@ -80,6 +80,12 @@ fn database_that_stops_listening_is_a_problem_until_the_site_serves() {
         ensure(expected.iter().all(|part| text.contains(part)), text)
     });
 
+    inject(&cluster, Service::Database, ContainerFault::LosesRoutes);
+    wait_for("the lost route as the cause", TIMEOUT, || {
+        let text = cluster.run("problems").stdout;
+        ensure(text.contains("service/db in store: RouteLost") && !text.contains("PortNotListening"), text)
+    });
+
     // There are no more visitors, so only the proxy's own probe can end the site's problem.
     repair(&cluster, Service::Database);
     wait_for("no problem", TIMEOUT, || {

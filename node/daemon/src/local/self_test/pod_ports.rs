@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
+use quorate_agent::PodStats;
 use quorate_network::Handshakes;
 use quorate_objects::{
     compose::{PLACEHOLDER_PORT, PROJECT_LABEL, SERVICE_LABEL},
@@ -31,6 +32,7 @@ use quorate_routing::{
 use super::{
     Tester,
     handshake::{self, Answer},
+    pod_routes::{RouteHistory, RouteSample},
     port_history::{Exposure, Observation, PodName, PortHistory},
 };
 
@@ -108,16 +110,28 @@ fn pod_name(pod: &Object) -> PodName {
     PodName { namespace: pod.namespace().unwrap_or_default().to_owned(), workload, pod: pod.name().to_owned() }
 }
 
-/// Returns a history with the failing ports that the node's status lists.
-pub(super) fn reported_history(snapshot: &Snapshot, own: NodeId, now: Timestamp) -> PortHistory {
-    let mut history = PortHistory::default();
-    let node = snapshot.node_by_id(own).map(|node| node.object.unparsed());
-    for FailingPort { namespace, pod, port, since, .. } in node.iter().flat_map(FailingPort::reported_by) {
-        let Some(stored) = snapshot.find(&PODS, Some(&namespace), &pod) else { continue };
-        let since = since.and_then(|second| Timestamp::from_second(second).ok()).unwrap_or(now);
-        history.resume(&pod_name(&stored.object.unparsed()), port, since);
+/// What the node remembers of its pods.
+#[derive(Default)]
+pub(super) struct PodHistory {
+    ports: PortHistory,
+    routes: RouteHistory,
+}
+
+impl PodHistory {
+    /// Returns a history with the failures that the node's status lists.
+    pub(super) fn reported(snapshot: &Snapshot, own: NodeId, now: Timestamp) -> Self {
+        let mut history = Self::default();
+        let node = snapshot.node_by_id(own).map(|node| node.object.unparsed());
+        for failure in node.iter().flat_map(FailingPort::reported_by) {
+            if failure.symptom == Symptom::RouteLost {
+                history.routes.resume(failure);
+            } else if let Some(stored) = snapshot.find(&PODS, Some(&failure.namespace), &failure.pod) {
+                let since = failure.since.and_then(|second| Timestamp::from_second(second).ok()).unwrap_or(now);
+                history.ports.resume(&pod_name(&stored.object.unparsed()), failure.port, since);
+            }
+        }
+        history
     }
-    history
 }
 
 impl ListedPorts {
@@ -186,7 +200,7 @@ async fn observe(pod: PodName, address: SocketAddrV4, exposure: Exposure, seen: 
 
 impl Tester {
     /// Observes one period, and updates [`NodeFault::PortsNotListening`].
-    pub(super) async fn observe_pod_ports(&self, seen: &Handshakes, history: &mut PortHistory) {
+    pub(super) async fn observe_pod_ports(&self, seen: &Handshakes, history: &mut PodHistory) {
         let services = self.node.enforced.borrow().services.clone().unwrap_or_default();
         let pods = listed_ports(&self.snapshot(), &services, &self.node.own.name);
         drop(services);
@@ -195,7 +209,7 @@ impl Tester {
         let mut pending = Vec::new();
         for (pod, listed) in &pods {
             let count = counts.entry(&pod.namespace).or_default();
-            let selected = listed.select(seen, &history.ports_of_interest(pod));
+            let selected = listed.select(seen, &history.ports.ports_of_interest(pod));
             for (port, exposure) in selected.into_iter().take(MAX_PORTS_PER_NAMESPACE.saturating_sub(*count)) {
                 *count += 1;
                 // An FTP server opens each port of a small range for one client only, so its clients prove nothing.
@@ -208,8 +222,27 @@ impl Tester {
         if self.has_network_fault() {
             observed.retain(|observation| observation.symptom.is_none_or(|symptom| symptom == Symptom::Refused));
         }
-        let failing = history.record(&observed, self.node.clock.wall());
+        let now = self.node.clock.wall();
+        let mut failing = history.routes.record(self.sample_routes().await, now);
+        // The lost route is the cause of such a pod's failing ports.
+        let has_route = |port: &FailingPort| {
+            failing.iter().all(|lost| (&lost.namespace, &lost.pod) != (&port.namespace, &port.pod))
+        };
+        let ports: Vec<FailingPort> = history.ports.record(&observed, now).into_iter().filter(has_route).collect();
+        failing.extend(ports);
         self.node.faults.set(NodeFault::PortsNotListening, unserved::encode(failing));
+    }
+
+    async fn sample_routes(&self) -> Vec<RouteSample> {
+        let pods = self.node.agent.pod_stats().await.unwrap_or_else(|error| {
+            // The agent reports a runtime that does not respond.
+            tracing::debug!(%error, "failed to read the routes of the pods");
+            Vec::new()
+        });
+        let sample = |PodStats { pod, network, .. }| {
+            Some(RouteSample { namespace: pod.namespace, pod: pod.name, has_default_route: network?.has_default_route })
+        };
+        pods.into_iter().filter_map(sample).collect()
     }
 }
 

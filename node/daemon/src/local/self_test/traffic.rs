@@ -10,8 +10,7 @@ use quorate_task::{Next, Pass, PassResult, Task};
 use super::{
     NETWORK_INTERVAL, STALL_TIMEOUT, Tester, firewall_fix,
     handshake::{self, Answer},
-    pod_ports::reported_history,
-    port_history::PortHistory,
+    pod_ports::PodHistory,
 };
 
 /// A fault counts after this many bad periods in a row.
@@ -43,7 +42,7 @@ fn full_table_size() -> Option<u64> {
 /// Keeps the faults current that follow from the traffic.
 pub(super) struct TrafficWatch {
     tester: Arc<Tester>,
-    ports: PortHistory,
+    pods: PodHistory,
     /// The outside server that only the node could reach in the last period.
     blocked_server: Option<SocketAddrV4>,
     full_periods: u32,
@@ -54,8 +53,8 @@ pub(super) struct TrafficWatch {
 impl TrafficWatch {
     /// Call this before the node reports its status, which replaces what the previous daemon has found.
     pub(super) fn new(tester: Arc<Tester>) -> Self {
-        let ports = reported_history(&tester.snapshot(), tester.node.own.node, tester.node.clock.wall());
-        Self { tester, ports, blocked_server: None, full_periods: 0, blocked_periods: 0, relayed_periods: 0 }
+        let pods = PodHistory::reported(&tester.snapshot(), tester.node.own.node, tester.node.clock.wall());
+        Self { tester, pods, blocked_server: None, full_periods: 0, blocked_periods: 0, relayed_periods: 0 }
     }
 }
 
@@ -78,7 +77,7 @@ impl Task for TrafficWatch {
             tracing::debug!(%error, "failed to read the recent handshakes");
             Handshakes::default()
         });
-        Box::pin(tester.observe_pod_ports(&seen, &mut self.ports)).await;
+        Box::pin(tester.observe_pod_ports(&seen, &mut self.pods)).await;
 
         self.blocked_server = Box::pin(tester.find_blocked_server(&seen, self.blocked_server)).await;
         let is_blocked = has_lasted(&mut self.blocked_periods, self.blocked_server.is_some());

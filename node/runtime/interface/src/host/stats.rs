@@ -6,16 +6,23 @@
 //!
 //! Invariant: a container that is not running has no stats, rather than zero usage.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{BufRead as _, BufReader},
+    path::Path,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use procfs::{
-    ProcError, ProcResult,
+    FromRead as _, ProcError, ProcResult,
+    net::InterfaceDeviceStatus,
     process::{MountInfo, Process, Stat, StatFlags, all_processes},
 };
 
 use super::{cgroup::Cgroup, freezer::Freezer};
-use crate::ContainerStats;
+use crate::{ContainerStats, NetworkStats};
 
 /// The length of a container ID.
 const ID_LENGTH: usize = 64;
@@ -43,8 +50,8 @@ impl StatsReader {
             None => from_processes(id)?,
             stats => stats,
         };
-        let network = match Process::new(pid).and_then(|process| process.dev_status()) {
-            Ok(devices) => Some(devices.into_values().filter(|device| device.name != "lo").collect()),
+        let network = match read_network(Path::new(&format!("/proc/{pid}/net"))) {
+            Ok(network) => Some(network),
             // The process has just exited.
             Err(ProcError::NotFound(_) | ProcError::Io(..)) => None,
             Err(error) => return Err(error),
@@ -164,6 +171,19 @@ fn has_exited(process: &Process) -> ProcResult<bool> {
     }
     // A thread that has called `execve` may have become the main thread meanwhile.
     Ok(is_exiting(process.stat()?))
+}
+
+/// Reads the state of a network namespace from a directory such as `/proc/PID/net`.
+///
+/// # Errors
+/// Fails if the process has exited.
+pub fn read_network(directory: &Path) -> ProcResult<NetworkStats> {
+    let devices = InterfaceDeviceStatus::from_file(directory.join("dev"))?.0;
+    let traffic: NetworkStats = devices.into_values().filter(|device| device.name != "lo").collect();
+    // The routes are sorted, and a host's table can be huge, so only the one after the heading is read.
+    let first_route = BufReader::new(File::open(directory.join("route"))?).lines().nth(1).transpose()?;
+    let has_default_route = first_route.is_some_and(|route| route.split('\t').nth(1) == Some("00000000"));
+    Ok(NetworkStats { has_default_route, ..traffic })
 }
 
 /// Returns whether `pid` belongs to the container. Returns `false` if the process has exited or the
