@@ -16,7 +16,7 @@ use quorate_storage::{persistent_volume, replicated_volume::Slot, standby::Stand
 use serde_json::Value;
 
 use crate::{
-    Warnings,
+    Warnings, claim,
     report::{SHORT_GRACE, START_GRACE, changed, message, parse_time, seconds_between},
     resource_claim, volume,
 };
@@ -166,7 +166,11 @@ fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     let scheduled = pod.as_pod().status().condition("PodScheduled");
     let why = scheduled.map_or("no scheduler has processed it", message);
     let mut finding = Finding::error("Unschedulable", format!("it is waiting for a node: {why}"));
-    finding.hint = misspelt_reference(inspector, pod);
+    let claims = pod.as_pod().named_claims();
+    let claims = claims.filter_map(|name| inspector.snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name));
+    let mut of_claims = claims.filter_map(|stored| claim::check(inspector, &stored.object.unparsed()));
+    let restore = of_claims.find(|finding| finding.reason == "DataLost").and_then(|lost| lost.hint);
+    finding.hint = restore.or_else(|| misspelt_reference(inspector, pod));
     Some(finding.since(pod.creation_time(), SCHEDULING_GRACE))
 }
 

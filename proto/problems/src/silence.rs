@@ -5,7 +5,13 @@
 //! Invariant: a silence follows its problem through pods, reasons and releases, but covers neither another port, nor
 //! a more severe fault, nor a later outage with another reason.
 
-use quorate_objects::{kinds::CONFIGMAPS, object::Object, settings::NAMESPACE, snapshot::Snapshot};
+use quorate_objects::{
+    accessors::Container,
+    kinds::{CONFIGMAPS, PODS},
+    object::Object,
+    settings::NAMESPACE,
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::Timestamp,
     rpc::problem::{Problem, Scope, Severity, Silence, Subject},
@@ -83,6 +89,7 @@ pub fn current(snapshot: &Snapshot, now: Timestamp) -> Vec<Entry> {
         let until = entry.terms.silence.until.as_ref();
         until.is_none_or(|until| until.parse().is_ok_and(|until: Timestamp| now < until))
     });
+    entries.retain(|entry| !entry.may_mean_another_port(snapshot));
     entries
 }
 
@@ -92,6 +99,15 @@ impl Entry {
         let (kind, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
         let object = Subject { kind, namespace: Some(namespace).filter(|namespace| !namespace.is_empty()), name };
         Some(Self { key: key.to_owned(), object, reason: parts.next()?, terms: serde_json::from_str(value).ok()? })
+    }
+
+    /// Version 0.5 stored no port. A pod with several was silenced for an unused one, which is no problem any more.
+    fn may_mean_another_port(&self, snapshot: &Snapshot) -> bool {
+        if self.terms.severity.is_some() || self.reason != "PortNotListening" {
+            return false;
+        }
+        let pod = snapshot.find(&PODS, self.object.namespace.as_deref(), &self.object.name);
+        pod.is_some_and(|pod| pod.object.unparsed().as_pod().spec().containers().flat_map(Container::ports).count() > 1)
     }
 
     /// Returns whether this silence applies to a problem.

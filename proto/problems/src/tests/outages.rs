@@ -86,3 +86,13 @@ fn silence_of_release_0_5_covers_its_object_and_reason() {
     assert!(silence.covers(&crash));
     assert!(!silence.covers(&Problem { reason: "NotReady".to_owned(), ..crash }));
 }
+
+#[test]
+fn silence_of_version_0_5_hides_no_port_of_a_pod_with_several() {
+    let data = json!({"Pod_shop_a_PortNotListening": r#"{"because":"unused"}"#});
+    let stored = object("configmap", "silences", &json!({"metadata": {"namespace": "kube-system"}, "data": data}));
+    let count = |pod: Object| silence::current(&snapshot(&[stored.clone(), pod]), time(0)).len();
+    assert_eq!(count(ready_pod("a")), 1);
+    let container = json!({"name": "app", "ports": [{"containerPort": 8080}, {"containerPort": 8443}]});
+    assert_eq!(count(with(ready_pod("a"), &json!({"spec": {"containers": [container]}}))), 0);
+}
