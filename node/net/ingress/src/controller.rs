@@ -36,6 +36,7 @@ use self::listeners::Listeners;
 use crate::{
     listener::Server,
     metrics,
+    outcomes::ProbeSlots,
     process::{
         DaemonClock, Directory, Greeting, ObjectChange, ProxyStatus,
         directory::ControlSocket,
@@ -300,12 +301,13 @@ impl Controller {
         })
     }
 
-    /// Finds the hosts whose requests fail, and probes the suspects that have no visitors.
+    /// Finds the hosts whose requests fail, and probes the suspects.
     fn judge_hosts(&mut self) {
         self.failing_hosts.clear();
         let now = self.clock.now();
+        let mut probes = ProbeSlots::new(&self.router.table.outcomes);
         for ((ingress, host), outcomes) in &self.router.table.outcomes {
-            if let Some(probe) = outcomes.advance(now) {
+            if let Some(probe) = probes.advance(ingress, outcomes, now) {
                 let (outcomes, server) = (Arc::clone(outcomes), Arc::clone(&self.server));
                 self.server.proxy.dialer.tasks.spawn(async move {
                     server.draining.run_until_cancelled(outcomes.probe(probe, &server.proxy.dialer)).await;

@@ -7,6 +7,7 @@
 //! Invariant: only the proxy's own requests make a host failing, and only they end that.
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     mem,
     sync::{
@@ -47,6 +48,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of pods that one probe asks.
 const MAX_PROBED_PODS: usize = 16;
+
+/// Maximum number of probes in progress for the hosts of one namespace.
+const MAX_PROBES_PER_NAMESPACE: usize = 8;
 
 /// The number of URLs that a host remembers. A new one replaces the one in its slot, so the popular ones stay.
 const KNOWN_URLS: usize = 128;
@@ -106,7 +110,9 @@ impl HostOutcomes {
     /// Begins to follow a request for `uri` of the backend.
     pub(crate) fn attempt<'a>(
         &'a self,
-        (method, host, uri): (&Method, &'a HeaderValue, &Uri),
+        method: &Method,
+        host: &'a HeaderValue,
+        uri: &Uri,
         backend: &'a Arc<Backend>,
         clock: &'a dyn Clock,
     ) -> Attempt<'a> {
@@ -128,7 +134,7 @@ impl HostOutcomes {
     }
 
     /// Ends the period if it is due. Returns a probe to send if the host is suspect.
-    pub(crate) fn advance(&self, now: Instant) -> Option<Probe> {
+    fn advance(&self, now: Instant) -> Option<Probe> {
         let mut history = self.history.lock();
         if history.is_probing || now.since(*history.period_start.get_or_insert(now)) < PERIOD {
             return None;
@@ -163,6 +169,30 @@ impl HostOutcomes {
         } else {
             *history = History { period_start: history.period_start, ..History::default() };
         }
+    }
+}
+
+/// The number of probes in progress, by namespace.
+pub(crate) struct ProbeSlots<'a>(BTreeMap<&'a str, usize>);
+
+impl<'a> ProbeSlots<'a> {
+    /// Counts the probes of all hosts. Each key has the Ingress as `NAMESPACE/NAME`, and the host.
+    pub(crate) fn new(hosts: &'a BTreeMap<(Arc<str>, String), Arc<HostOutcomes>>) -> Self {
+        let mut slots = Self(BTreeMap::new());
+        for ((ingress, _), outcomes) in hosts {
+            *slots.of(ingress) += usize::from(outcomes.history.lock().is_probing);
+        }
+        slots
+    }
+
+    /// Like [`HostOutcomes::advance`], but the period lasts until the namespace has a free slot.
+    pub(crate) fn advance(&mut self, ingress: &'a str, outcomes: &HostOutcomes, now: Instant) -> Option<Probe> {
+        let used = Some(self.of(ingress)).filter(|used| **used < MAX_PROBES_PER_NAMESPACE)?;
+        outcomes.advance(now).inspect(|_| *used += 1)
+    }
+
+    fn of(&mut self, ingress: &'a str) -> &mut usize {
+        self.0.entry(ingress.split('/').next().unwrap_or_default()).or_default()
     }
 }
 
@@ -270,7 +300,7 @@ mod tests {
         for second in 0..400 {
             if let Some((path, status)) = request_at(second) {
                 let clock = FakeClock::new(Timestamp::UNIX_EPOCH);
-                let attempt = outcomes.attempt((&Method::GET, &host, &Uri::from_static(path)), &backend, &clock);
+                let attempt = outcomes.attempt(&Method::GET, &host, &Uri::from_static(path), &backend, &clock);
                 match status {
                     HANGS => clock.advance(Duration::from_secs(10)),
                     _ => attempt.respond(&Response::builder().status(status).body(()).unwrap()),
@@ -304,6 +334,27 @@ mod tests {
     fn page_that_has_worked_counts_only_while_visitors_want_it() {
         let visits = |second| (second <= 120).then_some(("/cart", if second > 20 { 500 } else { 200 }));
         assert_eq!(run(visits, |_, path| path == "/cart"), Some((80, 139)));
+    }
+
+    #[test]
+    fn namespace_has_a_limited_number_of_probes() {
+        let suspect = |ingress: String| {
+            let probe = Probe { backend: Weak::new(), host: HeaderValue::from_static("a"), uri: Uri::default() };
+            let history = History { period_start: Some(Instant::default()), probe: Some(probe), ..History::default() };
+            (
+                (ingress.into(), String::new()),
+                Arc::new(HostOutcomes { history: history.into(), ..HostOutcomes::default() }),
+            )
+        };
+        let hosts = (0..20).map(|number| format!("a/{number}")).chain(["b/web".to_owned()]).map(suspect).collect();
+        let start_probes = || {
+            let mut slots = ProbeSlots::new(&hosts);
+            hosts
+                .iter()
+                .filter_map(|((ingress, _), outcomes)| slots.advance(ingress, outcomes, Instant(PERIOD)))
+                .count()
+        };
+        assert_eq!([start_probes(), start_probes()], [MAX_PROBES_PER_NAMESPACE + 1, 0]);
     }
 
     #[test]

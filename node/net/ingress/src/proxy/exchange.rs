@@ -54,8 +54,13 @@ impl Proxy {
         let body = spool::prepare(&self.spool, body, limit, buffer, context.facts.client).await?;
 
         let downstream = request_upgrade(context, protocol);
-        let target_line = (context.facts.method, context.host_header, &uri);
-        let attempt = route.outcomes.attempt(target_line, selected.backend, &*self.dialer.clock);
+        let attempt = route.outcomes.attempt(
+            context.facts.method,
+            context.host_header,
+            &uri,
+            selected.backend,
+            &*self.dialer.clock,
+        );
         let request = backend_request(context, options, protocol, uri, body).ok_or(StatusCode::BAD_REQUEST)?;
         let (mut response, lease) =
             self.exchange(route, options, selected.backend, request, sent_key.as_deref(), attempt).await?;
