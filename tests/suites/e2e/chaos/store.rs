@@ -32,9 +32,9 @@ pub(super) fn check_domain() -> Result<(), String> {
     HOSTS.map(visit).into_iter().collect()
 }
 
-/// Visits the published port of each host.
+/// Visits the published port at the pool's second address. The ledger has the first.
 pub(super) fn check_port() -> Result<(), String> {
-    HOSTS.map(|host| curl(&[&format!("http://{}:8090/", host_address(host))])).into_iter().collect()
+    curl(&["http://10.99.0.201:8090/"])
 }
 
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]

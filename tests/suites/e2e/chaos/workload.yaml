@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: quorate-network, namespace: kube-system}
-data: {cluster-address: 10.99.0.199, address-pool: 10.99.0.200}
+data: {cluster-address: 10.99.0.199, address-pool: 10.99.0.200-10.99.0.201}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress
