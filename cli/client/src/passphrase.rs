@@ -14,7 +14,12 @@ use quorate_proto::{
     rpc::cluster::Passphrase,
 };
 
-use crate::{error::CliError, input::read_limited, output::console, terminal::RawModeGuard};
+use crate::{
+    error::CliError,
+    input::{self, read_limited},
+    output::console,
+    terminal::RawModeGuard,
+};
 
 /// The source that stands for standard input.
 pub const STDIN: &str = "-";
@@ -67,16 +72,21 @@ pub fn read_optional(source: &Path, prompt: &str, confirm: bool) -> Result<Optio
     parse(source, &typed)
 }
 
-/// Strips a byte order mark and one line ending. All other whitespace is significant.
+/// Strips one line ending. All other whitespace is significant.
 fn parse(source: &Path, bytes: &[u8]) -> Result<Option<Passphrase>, CliError> {
-    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    let bytes = bytes.strip_suffix(b"\r\n").or_else(|| bytes.strip_suffix(b"\n")).unwrap_or(bytes);
-    if bytes.len() > MAX_BYTES {
+    let too_long = || {
         let because = format!("the passphrase exceeds the limit of {MAX_BYTES} bytes");
-        return Err(invalid(source, &because, "check that the input contains only the passphrase"));
+        invalid(source, &because, "check that the input contains only the passphrase")
+    };
+    if bytes.len() > MAX_INPUT_BYTES {
+        return Err(too_long());
     }
     let hint = "save it as UTF-8, or encode random bytes with `base64`";
-    let text = str::from_utf8(bytes).map_err(|_| invalid(source, "the passphrase is not valid UTF-8", hint))?;
+    let text = input::decode(bytes).ok_or_else(|| invalid(source, "the passphrase is not valid UTF-8", hint))?;
+    let text = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
+    if text.len() > MAX_BYTES {
+        return Err(too_long());
+    }
     Ok((!text.is_empty()).then(|| Passphrase(text.to_owned())))
 }
 
@@ -132,7 +142,7 @@ mod tests {
     #[test]
     fn empty_oversized_and_binary_input_is_rejected() {
         let long = [b'a'; MAX_BYTES + 1];
-        for (contents, cause) in [(&b"\r\n"[..], "is empty"), (&long, "exceeds"), (b"\xff\xfea\0", "not valid UTF-8")] {
+        for (contents, cause) in [(&b"\r\n"[..], "is empty"), (&long, "exceeds"), (b"caf\xe9", "not valid UTF-8")] {
             assert!(read_file(contents).unwrap_err().contains(cause), "{cause}");
         }
     }

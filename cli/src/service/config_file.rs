@@ -74,15 +74,14 @@ impl ConfigFile {
             Ok(size) if size > MAX_FILE_SIZE => {
                 Err(failed(format!("the file exceeds the limit of {MAX_FILE_SIZE} bytes")).hint("check the file name"))
             }
-            Ok(_) => match String::from_utf8(bytes) {
-                Ok(text) => Self::parse(path, &text),
-                Err(_) => Err(failed("the file is not valid UTF-8".to_owned()).hint("save it as UTF-8")),
+            Ok(_) => match quorate_client::input::decode(&bytes) {
+                Some(text) => Self::parse(path, &text),
+                None => Err(failed("the file is not valid UTF-8".to_owned()).hint("save it as UTF-8")),
             },
         }
     }
 
     fn parse(path: &Path, text: &str) -> Result<Self, ApiError> {
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let invalid = |offset: usize, because: &str| {
             let line = text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1;
             ApiError::new(Reason::Invalid, READ_FAILED, format!("{}:{line}: {because}", path.display()))

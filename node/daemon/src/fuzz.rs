@@ -37,7 +37,7 @@ pub fn parse_age_keys(bytes: &[u8]) {
         assert_eq!(recipient.to_string().parse(), Ok(recipient));
     }
     if let Err(KeyError::Identity(line)) = DecryptionKey::from_identity_file(bytes) {
-        assert!((1..=text.lines().count()).contains(&line), "line {line} does not exist");
+        assert!((1..=bytes.split(|byte| *byte == b'\n').count()).contains(&line), "line {line} does not exist");
     }
     let is_encrypted = bytes.starts_with(b"age-encryption.org/");
     assert!(!is_encrypted || decrypt(bytes, None).is_err(), "an encrypted backup must need a key");

@@ -15,7 +15,7 @@ use quorate_apiserver::notification_settings::{
     ReceiverError,
 };
 use quorate_args::{Notify, ReceiverFormat, SetReceiver};
-use quorate_client::{error::CliError, output, session::Session};
+use quorate_client::{error::CliError, input, output, session::Session};
 use quorate_objects::{kinds::SECRETS, meta::age::human_duration, object::Object};
 use quorate_problems::notification_state::{STATE_NAME, State, TestResult};
 use quorate_proto::{
@@ -86,25 +86,24 @@ fn build_receiver(arguments: &SetReceiver, stdin: &mut dyn Read) -> Result<Recei
     Ok(receiver)
 }
 
-/// Reads a file or standard input, without a byte order mark and surrounding whitespace.
+/// Reads a file or standard input, without surrounding whitespace.
 fn read_setting(path: Option<&Path>, stdin: &mut dyn Read) -> Result<Option<String>, CliError> {
     let Some(path) = path else { return Ok(None) };
-    let text = if path == Path::new("-") { read_limited(stdin) } else { File::open(path).and_then(read_limited) };
+    let text = if path == Path::new("-") { read_text(stdin) } else { File::open(path).and_then(read_text) };
     // The path is not quoted, because a user may have passed the secret itself.
     let text = text.map_err(|error| {
         let hint = "pass the path of a readable UTF-8 file, or - for standard input";
         CliError::usage(SET_FAILED, format!("a file of its settings cannot be read: {error}"), hint)
     })?;
-    Ok(Some(text.trim_start_matches('\u{feff}').trim().to_owned()))
+    Ok(Some(text.trim().to_owned()))
 }
 
-fn read_limited(input: impl Read) -> io::Result<String> {
-    let mut text = String::new();
-    input.take(MAX_CA_SIZE as u64 + 1).read_to_string(&mut text)?;
-    if text.len() > MAX_CA_SIZE {
+fn read_text(source: impl Read) -> io::Result<String> {
+    let bytes = input::read_limited(source, MAX_CA_SIZE)?;
+    if bytes.len() > MAX_CA_SIZE {
         return Err(io::Error::other(format!("it exceeds the limit of {MAX_CA_SIZE} bytes")));
     }
-    Ok(text)
+    input::decode(&bytes).ok_or_else(|| io::Error::other("it is not valid UTF-8"))
 }
 
 fn invalid(error: ReceiverError) -> CliError {

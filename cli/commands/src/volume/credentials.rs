@@ -7,7 +7,11 @@ use std::{
 };
 
 use quorate_args::volume::{TargetCredentialArgs, TargetLocationArgs};
-use quorate_client::{error::CliError, input::read_limited, passphrase};
+use quorate_client::{
+    error::CliError,
+    input::{self, read_limited},
+    passphrase,
+};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
@@ -138,7 +142,7 @@ pub(super) fn read_text(path: &Path) -> Result<String, ApiError> {
     if bytes.len() > MAX_FILE_BYTES {
         return Err(invalid(&format!("the file exceeds the limit of {MAX_FILE_BYTES} bytes")));
     }
-    String::from_utf8(bytes).map_err(|_| invalid("the file is not valid UTF-8").hint("save it as UTF-8"))
+    input::decode(&bytes).ok_or_else(|| invalid("the file is not valid UTF-8").hint("save it as UTF-8"))
 }
 
 #[cfg(test)]

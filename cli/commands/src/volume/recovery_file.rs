@@ -52,7 +52,7 @@ impl Recovery {
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         // The parser's message can quote a secret.
-        let recovery: Self = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        let recovery: Self = serde_json::from_str(text)
             .map_err(|error| format!("it is another kind of file, or damaged in line {}", error.line()))?;
         if recovery.format != FORMAT {
             return Err("its format is not that of this release".to_owned());

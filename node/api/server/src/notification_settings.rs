@@ -152,9 +152,12 @@ impl Receiver {
     /// # Errors
     /// Returns the first invalid setting.
     pub fn parse(value: &[u8]) -> Result<Self, ReceiverError> {
-        let value = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(value);
+        let (text, _, has_invalid_bytes) = encoding_rs::UTF_8.decode(value);
+        if has_invalid_bytes {
+            return Err(ReceiverError::Syntax);
+        }
         // The parser's own message would quote the value.
-        let receiver: Self = serde_json::from_slice(value).map_err(|_| ReceiverError::Syntax)?;
+        let receiver: Self = serde_json::from_str(&text).map_err(|_| ReceiverError::Syntax)?;
         receiver.validate()?;
         Ok(receiver)
     }

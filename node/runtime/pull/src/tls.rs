@@ -153,8 +153,8 @@ pub(crate) fn read_directory(directory: &Path) -> Result<Vec<CertificateDer<'sta
 }
 
 fn parse(bytes: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-    let mut certificates = CertificateDer::pem_slice_iter(text).collect::<Result<Vec<_>, _>>().ok()?;
+    let text = crate::text::decode(bytes);
+    let mut certificates = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>().ok()?;
     if certificates.is_empty() {
         // Windows exports a certificate as DER by default.
         certificates.push(CertificateDer::from(bytes.to_vec()));

@@ -131,10 +131,10 @@ impl DecryptionKey {
     /// # Errors
     /// Fails if a line is invalid or there is no identity.
     pub fn from_identity_file(contents: &[u8]) -> Result<Self, KeyError> {
-        let text = String::from_utf8_lossy(contents);
+        let (text, ..) = encoding_rs::UTF_8.decode(contents);
         let mut identities = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
-            let line = line.split('#').next().unwrap_or_default().trim_start_matches('\u{feff}').trim();
+            let line = line.split('#').next().unwrap_or_default().trim();
             if !line.is_empty() {
                 identities.push(line.parse().map_err(|_| KeyError::Identity(number))?);
             }

@@ -225,6 +225,12 @@ Object.assign(steps, {
 
   async failOver(lost) {
     await see(`shop cannot reach its data on ${lost}`, ".outage");
+    await go("backups");
+    await until("the failover on the page of backups", () => controls().includes("Fail over"));
+    await click("Restore");
+    await see("Fail over to keep it", "dialog");
+    await click("Cancel", "dialog");
+    await go("projects/shop/shop");
     const [label, standby] = await until("the failover as the first action", () => /^Fail over to (.+)$/.exec(text(".outage .primary")));
     await click(label);
     await see(" ago (", "dialog");
