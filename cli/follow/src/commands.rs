@@ -20,7 +20,7 @@ use quorate_objects::{
     object::Object,
     source::{
         self, Attempt, CHECK_PREFIX, DIRECTORIES_KEY, DirectoryChoices, IMAGES_SUFFIX, LAST_PAUSE_KEY, LOG_KEY,
-        ORIGIN_KEY, ObstacleKind, PAUSED_KEY, Phase, REQUEST_KEY, State, short_commit,
+        ORIGIN_KEY, PAUSED_KEY, Phase, PollFailureKind, REQUEST_KEY, State, short_commit,
     },
 };
 use quorate_problems::source::{UNAUTHORIZED, WAITING};
@@ -288,10 +288,10 @@ fn describe(State { is_paused, status, .. }: &State) -> String {
         .as_ref()
         .is_some_and(|attempt| !attempt.commit.is_empty() && status.commit.as_ref() != Some(&attempt.commit));
     let text = match (obstacle, attempt) {
-        (Some(ObstacleKind::Stopped), _) => "stopped: see `quorate problems`",
+        (Some(PollFailureKind::Stopped), _) => "stopped: see `quorate problems`",
         _ if status.attempt.as_ref().is_some_and(|attempt| attempt.is_returning) => "rolling back",
         _ if *is_paused => "paused",
-        (Some(ObstacleKind::Unreachable), _) => "unreachable",
+        (Some(PollFailureKind::Unreachable), _) => "unreachable",
         (_, Some((Phase::Deploying, commit))) => &format!("deploying {commit}"),
         (_, Some((Phase::Failed, commit))) => &format!("failed {commit}"),
         _ if is_held => "changed by hand",

@@ -18,7 +18,7 @@ pub use self::{
     settings::{ImageWatch, Repository, SETTINGS_KEY, Settings, UpdatePolicy},
     state::{
         Attempt, CHECK_PREFIX, Contents, DIRECTORIES_KEY, DirectoryChoices, ImageStatus, LAST_PAUSE_KEY, LOG_KEY,
-        OBJECTS_KEY, ORIGIN_KEY, Obstacle, ObstacleKind, PAUSED_KEY, Phase, ProjectMark, REQUEST_KEY, Retry,
+        OBJECTS_KEY, ORIGIN_KEY, PAUSED_KEY, Phase, PollFailure, PollFailureKind, ProjectMark, REQUEST_KEY, Retry,
         RunningCommit, STATUS_KEY, State, Status, running_commits, short_commit,
     },
 };

@@ -39,7 +39,7 @@ const WORKLOADS: [(&str, &str); 10] = [
 
 /// The reason why a namespace cannot get the level `baseline`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum Obstacle {
+pub enum BaselineConflict {
     /// The pods of this workload, given as `KIND/NAME`, would be rejected.
     #[error("{0} would violate {1}")]
     Workload(String, Violations),
@@ -51,7 +51,7 @@ pub enum Obstacle {
     NotFinalized,
 }
 
-impl Obstacle {
+impl BaselineConflict {
     /// Returns the ways forward.
     #[must_use]
     pub fn hint(namespace: &str) -> String {
@@ -138,21 +138,21 @@ pub fn confine_new(namespace: &mut Object, snapshot: &Snapshot) {
 ///
 /// # Errors
 /// Fails if something in the namespace would stop working.
-pub fn with_baseline(namespace: &Object, snapshot: &Snapshot) -> Result<Object, Obstacle> {
+pub fn with_baseline(namespace: &Object, snapshot: &Snapshot) -> Result<Object, BaselineConflict> {
     let exceptions = Exceptions::in_use(snapshot, namespace.name());
     for workload in workloads(snapshot, namespace.name()) {
         if let Some(violations) = exceptions.violations(SecurityLevel::Baseline, workload, snapshot) {
             let name = format!("{}/{}", workload.kind().to_lowercase(), workload.name());
-            return Err(Obstacle::Workload(name, violations));
+            return Err(BaselineConflict::Workload(name, violations));
         }
     }
     for claim in snapshot.list_in(&PERSISTENTVOLUMECLAIMS, namespace.name()).map(|stored| &stored.object) {
         if claim.annotation(HOST_PATH).is_some() && !exceptions.covers(claim, false) {
-            return Err(Obstacle::Claim(claim.name().to_owned()));
+            return Err(BaselineConflict::Claim(claim.name().to_owned()));
         }
     }
     if exceptions != Exceptions::default() && !is_enabled(snapshot) {
-        return Err(Obstacle::NotFinalized);
+        return Err(BaselineConflict::NotFinalized);
     }
     let mut confined = namespace.clone();
     confined.set(&["metadata", "labels", ENFORCE], SecurityLevel::Baseline.name());

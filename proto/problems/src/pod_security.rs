@@ -4,7 +4,7 @@ use quorate_objects::{
     diagnosis::{Finding, Inspector},
     kinds::NAMESPACES,
 };
-use quorate_policy::tenants::{self, Obstacle};
+use quorate_policy::tenants::{self, BaselineConflict};
 
 use crate::report::Report;
 
@@ -16,8 +16,10 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
             && let Err(obstacle) = tenants::with_baseline(namespace, snapshot)
         {
             let cause = format!("its users can run privileged pods, and so read every key, because {obstacle}");
-            report
-                .add(namespace, [Finding::warning("PodSecurityMissing", cause).hint(Obstacle::hint(namespace.name()))]);
+            report.add(
+                namespace,
+                [Finding::warning("PodSecurityMissing", cause).hint(BaselineConflict::hint(namespace.name()))],
+            );
         }
     }
 }

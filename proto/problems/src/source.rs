@@ -7,7 +7,9 @@ use quorate_objects::{
     kinds::{CONFIGMAPS, PODS},
     object::Object,
     snapshot::Snapshot,
-    source::{self, Grant, IMAGES_SUFFIX, ImageStatus, Obstacle, ObstacleKind, Phase, Settings, State, short_commit},
+    source::{
+        self, Grant, IMAGES_SUFFIX, ImageStatus, Phase, PollFailure, PollFailureKind, Settings, State, short_commit,
+    },
 };
 use quorate_proto::clock::Timestamp;
 
@@ -70,14 +72,14 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
 
     let retry = format!("`quorate follow run {name} -n {namespace}` tries again");
     let mut findings = Vec::new();
-    if let Some(Obstacle { kind, cause, since }) = state.status.obstacle.as_ref().filter(|_| !state.is_paused) {
+    if let Some(PollFailure { kind, cause, since }) = state.status.obstacle.as_ref().filter(|_| !state.is_paused) {
         let since = Timestamp::from_second(*since).ok();
         let grace = if project.is_some() { REGISTRY_GRACE } else { SERVER_GRACE };
         findings.push(match kind {
-            ObstacleKind::Stopped => Finding::error("SourceStopped", format!("source {name} has stopped: {cause}"))
+            PollFailureKind::Stopped => Finding::error("SourceStopped", format!("source {name} has stopped: {cause}"))
                 .since(since, 0)
                 .hint(format!("remove the cause; if its user has lost the rights, {renewal}")),
-            ObstacleKind::Unreachable => {
+            PollFailureKind::Unreachable => {
                 let cause = format!("source {name} cannot look for changes: {cause}");
                 Finding::warning("SourceUnreachable", cause).since(since, grace).hint(&retry)
             }

@@ -11,7 +11,7 @@ use quorate_tests::e2e::{
     wait::wait_for,
 };
 
-use crate::compose_way_back::SERVER;
+use crate::compose_rollbacks::SERVER;
 
 #[test]
 fn operation_outlives_its_client_and_can_be_joined_or_cancelled() {

@@ -202,7 +202,7 @@ fn releases_fail_no_request_and_a_dropped_table_comes_back() {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "a test controls its own processes")]
-fn cluster_finishes_the_way_back_from_a_crashed_migration_without_client_and_leader() {
+fn cluster_finishes_the_rollback_from_a_crashed_migration_without_client_and_leader() {
     let shop = Shop { cluster: DevCluster::up() };
     let (cluster, directory) = (&shop.cluster, shop.cluster.directory());
     let archive = images::guestbook(directory);

@@ -213,7 +213,7 @@ fn trial_is_abandoned_after_three_power_failures() {
 }
 
 #[test]
-fn finalized_version_stays_and_is_the_way_back_from_the_next() {
+fn finalized_version_stays_and_is_the_rollback_from_the_next() {
     // The node has no peer, so each restart locks it unless the passphrase is handed over.
     let directory = tempfile::tempdir().unwrap();
     let passphrase = directory.path().join("passphrase");

@@ -97,7 +97,7 @@ fn check(results: Vec<(u64, Result<Report, String>)>) -> BTreeSet<&'static str> 
 }
 
 #[test]
-fn way_back_always_works_under_random_faults() {
+fn rollback_always_works_under_random_faults() {
     let run = |seed| sim::run(seed, async |sim| Box::pin(Box::pin(Story::begin(sim, seed, None)).await.run()).await);
     check(seeds::run(seeds::from_env_or(SEEDS), run));
 }

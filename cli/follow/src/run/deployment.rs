@@ -18,7 +18,7 @@ use quorate_compose_project::unattended;
 use quorate_objects::{
     kinds::{CONFIGMAPS, SECRETS},
     source::{
-        self, Attempt, Contents, DecryptedValues, IMAGES_SUFFIX, LOG_KEY, ObstacleKind, Phase, ProjectMark, Retry,
+        self, Attempt, Contents, DecryptedValues, IMAGES_SUFFIX, LOG_KEY, Phase, PollFailureKind, ProjectMark, Retry,
         Settings, Status,
     },
 };
@@ -119,7 +119,7 @@ impl<'a> Run<'a> {
 
     pub(super) fn record_unreachable(&mut self, cause: &str) {
         let now = self.session.clock.wall().as_second();
-        self.tracker.state.record_obstacle(ObstacleKind::Unreachable, shorten(cause), now);
+        self.tracker.state.record_obstacle(PollFailureKind::Unreachable, shorten(cause), now);
     }
 
     /// Adds to the values that are removed from the source's texts and from the namespace's problems.

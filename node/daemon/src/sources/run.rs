@@ -8,7 +8,7 @@ use quorate_http::proxy_environment;
 use quorate_launcher::process::OWN_EXECUTABLE;
 use quorate_objects::{
     kinds::CONFIGMAPS,
-    source::{self, Grant, Job, ObstacleKind, Phase, STATUS_KEY, Settings, State},
+    source::{self, Grant, Job, Phase, PollFailureKind, STATUS_KEY, Settings, State},
 };
 use quorate_process::{PrivateSocket, Program};
 use quorate_proto::{
@@ -78,7 +78,7 @@ async fn report_stop(
             attempt.cause = Some(format!("the commit is refused: {}", source::exceeds_memory()));
             state.status.answered.clone_from(&attempt.request);
         }
-        _ => state.record_obstacle(ObstacleKind::Stopped, cause, services.clock.wall().as_second()),
+        _ => state.record_obstacle(PollFailureKind::Stopped, cause, services.clock.wall().as_second()),
     }
     if state == known {
         return Ok(());

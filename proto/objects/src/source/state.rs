@@ -67,7 +67,7 @@ pub struct Status {
     /// The last request whose run has ended.
     pub answered: String,
     /// The fault that keeps the source from running.
-    pub obstacle: Option<Obstacle>,
+    pub obstacle: Option<PollFailure>,
     /// The last deployment that the source has begun.
     pub attempt: Option<Attempt>,
     /// The last deployment before `attempt` that has changed something.
@@ -166,19 +166,19 @@ pub enum Phase {
 /// A fault that is not a commit's, and that each poll meets again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Obstacle {
+pub struct PollFailure {
     /// Whose fault it is.
-    pub kind: ObstacleKind,
+    pub kind: PollFailureKind,
     /// The first cause.
     pub cause: String,
     /// Its start, as a Unix timestamp.
     pub since: i64,
 }
 
-/// The types of [`Obstacle`].
+/// The types of [`PollFailure`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum ObstacleKind {
+pub enum PollFailureKind {
     /// The Git server or the registry does not deliver.
     Unreachable,
     /// The author has lost the rights, or the node cannot run the source.
@@ -239,12 +239,12 @@ impl State {
     }
 
     /// Ends a run that has met an obstacle.
-    pub fn record_obstacle(&mut self, kind: ObstacleKind, cause: String, now: i64) {
+    pub fn record_obstacle(&mut self, kind: PollFailureKind, cause: String, now: i64) {
         let known = self.status.obstacle.as_ref().filter(|known| known.kind == kind);
         // A cause can differ in each poll, as in a number of milliseconds, and an idle source must not write.
         if known.is_none() || self.is_requested() {
             let since = known.map_or(now, |known| known.since);
-            self.status.obstacle = Some(Obstacle { kind, cause, since });
+            self.status.obstacle = Some(PollFailure { kind, cause, since });
         }
         self.status.answered.clone_from(&self.request);
     }
@@ -316,15 +316,15 @@ mod tests {
     #[test]
     fn lasting_obstacle_changes_the_status_only_for_a_request() {
         let mut state = State::default();
-        state.record_obstacle(ObstacleKind::Unreachable, "after 3 ms".to_owned(), 100);
+        state.record_obstacle(PollFailureKind::Unreachable, "after 3 ms".to_owned(), 100);
         let first = state.clone();
-        state.record_obstacle(ObstacleKind::Unreachable, "after 4 ms".to_owned(), 160);
+        state.record_obstacle(PollFailureKind::Unreachable, "after 4 ms".to_owned(), 160);
         assert_eq!(state, first);
 
         state.request = "a".to_owned();
-        state.record_obstacle(ObstacleKind::Unreachable, "denied".to_owned(), 220);
+        state.record_obstacle(PollFailureKind::Unreachable, "denied".to_owned(), 220);
         assert!(!state.is_requested());
-        let expected = Obstacle { kind: ObstacleKind::Unreachable, cause: "denied".to_owned(), since: 100 };
+        let expected = PollFailure { kind: PollFailureKind::Unreachable, cause: "denied".to_owned(), since: 100 };
         assert_eq!(state.status.obstacle, Some(expected));
     }
 }

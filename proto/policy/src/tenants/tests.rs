@@ -138,7 +138,7 @@ fn paths_that_give_a_node_are_an_obstacle() {
     for path in harmless.into_iter().chain(harmful) {
         let mut snapshot = project();
         put(&mut snapshot, &claim("other", &json!({HOST_PATH: path})));
-        let expected = harmful.contains(&path).then(|| Obstacle::Claim("other".to_owned()));
+        let expected = harmful.contains(&path).then(|| BaselineConflict::Claim("other".to_owned()));
         assert_eq!(with_baseline(&namespace(), &snapshot).err(), expected, "{path}");
     }
 }
@@ -153,7 +153,7 @@ fn template_with_another_host_path_is_an_obstacle() {
 
 #[test]
 fn exceptions_wait_for_the_finalization() {
-    assert_eq!(with_baseline(&namespace(), &project_before_finalization()), Err(Obstacle::NotFinalized));
+    assert_eq!(with_baseline(&namespace(), &project_before_finalization()), Err(BaselineConflict::NotFinalized));
 }
 
 #[test]

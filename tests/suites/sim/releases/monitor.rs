@@ -149,7 +149,7 @@ impl Monitor {
     }
 
     fn check_containers(&mut self, running: &[Container], operation: &ProjectOperation) {
-        let is_way_back = operation.kind != OperationKind::Release;
+        let is_rollback = operation.kind != OperationKind::Release;
         for container in running {
             let Some((name, version)) = shop::parse_image(&container.image) else { continue };
             if !self.seen.insert(container.id.clone()) {
@@ -160,14 +160,14 @@ impl Monitor {
                 (_, Quality::Forbidden) => self.violate(Invariant::ChecksFirst, started),
                 (_, Quality::OfGuest) => self.violate(Invariant::NoRightsGained, started),
                 ("worker", _) if self.is_worker_stopped => self.violate(Invariant::OnlyWhatWasAsked, started),
-                ("seed", _) if is_way_back && self.finished_tasks.contains(&version) => {
+                ("seed", _) if is_rollback && self.finished_tasks.contains(&version) => {
                     self.violate(Invariant::OnlyWhatWasAsked, started);
                 }
                 _ => {}
             }
         }
         let has_succeeded = !operation.progress.stage.is_active() && operation.progress.errors.is_empty();
-        if is_way_back && has_succeeded && self.is_worker_stopped {
+        if is_rollback && has_succeeded && self.is_worker_stopped {
             self.coverage.insert("a way back has left a service stopped");
         }
     }

@@ -20,7 +20,7 @@ use quorate_objects::{
 use quorate_policy::{
     default_policy::reference,
     security_settings::SecuritySettings,
-    tenants::{self, Obstacle},
+    tenants::{self, BaselineConflict},
 };
 use quorate_proto::{
     clock::rfc3339,
@@ -272,7 +272,7 @@ fn confine(
                 "the user could run privileged pods in namespace {name}, and so read every key; the namespace cannot \
                  get the level `baseline`, because {obstacle}"
             );
-            ApiError::new(Reason::Conflict, what, because).hint(Obstacle::hint(name))
+            ApiError::new(Reason::Conflict, what, because).hint(BaselineConflict::hint(name))
         })?;
         // The leader labels the namespaces for which the transaction has no room.
         if txn.operations() < MAX_OPERATIONS / 2 {

@@ -90,7 +90,7 @@ fn either_the_timeout_or_the_confirmation_wins() {
 }
 
 #[test]
-fn finalizing_closes_the_way_back_and_allows_new_formats() {
+fn finalizing_closes_the_rollback_and_allows_new_formats() {
     let mut state = in_phase(confirmed(0));
     assert!(state.check_store_format(5).is_ok() && state.check_store_format(6).is_err());
     assert!(state.discard("v2").is_err());
