@@ -186,6 +186,7 @@ impl Store {
         Box::pin(Self::start(config, storage, network, random, tasks, shutdown))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "these servers take requests, each of which has its own deadline")]
     async fn start(
         config: Config,
         storage: Storage,
@@ -281,11 +282,13 @@ impl Store {
             limiting_disk: limiting_sender,
             transfers,
         };
-        tasks.spawn(tracker.run(shutdown.clone()));
+        let track = tracker.run(shutdown.clone());
+        runner.spawn_server("store_status", |_| track);
         let (forwards, queue) = mpsc::channel(forward::QUEUE_CAPACITY);
         let forwarder =
             Forwarder { queue, network: Arc::clone(&network), raft: raft.clone(), timeout: PROPOSE_TIMEOUT };
-        tasks.spawn(forwarder.run(shutdown.clone()));
+        let forward = forwarder.run(shutdown.clone());
+        runner.spawn_server("store_forwarding", |_| forward);
         let (reads, waiting) = mpsc::channel(read_index::QUEUE_CAPACITY);
         let (batcher, groups) = proposal_batch::ProposalBatcher::new();
         let metrics = raft.metrics();
@@ -332,7 +335,8 @@ impl Store {
             running,
         };
         let inner = Arc::new(inner);
-        tasks.spawn(proposal_batch::run(Arc::clone(&inner), groups, tasks.clone()));
+        let propose = proposal_batch::run(Arc::clone(&inner), groups, tasks.clone());
+        runner.spawn_server("store_proposals", |_| propose);
         runner.spawn("store_rollback_check", rollback_check::AckBroadcast::new(&inner));
         runner.spawn_server("store_latency", {
             let inner = Arc::clone(&inner);
@@ -347,7 +351,8 @@ impl Store {
         runner.spawn("store_space_reclamation", compaction::SpaceReclamation::new(&inner));
         runner.spawn("store_auto_compaction", compaction::AutoCompaction::new(&inner, config.retention));
         let store = Self { inner };
-        tasks.spawn(read_index::run(store.clone(), waiting, shutdown));
+        let read = read_index::run(store.clone(), waiting, shutdown);
+        runner.spawn_server("store_reads", |_| read);
         Ok(store)
     }
 

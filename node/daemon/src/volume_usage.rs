@@ -76,6 +76,7 @@ pub(crate) fn spawn(
         warned_at: BTreeMap::new(),
     };
     let (reader, meter, data_dir) = (monitor.reader.clone(), monitor.meter.clone(), monitor.data_dir.clone());
+    #[expect(clippy::disallowed_methods, reason = "it supervises measurements that overlap")]
     runner.spawn_server("volume_meter", move |_| async move {
         meter.run(&data_dir, reader.local.node, &reader.snapshots, &*reader.clock).await;
     });

@@ -54,6 +54,7 @@ impl Plugins {
             changed: Arc::clone(changed),
         });
         let manager = Arc::clone(&device_manager);
+        #[expect(clippy::disallowed_methods, reason = "it serves the plugins' sockets")]
         runner.spawn_server("device_plugins", |pass| manager.run(pass));
 
         if let Some(kubelet_dir) = &config.kubelet_dir {

@@ -481,6 +481,7 @@ mod tests {
     async fn overview_shows_the_tasks_of_the_responding_node() {
         let alone = SingleNode::start().await;
         let runner = quorate_task::Runner { registry: alone.task_registry.clone(), ..Default::default() };
+        #[expect(clippy::disallowed_methods, reason = "it fails at once")]
         runner.spawn_server("example", async |pass| pass.failed_permanently("the disk is full"));
         runner.tracker.close();
         runner.tracker.wait().await;

@@ -281,7 +281,7 @@ pub(super) async fn start(
     }
     runner.spawn("peer_rejections", mesh::RejectionWatch::new(&mesh, snapshots.clone(), rejected));
     if let Some((store, _)) = &replica {
-        mesh::spawn_allow_list(mesh.clone(), Arc::clone(&links), store.clone(), snapshots.clone(), runner);
+        mesh::allow_list::spawn(mesh.clone(), Arc::clone(&links), store.clone(), snapshots.clone(), runner);
     }
     let lookup =
         mesh::PeerLookup { mesh: mesh.clone(), links, upstream: upstream.clone(), snapshots: snapshots.clone() };

@@ -37,6 +37,7 @@ pub(super) fn spawn(leader: &LeaderTasks, term: &Runner) {
     #[cfg(feature = "simulation")]
     if let Some(model) = &leader.volumes.model {
         let steps = model.run_steps(calls, None, snapshots);
+        #[expect(clippy::disallowed_methods, reason = "the simulation checks that its steps end")]
         term.spawn_server(REPOSITORY_TASK, |_| steps);
         return;
     }

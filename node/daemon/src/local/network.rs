@@ -144,7 +144,7 @@ impl NetworkSetup {
             Err(because) => {
                 let status = NetworkStatus {
                     mode: Err(because),
-                    failure: proxy.start_redirect(network, tasks),
+                    failure: proxy.start_redirect(network, runner),
                     address_uses: watch::channel(AddressUses::new()).1,
                 };
                 Ok((DataPlane::new(local.node, host, proxy.clone(), None), proxy, status))

@@ -404,6 +404,7 @@ fn spawn_simulated_steps(deps: &NodeDeps, calls: VolumeCalls, snapshots: Snapsho
     #[cfg(feature = "simulation")]
     if let Some(model) = &deps.volume_model {
         let run_steps = model.run_steps(calls, own, snapshots);
+        #[expect(clippy::disallowed_methods, reason = "the simulation checks that its steps end")]
         return runner.spawn_server(steps::TASK_NAME, |_| run_steps);
     }
     runner.spawn(steps::TASK_NAME, simulated::StepRefuser { calls, own, snapshots });

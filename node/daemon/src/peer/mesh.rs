@@ -1,6 +1,6 @@
 //! Peer transport over the QUIC mesh, and the tasks that maintain the mesh's view of its peers.
 
-mod allow_list;
+pub(crate) mod allow_list;
 mod lost_join;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
@@ -231,17 +231,6 @@ impl Task for RejectionWatch {
         *doubted = doubts;
         Ok(Next::OnWork)
     }
-}
-
-/// Starts the task that maintains a replica's allow list.
-pub(crate) fn spawn_allow_list(
-    mesh: Mesh,
-    links: Arc<dyn PeerTransport>,
-    store: Store,
-    snapshots: Snapshots,
-    runner: &Runner,
-) {
-    runner.spawn_server("allow_list", |_| async move { allow_list::run(&mesh, &*links, &store, &snapshots).await });
 }
 
 /// Queries every peer for the addresses of disconnected members while there is no leader.

@@ -6,7 +6,7 @@ use quorate_apiserver::ObjectStore as _;
 use quorate_objects::node_fault::NodeFault;
 use quorate_peer::{self as peer, LinkError, Reader, Upstream, Writer};
 use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency};
-use quorate_task::Runner;
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 
 use super::{Services, respond};
 use crate::worker_sync::{
@@ -14,15 +14,36 @@ use crate::worker_sync::{
     tokens,
 };
 
+/// Forwards one batch of heartbeats in each pass.
+struct HeartbeatForwarder {
+    services: Services,
+    own: NodeId,
+    leader: Upstream,
+}
+
+impl Task for HeartbeatForwarder {
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.services.workers.wait_for_heartbeats().await;
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (services, leader) = (&self.services, *self.leader.borrow());
+        let record = |heard: &[NodeId]| services.record_worker_heartbeats(heard);
+        services.workers.forward_heartbeats(self.own, &*services.links, leader, record).await;
+        Ok(Next::OnWork)
+    }
+}
+
 impl Services {
     /// Starts the tasks that derive the views of subscribed workers, and that forward their heartbeats.
     pub(crate) fn spawn_worker_hub(&self, own: NodeId, leader: Upstream, runner: &Runner) {
         runner.spawn("workers", self.workers.view_task(self.snapshots.clone(), Arc::clone(&self.clock)));
-        let services = self.clone();
-        runner.spawn_server("worker_heartbeats", move |_| async move {
-            let record = |heard: &[NodeId]| services.record_worker_heartbeats(heard);
-            services.workers.forward_heartbeats(own, &*services.links, leader, record).await;
-        });
+        runner.spawn("worker_heartbeats", HeartbeatForwarder { services: self.clone(), own, leader });
     }
 
     pub(super) fn record_worker_heartbeats(&self, workers: &[NodeId]) {

@@ -19,7 +19,7 @@ use quorate_objects::{
     snapshot::Snapshot,
 };
 use quorate_offload::offload;
-use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, StreamHeader, Upstream, Writer};
+use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, StreamHeader, Writer};
 use quorate_proto::{
     clock::Clock, codec::cap, error::chain, ids::NodeId, kv::txn::Revision, limits::duty_cycle::DutyCycle,
 };
@@ -382,32 +382,33 @@ impl WorkerHub {
         subscribers
     }
 
-    /// Passes the workers' heartbeats to the leader in batches, for as long as it is polled. `record`
-    /// takes them if this node is the leader.
+    /// Waits until a worker has sent a heartbeat.
+    pub(crate) async fn wait_for_heartbeats(&self) {
+        self.0.heard.notified().await;
+    }
+
+    /// Passes one batch of the workers' heartbeats to the leader, and lets the next one gather. `record` takes them if
+    /// this node is the leader.
     pub(crate) async fn forward_heartbeats(
         &self,
         own: NodeId,
         links: &dyn PeerTransport,
-        leader: Upstream,
+        leader: Option<NodeId>,
         record: impl Fn(&[NodeId]),
     ) {
-        loop {
-            self.0.heard.notified().await;
-            let heard = Vec::from_iter(mem::take(&mut self.state().heard));
-            let leader = *leader.borrow();
-            // A lost batch is not repeated, because a worker is lost only after several heartbeats.
-            match leader {
-                Some(leader) if leader == own => record(&heard),
-                Some(leader) => {
-                    let call = peer::call::<_, ()>(links, leader, StreamHeader::WorkerHeartbeats, &heard, cap::API);
-                    if let Ok(Err(error)) = timeout(HEARTBEAT_BATCH_INTERVAL, call).await {
-                        tracing::debug!(error = %chain(&error), "failed to forward the heartbeats of workers");
-                    }
+        let heard = Vec::from_iter(mem::take(&mut self.state().heard));
+        // A lost batch is not repeated, because a worker is lost only after several heartbeats.
+        match leader {
+            Some(leader) if leader == own => record(&heard),
+            Some(leader) => {
+                let call = peer::call::<_, ()>(links, leader, StreamHeader::WorkerHeartbeats, &heard, cap::API);
+                if let Ok(Err(error)) = timeout(HEARTBEAT_BATCH_INTERVAL, call).await {
+                    tracing::debug!(error = %chain(&error), "failed to forward the heartbeats of workers");
                 }
-                None => {}
             }
-            sleep(HEARTBEAT_BATCH_INTERVAL).await;
+            None => {}
         }
+        sleep(HEARTBEAT_BATCH_INTERVAL).await;
     }
 }
 

@@ -172,8 +172,7 @@ impl Announcer {
     /// the node's rules are installed, and the addresses of the previous run stay until then.
     pub(crate) fn spawn(self, states: watch::Receiver<Option<Arc<FloatingState>>>, runner: &Runner) {
         // `nft` can be slow, and must not delay a heartbeat.
-        let forwarding = self.forwarding.subscribe();
-        runner.spawn_server("floating_handover", |_| handover::sync(forwarding));
+        runner.spawn("floating_handover", handover::HandoverRules(self.forwarding.subscribe()));
         runner.spawn("floating_addresses", AnnounceTask { announcer: self, states });
     }
 

@@ -70,6 +70,7 @@ struct Running {
 
 /// Starts the task that runs the leader's steps. Its end cancels them.
 pub fn spawn(name: &'static str, manager: RepositoryManager, runner: &Runner) {
+    #[expect(clippy::disallowed_methods, reason = "it supervises steps, which have their operation's deadline")]
     runner.spawn_server(name, |pass| supervise(manager, pass));
 }
 

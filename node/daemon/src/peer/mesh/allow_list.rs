@@ -30,6 +30,7 @@ use quorate_proto::{
     rpc::{ClusterStatus, Request, Response},
 };
 use quorate_raft::{Status, Store};
+use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{sync::watch, time::sleep};
 
 use super::lost_join;
@@ -131,53 +132,73 @@ fn may_vouch(snapshot: &Snapshot, own: OwnRegistration, peer: NodeId) -> bool {
     snapshot.node_by_id(peer).is_some_and(|node| node_role::role(&node.object) != NodeRole::Worker)
 }
 
-/// Maintains the mesh's allow list. Runs until dropped.
-pub(super) async fn run(mesh: &Mesh, links: &dyn PeerTransport, store: &Store, snapshots: &Snapshots) {
+/// Starts the tasks that maintain a replica's allow list.
+pub(crate) fn spawn(mesh: Mesh, links: Arc<dyn PeerTransport>, store: Store, snapshots: Snapshots, runner: &Runner) {
     let lead = watch::Sender::new(LeaderState { leader: None, since: mesh.clock().now() });
-    tokio::join!(
-        watch_raft_status(mesh, store.status(), &lead),
-        admit_unknown_nodes(mesh, links, store, snapshots, &lead)
-    );
+    runner.spawn_on_change("allow_list", store.status(), {
+        let (mesh, lead) = (mesh.clone(), lead.clone());
+        move |status| publish_group(&mesh, status.borrow_and_update().clone(), &lead)
+    });
+    let own = OwnRegistration::from_identity(&mesh.identity());
+    runner
+        .spawn("allow_list", Admission { mesh, links, store, snapshots, lead, own, known: KnownStrangers::default() });
 }
 
 /// Passes the Raft membership to the mesh and tracks the leader.
-async fn watch_raft_status(mesh: &Mesh, mut status: watch::Receiver<Status>, lead: &watch::Sender<LeaderState>) {
-    loop {
-        let Status { leader, members, .. } = status.borrow_and_update().clone();
-        lead.send_modify(|lead| lead.update(leader, mesh.clock().now()));
-        let mut group: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
-        // A new node replays memberships from before its join, whose nodes may have been removed since.
-        if !group.contains(&mesh.node()) {
-            group.clear();
-        }
-        mesh.set_group(group);
-        if status.changed().await.is_err() {
-            return;
-        }
+fn publish_group(mesh: &Mesh, Status { leader, members, .. }: Status, lead: &watch::Sender<LeaderState>) {
+    lead.send_modify(|lead| lead.update(leader, mesh.clock().now()));
+    let mut group: BTreeSet<NodeId> = members.iter().map(|member| member.id).collect();
+    // A new node replays memberships from before its join, whose nodes may have been removed since.
+    if !group.contains(&mesh.node()) {
+        group.clear();
     }
+    mesh.set_group(group);
 }
 
 /// Admits unknown callers for as long as the evidence supports them.
-async fn admit_unknown_nodes(
-    mesh: &Mesh,
-    links: &dyn PeerTransport,
-    store: &Store,
-    snapshots: &Snapshots,
-    lead: &watch::Sender<LeaderState>,
-) {
-    let own = OwnRegistration::from_identity(&mesh.identity());
-    let mut admitted: BTreeMap<NodeId, RegisteredAt> = BTreeMap::new();
-    // A refused node keeps calling, and is logged only once.
-    let mut logged: BTreeSet<NodeId> = BTreeSet::new();
-    // Whether the join of a node belongs to another history.
-    let mut is_lost: BTreeMap<NodeId, bool> = BTreeMap::new();
-    loop {
-        let mut strangers = match admitted.is_empty() {
-            true => mesh.take_rejected().await,
-            false => mesh.take_rejected().now_or_never().unwrap_or_default(),
+struct Admission {
+    mesh: Mesh,
+    links: Arc<dyn PeerTransport>,
+    store: Store,
+    snapshots: Snapshots,
+    lead: watch::Sender<LeaderState>,
+    own: OwnRegistration,
+    known: KnownStrangers,
+}
+
+#[derive(Default)]
+struct KnownStrangers {
+    /// Those that have called since the last pass.
+    rejected: BTreeMap<NodeId, Option<RegisteredAt>>,
+    admitted: BTreeMap<NodeId, RegisteredAt>,
+    /// A refused node keeps calling, and is logged only once.
+    logged: BTreeSet<NodeId>,
+    /// Whether the join of a node belongs to another history.
+    is_lost: BTreeMap<NodeId, bool>,
+}
+
+impl Task for Admission {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+
+    async fn start(&mut self) -> Next {
+        Next::OnWork
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        self.known.rejected = match self.known.admitted.is_empty() {
+            true => self.mesh.take_rejected().await,
+            false => self.mesh.take_rejected().now_or_never().unwrap_or_default(),
         };
+        Ok(())
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let (mesh, store, snapshots, own) = (&self.mesh, &self.store, &self.snapshots, self.own);
+        let (links, lead) = (&*self.links, &self.lead);
+        let KnownStrangers { rejected, admitted, logged, is_lost } = &mut self.known;
+        let mut strangers = std::mem::take(rejected);
         strangers.extend(admitted.iter().map(|(node, registered_at)| (*node, Some(*registered_at))));
-        let targets = select_members_to_query(mesh, snapshots, own, &admitted, lead);
+        let targets = select_members_to_query(mesh, snapshots, own, admitted, lead);
         let statuses = join_all(targets.into_iter().map(|node| query_status(links, node))).await;
 
         let (snapshot, lead) = (Arc::clone(&snapshots.borrow()), *lead.borrow());
@@ -227,10 +248,11 @@ async fn admit_unknown_nodes(
             }
         }
         mesh.set_guests(next.keys().copied().collect());
-        admitted = next;
+        *admitted = next;
         drop(snapshot);
         // Rejected nodes reconnect by themselves.
         sleep(POLL_INTERVAL).await;
+        Ok(Next::OnWork)
     }
 }
 

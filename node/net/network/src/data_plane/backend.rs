@@ -88,6 +88,7 @@ impl KernelBackend {
         let uses = announcer.uses();
         runner.tracker.spawn(restart::finish(announcer.shutdown_plan()));
         let _runtime = runtime.enter();
+        #[expect(clippy::disallowed_methods, reason = "it forwards packets")]
         runner.spawn_server("pod_tunnel", |pass| async move {
             if let Err(error) = tunnel.forward().await {
                 pass.failed_permanently(format!("the tunnel to other nodes has stopped: {error}; restart the daemon"));

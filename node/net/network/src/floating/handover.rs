@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use quorate_objects::dual_stack::Family;
 use quorate_proto::error::chain;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::sync::watch;
 
 use crate::{
@@ -19,15 +20,21 @@ use crate::{
 /// The LAN address of the previous holder of each floating address.
 pub(super) type Forwarding = BTreeMap<IpAddr, IpAddr>;
 
-/// Installs the current state of `forwarding` and each new one, until its sender is dropped.
-pub(super) async fn sync(mut forwarding: watch::Receiver<Forwarding>) {
-    // The previous run's tables would otherwise keep passing segments to a node that is no longer watched.
-    forwarding.mark_changed();
-    while forwarding.changed().await.is_ok() {
-        let script = script(&forwarding.borrow_and_update());
+/// Installs each state of the forwarding. The first replaces the tables of the previous run, which would otherwise keep
+/// passing segments to a node that is no longer watched.
+pub(super) struct HandoverRules(pub(super) watch::Receiver<Forwarding>);
+
+impl Task for HandoverRules {
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        Ok(self.0.changed().await?)
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        let script = script(&self.0.borrow_and_update());
         if let Err(error) = nft::apply(&script).await {
             tracing::warn!(error = %chain(&error), "failed to update the handover rules for older connections");
         }
+        Ok(Next::OnWork)
     }
 }
 

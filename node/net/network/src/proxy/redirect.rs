@@ -8,10 +8,11 @@
 //! Direct connections to the listener are not served. If redirection cannot be set up, the node
 //! keeps running and reports the reason.
 
-use std::{io, net::SocketAddrV4, pin::pin, sync::Arc, time::Duration};
+use std::{io, net::SocketAddrV4, sync::Arc, time::Duration};
 
 use quorate_objects::ports::Protocol;
 use quorate_proto::error::chain;
+use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use socket2::SockRef;
 use thiserror::Error;
 use tokio::{net::TcpStream, sync::watch};
@@ -55,45 +56,76 @@ pub enum RedirectError {
     Route(#[from] RouteError),
 }
 
-/// Maintains redirection from the time a second node exists until `shutdown` is cancelled, and
-/// reports failures. The rules stay in place on exit, and the next start adopts them.
-pub(crate) async fn run(
+/// Maintains redirection from the time a second node exists, and reports failures. The rules stay in place on exit, and
+/// the next start adopts them.
+pub(crate) struct Redirection {
     network: PodNetwork,
     dialler: Arc<Dialler>,
     report: watch::Sender<Option<String>>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-) {
-    // A previous node on this host may have left rules behind if it did not leave its cluster
-    // cleanly.
-    if let Some(Err(error)) = shutdown.run_until_cancelled(iptables::remove_stale(network.node_range)).await {
-        tracing::debug!(error = %chain(&error), "failed to check for iptables rules of a previous node");
+    rules: IptablesRules,
+    changes: NetworkChanges,
+    has_second_node: bool,
+    /// The address of the listener, once it is bound.
+    listening: Option<SocketAddrV4>,
+}
+
+impl Redirection {
+    pub(crate) fn new(
+        network: PodNetwork,
+        dialler: Arc<Dialler>,
+        report: watch::Sender<Option<String>>,
+        tasks: TaskTracker,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let (rules, changes) = (IptablesRules::default(), NetworkChanges::subscribe());
+        Self { network, dialler, report, tasks, shutdown, rules, changes, has_second_node: false, listening: None }
     }
-    let (mut rules, mut listening) = (IptablesRules::default(), None);
-    let changes = NetworkChanges::subscribe();
-    let second_node = allow_traffic_until(wait_for_second_node(dialler.pods.clone()), &mut rules, &network, &changes);
-    if shutdown.run_until_cancelled(second_node).await != Some(true) {
-        return;
-    }
-    loop {
-        let sync_rules = async {
-            let to = match listening {
-                Some(to) => to,
-                None => {
-                    *listening.insert(listen(&network, &dialler, &tasks, &shutdown).map_err(RedirectError::Listen)?)
-                }
-            };
-            rules.sync_redirect(&network, to).await?;
-            local_route::add_pod_route(network.range).await?;
-            // This comes last because remote pods are reachable without it if the firewall accepts
-            // all traffic.
-            allow_traffic(&mut rules, &network).await.map_err(RedirectError::Firewall)
+
+    async fn sync_rules(&mut self) -> Result<(), RedirectError> {
+        let to = match self.listening {
+            Some(to) => to,
+            None => listen(&self.network, &self.dialler, &self.tasks, &self.shutdown).map_err(RedirectError::Listen)?,
         };
-        let Some(result) = shutdown.run_until_cancelled(sync_rules).await else { return };
-        report_status(&report, result.err().map(|error| chain(&error)));
-        if shutdown.run_until_cancelled(changes.wait(RULES_POLL_INTERVAL)).await.is_none() {
-            return;
+        self.listening = Some(to);
+        self.rules.sync_redirect(&self.network, to).await?;
+        local_route::add_pod_route(self.network.range).await?;
+        // This comes last because remote pods are reachable without it if the firewall accepts all traffic.
+        allow_traffic(&mut self.rules, &self.network).await.map_err(RedirectError::Firewall)
+    }
+}
+
+impl Task for Redirection {
+    const STALL_TIMEOUT: Duration = Duration::from_mins(5);
+
+    async fn start(&mut self) -> Next {
+        // A previous node on this host may have left rules behind if it did not leave its cluster cleanly.
+        if let Err(error) = iptables::remove_stale(self.network.node_range).await {
+            tracing::debug!(error = %chain(&error), "failed to check for iptables rules of a previous node");
         }
+        Next::Now
+    }
+
+    async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        tokio::select! {
+            is_known = wait_for_second_node(self.dialler.pods.clone()), if !self.has_second_node => {
+                self.has_second_node = is_known;
+                is_known.then_some(()).ok_or(Closed)
+            }
+            () = self.changes.wait(RULES_POLL_INTERVAL) => Ok(()),
+        }
+    }
+
+    async fn run_once(&mut self, _: &Pass) -> PassResult {
+        if self.has_second_node {
+            let result = self.sync_rules().await;
+            report_status(&self.report, result.err().map(|error| chain(&error)));
+        } else if let Err(error) = allow_traffic(&mut self.rules, &self.network).await {
+            // A single node tunnels no connections, and may lack `iptables`.
+            tracing::debug!(error = %chain(&error), "failed to update iptables rules, leaving them unchanged");
+        }
+        Ok(Next::OnWork)
     }
 }
 
@@ -102,26 +134,6 @@ async fn allow_traffic(rules: &mut IptablesRules, network: &PodNetwork) -> Resul
     let allowed = iptables::if_installed(rules.allow_relayed_traffic(network).await);
     firewalld::trust(network.pod_ranges()).await?;
     Ok(allowed?)
-}
-
-/// Lets pods reach Services and the outside while the cluster has a single node. Such a node tunnels
-/// no connections and may lack `iptables`.
-async fn allow_traffic_until(
-    second_node: impl Future<Output = bool>,
-    rules: &mut IptablesRules,
-    network: &PodNetwork,
-    changes: &NetworkChanges,
-) -> bool {
-    let mut second_node = pin!(second_node);
-    loop {
-        if let Err(error) = allow_traffic(rules, network).await {
-            tracing::debug!(error = %chain(&error), "failed to update iptables rules, leaving them unchanged");
-        }
-        tokio::select! {
-            known = second_node.as_mut() => return known,
-            () = changes.wait(RULES_POLL_INTERVAL) => {}
-        }
-    }
 }
 
 /// Waits until the cluster has more than one node. Returns `false` if the sender is dropped first.

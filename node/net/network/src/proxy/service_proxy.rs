@@ -124,10 +124,12 @@ impl Proxy {
     /// Starts redirecting connections from local pods and host processes to remote pod IPs, on any
     /// port. The returned channel holds the reason while redirection is failing. The rest of the
     /// proxy keeps working in that case.
-    pub fn start_redirect(&self, network: PodNetwork, tasks: &TaskTracker) -> watch::Receiver<Option<String>> {
+    pub fn start_redirect(&self, network: PodNetwork, runner: &Runner) -> watch::Receiver<Option<String>> {
         let (report, failure) = watch::channel(None);
         let Inner { dialler, shutdown, .. } = &*self.inner;
-        tasks.spawn(redirect::run(network, Arc::clone(dialler), report, tasks.clone(), shutdown.clone()));
+        let task =
+            redirect::Redirection::new(network, Arc::clone(dialler), report, runner.tracker.clone(), shutdown.clone());
+        runner.spawn("pod_redirection", task);
         failure
     }
 

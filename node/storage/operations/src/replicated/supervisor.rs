@@ -51,6 +51,7 @@ pub struct Replicator {
 impl Replicator {
     /// Starts the task that supervises this node's copies.
     pub fn spawn(self, runner: &Runner) {
+        #[expect(clippy::disallowed_methods, reason = "it supervises the copies, which report their own health")]
         runner.spawn_server("replicated_volumes", |pass| async move {
             tokio::select! {
                 () = follow(&self, &pass) => {}
