@@ -140,6 +140,9 @@ pub struct Retention {
 
 impl Default for Retention {
     fn default() -> Self {
+        // Retention of the history of changes. The store keeps less on a [nearly full disk](recovery.md#full-disk).
+        // Manual: limits/store; value: The last {time} or {revisions} revisions, whichever reaches further back, up to
+        // about 1 GiB
         Self { time: Duration::from_secs(300), revisions: 10_000, bytes: 1 << 30 }
     }
 }

@@ -35,7 +35,9 @@ use crate::{
 /// Maximum snapshot size in blocks (16 GiB).
 pub(crate) const MAX_BLOCKS: u64 = 65_536;
 
-/// Maximum snapshot size in bytes.
+/// Maximum size of all data in the store. A larger store cannot be sent to a node that needs a copy of it. From
+/// {SIZE_WARNING_BYTES:bytes} on, the members warn once a day.
+/// Manual: limits/store; unit: bytes
 pub(crate) const MAX_BYTES: u64 = MAX_BLOCKS * BLOCK as u64;
 
 /// Size of a row header, which precedes the key and the value.

@@ -35,7 +35,8 @@ use quorate_remote::block_on;
 
 use super::confined::{NOBODY, become_nobody};
 
-/// The room for a commit, both packed and unpacked.
+/// Maximum size of the fetched part of one commit, packed and unpacked together.
+/// Manual: limits/sources; value: 256 MiB and 50,000 files
 const FILE_SYSTEM_OPTIONS: &str = "size=256m,nr_inodes=50000,mode=1777";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

@@ -28,7 +28,10 @@ use crate::{backstop, cache::Snapshots, server::Services};
 /// The time between passes while the cluster has a source.
 const PASS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Maximum number of runs at once. Each may hold a checkout in memory.
+/// Maximum number of sources that run at once in the cluster. Only one runs in each namespace.
+/// Manual: limits/sources
+///
+/// Each run may hold a checkout in memory.
 const MAX_RUNS: usize = 4;
 
 pub(crate) fn spawn(services: Services, random: Arc<dyn Random>, runner: &Runner) {

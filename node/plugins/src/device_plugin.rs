@@ -28,7 +28,8 @@ pub const PRE_START_CONTAINER: &str = "/v1beta1.DevicePlugin/PreStartContainer";
 
 /// Timeout of the calls that only read a plugin's state.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of `Allocate`, which may reset or program a device.
+/// Maximum time for `Allocate`, which may reset or program a device.
+/// Manual: limits/device-plugins
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of `PreStartContainer`, as the API defines it.
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);

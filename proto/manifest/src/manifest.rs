@@ -37,13 +37,15 @@ pub const DUPLICATE_KEY: &str = "duplicate key";
 /// Maximum size in bytes of a single value or object.
 pub const MAX_BYTES: usize = 3 << 19;
 
-/// Maximum size of a manifest file in bytes.
+/// Maximum size of a manifest file.
+/// Manual: limits/store; unit: bytes
 pub const MAX_FILE_BYTES: usize = 64 << 20;
 
 /// Maximum nesting depth of lists and maps.
 pub const MAX_DEPTH: usize = 64;
 
-/// Maximum number of values (keys, scalars, lists, maps) in a file.
+/// Maximum number of keys, scalars, lists and maps in a manifest file.
+/// Manual: limits/store
 pub const MAX_FILE_VALUES: usize = 8_000_000;
 
 /// An object from a manifest.

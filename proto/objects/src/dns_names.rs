@@ -17,7 +17,10 @@ pub const DNS_NETWORKS: &str = "quorate.dev/dns-networks";
 /// The prefix of a network that spans all namespaces. Any other network belongs to one namespace.
 pub const SHARED_PREFIX: &str = "*/";
 
-/// Maximum number of entries in either annotation.
+/// Maximum number of networks of a service, and of its further names.
+/// Manual: limits/compose
+///
+/// It limits the entries of both [`DNS_NETWORKS`] and [`DNS_NAMES`].
 pub const MAX_ENTRIES: usize = 512;
 
 /// Maximum length of a name, and of each of its labels (RFC 1035).

@@ -41,8 +41,12 @@ mod packed_schemas;
 mod summary;
 mod www_alias;
 
-/// Maximum size of a user-written object in bytes of canonical JSON. It is below the transaction
-/// limit so that an accepted object can still be bound, receive status updates and be deleted.
+/// Maximum size of an object as JSON, after the API has added the default values. The pod template of a workload counts
+/// twice.
+/// Manual: limits/store; unit: bytes
+///
+/// It is below the transaction limit so that an accepted object can still be bound, receive status updates and be
+/// deleted.
 pub const MAX_OBJECT: usize = MAX_TXN - (128 << 10);
 
 /// Maximum size of an object after status updates from its node. The remaining headroom is reserved

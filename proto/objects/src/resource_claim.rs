@@ -20,7 +20,8 @@ pub const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 /// The largest number of entries in `status.reservedFor`.
 pub const MAX_CONSUMERS: usize = 256;
 
-/// The largest number of devices in one allocation.
+/// Maximum number of devices that are allocated to one claim.
+/// Manual: limits/resource-claims
 pub const MAX_DEVICES: usize = 32;
 
 /// An entry of a pod's `spec.resourceClaims`.

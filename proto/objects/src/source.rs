@@ -30,12 +30,14 @@ pub const LABEL: &str = "quorate.dev/source";
 pub const APPLIED_BY: &str = "quorate.dev/applied-by";
 
 /// Maximum number of sources in a namespace.
+/// Manual: limits/sources
 pub const MAX_PER_NAMESPACE: usize = 32;
 
 /// The end of the name of a source that updates images. No project's name has a dot.
 pub const IMAGES_SUFFIX: &str = ".images";
 
-/// The memory that a run may use, and each of Git's processes before it, in bytes.
+/// Maximum memory of a source's run, and of each of Git's processes before it.
+/// Manual: limits/sources; unit: bytes
 pub const MEMORY_LIMIT: u64 = 512 << 20;
 
 const PREFIX: &str = "quorate-source-";

@@ -63,7 +63,11 @@ pub const ALL_PORTS: &str = "quorate.dev/all-ports";
 /// The labels that make kube-proxy ignore a Service, regardless of their values.
 const FOREIGN_LABELS: [&str; 2] = ["service.kubernetes.io/headless", "service.kubernetes.io/service-proxy-name"];
 
-/// Maximum number of endpoints of all ports of one Service together. Every node holds them all.
+/// Maximum product of the numbers of a Service's ports and endpoints. In a larger Service, each port uses only some of
+/// the endpoints, and prefers those that are ready.
+/// Manual: limits/services
+///
+/// Every node holds all of these endpoints.
 pub const MAX_PORT_ENDPOINTS: usize = 1 << 16;
 
 /// Returns the most endpoints that each port has in a Service with this number of ports.

@@ -18,12 +18,19 @@ use thiserror::Error;
 
 use crate::ingress::{expressions, is_builtin};
 
-/// Maximum total size of the regular expressions of one Ingress.
+/// Maximum total size of the regular expressions of one Ingress. A path counts only once, even if the Ingress uses it
+/// for several hosts.
+/// Manual: limits/expressions
 pub(crate) const MAX_INGRESS_SIZE: usize = 100_000;
-/// The same for all Ingresses of a namespace.
+/// Maximum total size of the regular expressions of all Ingresses of a namespace.
+/// Manual: limits/expressions
 const MAX_NAMESPACE_INGRESS_SIZE: usize = 200_000;
 
-/// Maximum total size of the NetworkPolicies of a namespace. The unit is one rule in the chain of a pod.
+/// Maximum total size of the NetworkPolicies of a namespace. Each port counts 1, and so does a rule without ports. A
+/// peer with selectors counts {SELECTOR_SIZE}, and a named port in an egress rule counts {NAMED_EGRESS_PORT_SIZE}.
+/// Manual: limits/services
+///
+/// The unit is one rule in the chain of a pod.
 const MAX_POLICY_SIZE: usize = 10_000;
 /// The size of a peer with selectors, which can resolve to all pods of the cluster.
 const SELECTOR_SIZE: usize = 4;

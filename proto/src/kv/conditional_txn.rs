@@ -35,10 +35,12 @@ pub const MAX_DEPTH: usize = 8;
 pub const MAX_TOTAL_OPERATIONS: usize = 3 * MAX_OPERATIONS;
 
 /// Maximum number of keys that one transaction may delete.
+/// Manual: limits/kv
 pub const MAX_DELETED: usize = 10_000;
 
 /// Maximum number of keys that a transaction may scan for range compares, counts and historical
 /// reads. A key counts each time it is scanned.
+/// Manual: limits/kv
 pub const MAX_SCANNED_KEYS: usize = 100_000;
 
 /// A transaction that runs `then` if all compares succeed and `otherwise` if any fails.

@@ -21,6 +21,7 @@ pub const MIN_TTL: u64 = 1;
 pub const MAX_TTL: u64 = 365 * 24 * 3600;
 
 /// Maximum number of keys attached to one lease. They are all deleted in one revision.
+/// Manual: limits/kv
 pub const MAX_LEASE_KEYS: u32 = 10_000;
 
 /// A non-zero lease ID, chosen by the client that requested the lease.

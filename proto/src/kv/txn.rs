@@ -19,10 +19,13 @@ use crate::{
     },
 };
 
-/// Maximum number of compares, and of writes, in one transaction, as in etcd.
+/// Maximum number of compares, and of operations in each branch, of one transaction. As in etcd, the longest section of
+/// a nested transaction is subtracted from this number.
+/// Manual: limits/kv
 pub const MAX_OPERATIONS: usize = 128;
 
-/// Maximum size of a transaction's documents in bytes, as in etcd.
+/// Maximum size of the keys and values of one transaction, as in etcd.
+/// Manual: limits/kv; unit: bytes
 pub const MAX_TXN: usize = 3 << 19;
 
 /// The store's counter. Every transaction that writes takes one; the first is 1.

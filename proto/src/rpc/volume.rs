@@ -16,7 +16,10 @@ use crate::{codec::bounded_vec, ids::RequestId};
 mod backup;
 mod standby;
 
-/// Maximum number of volumes in one operation, all of which one transaction writes.
+/// Maximum number of claims in one backup or restore.
+/// Manual: limits/volumes
+///
+/// One transaction writes all of their volumes.
 pub const MAX_VOLUMES: usize = 16;
 
 /// A request about volumes. Each variant names the JSON of its `Response::Volume`.

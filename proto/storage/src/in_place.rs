@@ -31,7 +31,11 @@ pub const EXCLUDED_PATHS: &str = "quorate.dev/backup-exclude-paths";
 /// Maximum length of a path in bytes.
 const MAX_PATH_BYTES: usize = 1024;
 
-/// Maximum length of [`HOST_FILES`] in bytes. A backup records 8 KiB of a claim's annotations.
+/// Maximum total length of the names of a project's files that backups and moves include. `quorate compose up` warns
+/// about each file that no longer fits.
+/// Manual: limits/compose; unit: bytes
+///
+/// This is the length of [`HOST_FILES`]. A backup records 8 KiB of a claim's annotations.
 pub const MAX_FILES_BYTES: usize = 4096;
 
 /// The place of a claim's data on its node. Stored in operations, so fields can only be added.

@@ -41,6 +41,7 @@ pub const DIRECTORY: &str = "pods/replicas";
 /// The directory of their mount points, which are named after their slots, relative to [`DIRECTORY`].
 pub const MOUNTS: &str = "mounts";
 /// Maximum number of replicated volumes in a cluster.
+/// Manual: limits/volumes
 pub const MAX_VOLUMES: u16 = 1024;
 /// The TCP ports of replication, on each node's own address in its pod CIDR.
 pub const PORTS: RangeInclusive<u16> = FIRST_PORT..=FIRST_PORT + MAX_VOLUMES - 1;

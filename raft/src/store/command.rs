@@ -17,8 +17,10 @@ use thiserror::Error;
 use super::{Inner, ProposeError, ReadError, Store, propose::check_txn_limits};
 use crate::{mvcc, storage::with_lazy_view};
 
-/// Maximum number of leases, because every node holds all of them in memory. Tests use a lower
-/// limit so that they can exceed it.
+/// Maximum number of leases in the cluster.
+/// Manual: limits/kv
+///
+/// Every node holds all of them in memory. Tests use a lower limit so that they can exceed it.
 pub(crate) const MAX_LEASES: usize = if cfg!(test) { 100 } else { 100_000 };
 
 /// An error from executing a command.

@@ -5,6 +5,7 @@ mod cycles;
 mod gates;
 mod leader_writes;
 mod links;
+mod manual;
 mod reference;
 mod shared_resources;
 mod status_fields;

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::diagnostic::{Diagnostic, Result};
 
-/// Maximum size of a Compose file or an env file in bytes.
+/// Maximum size of a Compose file or an env file.
+/// Manual: limits/compose; unit: bytes
 pub const MAX_FILE_BYTES: usize = 4 << 20;
 
 /// The start of a file that Git has checked out in place of one in Git LFS.

@@ -10,7 +10,8 @@ use crate::{
     node::{Budget, MergeMode, Node, Value},
 };
 
-/// Maximum nesting depth of lists and maps.
+/// Maximum nesting depth of lists and maps in a Compose file.
+/// Manual: limits/compose
 const MAX_DEPTH: usize = 64;
 
 /// The memory for recognising a Compose file, which the daemon also does, in bytes. A file that needs

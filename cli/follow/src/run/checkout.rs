@@ -162,6 +162,8 @@ impl Checkout {
     /// Writes the plain file.
     fn decrypt(&self, path: &Path) -> io::Result<()> {
         let encrypted = read_limited(File::open(path)?, MAX_FILE_BYTES)?;
+        // Maximum size of a file that is encrypted with age.
+        // Manual: limits/sources; value: {files::MAX_FILE_BYTES:bytes}
         if encrypted.len() > MAX_FILE_BYTES {
             return Err(io::Error::other(format!("it exceeds the limit of {} MiB", MAX_FILE_BYTES >> 20)));
         }

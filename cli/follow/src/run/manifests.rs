@@ -36,10 +36,14 @@ use super::{
     stored_data,
 };
 
-/// Maximum number of objects in a repository. Twice as many fit the ConfigMap.
+/// Maximum number of objects in a directory of manifests.
+/// Manual: limits/sources
+///
+/// Twice as many fit the ConfigMap.
 const MAX_OBJECTS: usize = 1000;
 
-/// Maximum size of all manifests together, in bytes.
+/// Maximum size of all manifests together.
+/// Manual: limits/sources; unit: bytes
 const MAX_TOTAL_BYTES: u64 = 16 << 20;
 
 /// The files that mark the input of another tool.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// Maximum number of devices of one plugin. Some plugins list a device per unit of GPU memory.
+/// Manual: limits/device-plugins
 const MAX_DEVICES: usize = 131_072;
 /// Maximum length of a device ID in bytes.
 const MAX_ID_BYTES: usize = 256;

@@ -29,6 +29,7 @@ use super::{
 };
 
 /// Maximum number of resources that plugins provide on one node.
+/// Manual: limits/device-plugins
 const MAX_RESOURCES: usize = 128;
 /// The delay before a plugin is called again doubles between these bounds.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);

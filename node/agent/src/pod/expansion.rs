@@ -9,16 +9,26 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
-/// Maximum length of one argument or `NAME=value` with its terminator: Linux's `MAX_ARG_STRLEN`.
+/// Maximum size of one argument, `NAME=value` or `subPathExpr`, after the expansion of `$(NAME)`.
+/// Manual: limits/pods; unit: bytes
+///
+/// This is Linux's `MAX_ARG_STRLEN`, which includes the terminator.
 const MAX_STRING_BYTES: usize = 128 << 10;
 
-/// Maximum size of all of them: Linux's `ARG_MAX` with the default stack of 8 MiB.
+/// Maximum size of all arguments and variables of one container, including `envFrom`, the variables that describe
+/// Services, and the commands of probes. A variable that is defined twice counts twice.
+/// Manual: limits/pods; unit: bytes
+///
+/// This is Linux's `ARG_MAX` with the default stack of 8 MiB.
 const MAX_PROCESS_BYTES: usize = 2 << 20;
 
 /// What the kernel counts for a string besides its text: the terminator and a pointer.
 const KERNEL_OVERHEAD: usize = 9;
 
-/// Maximum memory for the strings of all containers of a pod, which the agent may hold at once.
+/// Maximum size of all arguments and variables of one pod. It is divided equally between the pod's containers.
+/// Manual: limits/pods; unit: bytes
+///
+/// The agent may hold the strings of all containers in memory at once.
 const MAX_POD_BYTES: usize = 4 << 20;
 
 /// What the agent needs for a string besides its text.

@@ -22,10 +22,14 @@ use crate::{
     volume::error::VolumeError,
 };
 
-/// Maximum size of the contents and paths of a pod's files.
+/// Maximum size of the contents and paths of the files in a pod's `configMap`, `secret`, `downwardAPI` and `projected`
+/// volumes.
+/// Manual: limits/pods; unit: bytes
 const MAX_POD_BYTES: usize = 16 << 20;
 
-/// Maximum number of a pod's files. A directory counts for each file below it.
+/// Maximum number of files in a pod's `configMap`, `secret`, `downwardAPI` and `projected` volumes. A directory counts
+/// for each file below it.
+/// Manual: limits/pods
 const MAX_POD_ENTRIES: usize = 16 << 10;
 
 /// Default file mode, as in Kubernetes.

@@ -11,13 +11,17 @@ use super::{
     library::{self, Function},
 };
 
-/// Maximum length of an expression in bytes, as in Kubernetes.
+/// Maximum length of an expression, as in Kubernetes.
+/// Manual: limits/custom-resources; unit: bytes
 const MAX_LENGTH: usize = 100_000;
 
-/// Maximum nesting of parentheses, arguments and literals.
+/// Maximum nesting of parentheses, arguments and literals in an expression.
+/// Manual: limits/custom-resources
 const MAX_NESTING: usize = 32;
 
-/// Maximum height of a syntax tree. Chains of operators and selections add to it.
+/// Maximum height of an expression's syntax tree. Each selection, and each operator other than `&&` and `||`, adds to
+/// the height of its chain.
+/// Manual: limits/custom-resources
 const MAX_HEIGHT: usize = 100;
 
 /// The binary operators, from the lowest precedence to the highest.

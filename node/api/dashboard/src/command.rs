@@ -40,7 +40,8 @@ const SLOTS: BudgetSize = BudgetSize { shared: 8, guaranteed: LARGE_COMMAND_SLOT
 /// The number of slots that a large command takes.
 const LARGE_COMMAND_SLOTS: usize = 4;
 
-/// Maximum size of a command in bytes.
+/// Maximum size of a command, such as one with pasted YAML.
+/// Manual: limits/dashboard; unit: bytes
 const MAX_BODY: usize = 1 << 20;
 
 /// A larger command takes several slots, because parsed YAML is many times larger than its text.

@@ -26,7 +26,8 @@ use crate::{
     notification_settings::{Receiver, ReceiverError, has_user_info},
 };
 
-/// Timeout for one request, including the connection.
+/// Maximum time in which a receiver must answer a request, including the connection.
+/// Manual: limits/notifications
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The contents of a request.

@@ -19,6 +19,7 @@ pub const NAMESPACE: &str = "kube-system";
 pub const NAME: &str = "quorate-notifications";
 
 /// Maximum number of receivers.
+/// Manual: limits/notifications
 pub const MAX_RECEIVERS: usize = 8;
 /// Maximum size of a CA bundle in bytes, which is the largest setting.
 pub const MAX_CA_SIZE: usize = 32 << 10;

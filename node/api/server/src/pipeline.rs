@@ -57,7 +57,9 @@ use crate::{
     registry::ResourceRegistry,
 };
 
-/// Maximum total size of an object's annotations in bytes, as in Kubernetes.
+/// Maximum total size of an object's annotations, as in Kubernetes. `quorate apply` stores the whole manifest in an
+/// annotation, so use `quorate create` or `quorate replace` for a larger object.
+/// Manual: limits/store; unit: bytes
 const MAX_ANNOTATIONS: usize = 256 << 10;
 
 /// The inputs of a plan other than the request body and the snapshot.

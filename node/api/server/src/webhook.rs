@@ -23,7 +23,8 @@ use crate::{
     errors::{FieldError, truncate},
 };
 
-/// Maximum size of a webhook's response in bytes.
+/// Maximum size of an admission webhook's response.
+/// Manual: limits/api; unit: bytes
 const MAX_RESPONSE: usize = 8 << 20;
 
 const JSON: &str = "application/json";

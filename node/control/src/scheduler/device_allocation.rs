@@ -30,7 +30,10 @@ mod request;
 mod search;
 mod status;
 
-/// Maximum number of claims of one pod. It bounds the depth of the search.
+/// Maximum number of claims of one pod.
+/// Manual: limits/resource-claims
+///
+/// It bounds the depth of the search.
 const MAX_CLAIMS: usize = 32;
 
 /// The reason why a pod's claims keep it from being bound to any node.

@@ -26,6 +26,7 @@ use super::{
 use crate::membership::registration;
 
 /// Maximum number of pods per node, as in Kubernetes.
+/// Manual: limits/pods
 const MAX_PODS: u32 = 110;
 
 /// Maximum number of images reported, as in the kubelet. The largest are reported because they take

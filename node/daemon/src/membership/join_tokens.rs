@@ -20,9 +20,11 @@ use serde_json::json;
 
 use crate::{keys::sealer::SecretSealer, membership::registration::uses_left};
 
-/// Maximum lifetime of a token.
+/// Maximum lifetime of a join token.
+/// Manual: limits/store
 const MAX_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Maximum number of machines that can join with one token.
+/// Manual: limits/store
 const MAX_USES: u32 = 1000;
 
 /// A new token and the transaction that stores it.

@@ -16,8 +16,11 @@ use quorate_proto::{
     rpc::{Request, kv::KvRequest, volume::VolumeRequest},
 };
 
-/// Maximum number of watches per QUIC connection. It has 256 streams, and a client with a watch on
-/// every one could not send another request and would hang without an error.
+/// Maximum number of watches per QUIC connection.
+/// Manual: limits/api
+///
+/// The connection has 256 streams, and a client with a watch on every one could not send another request and would hang
+/// without an error.
 pub(crate) const MAX_WATCHES: usize = 200;
 
 /// A QUIC connection. All those that one worker passes through have the same address.

@@ -27,6 +27,9 @@ use crate::server::{
 /// The hidden command that performs a [`Job`].
 const COMMAND: &str = "run-source";
 
+/// Maximum time for a whole run.
+/// Manual: limits/sources
+///
 /// A run has its own limits on silence. This total frees its place from a server that never finishes.
 const RUN_LIMIT: Duration = Duration::from_hours(12);
 

@@ -50,7 +50,11 @@ use crate::{
     upstream::Dialer,
 };
 
-/// The period after which idle client and backend connections are closed.
+/// Maximum time for which a connection may be idle, or a request header incomplete. Upgraded connections, such as
+/// WebSockets, have no idle timeout.
+/// Manual: limits/ingress; value: One to three periods of {IDLE_TIMEOUT}
+///
+/// Idle connections to backends are closed with the same period.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which the proxy checks its control socket and retries blocked ports.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -47,11 +47,14 @@ use crate::{
     upstream::configure_socket,
 };
 
-/// Maximum size of a request header in bytes.
+/// Maximum size of a request header.
+/// Manual: limits/ingress; unit: bytes
 const MAX_HEADER: u32 = 64 << 10;
 /// Maximum number of fields in an HTTP/1 request header.
+/// Manual: limits/ingress
 const MAX_HEADER_FIELDS: usize = 500;
 /// Maximum number of concurrent requests on an HTTP/2 connection.
+/// Manual: limits/ingress
 const MAX_STREAMS: u32 = 128;
 /// Maximum number of bytes of an HTTP/2 upload that wait for the backend.
 const STREAM_WINDOW: u32 = 512 << 10;

@@ -39,11 +39,16 @@ const BUFFER_SIZE: usize = 64 << 10;
 const MAX_BUFFERS: usize = 1024;
 /// The unit in which disk space is reserved, in bytes.
 const BLOCK_SIZE: u64 = 1 << 20;
-/// The disk budget, in blocks. One client gets half of it at most.
+/// Maximum size of all buffered [uploads](ingress.md#uploads). If the free disk space divided by {FREE_SPACE_DIVISOR}
+/// is less, that applies. One client, and therefore one body, can use half of this space.
+/// Manual: limits/ingress; value: {MAX_BLOCKS * BLOCK_SIZE:bytes}
+///
+/// The constant counts blocks.
 const MAX_BLOCKS: usize = 8192;
 /// Uploads get one part in this many of the free space, because the node's data is on the same disk.
 const FREE_SPACE_DIVISOR: u64 = 4;
-/// Time for which a client may pause its upload.
+/// Maximum time for which a client may pause a buffered upload. For a streamed one, `proxy-read-timeout` applies.
+/// Manual: limits/ingress
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An upload that could not be buffered.

@@ -8,6 +8,7 @@ use crate::{go_json, platform::Platform};
 /// Maximum size in bytes of a document. Documents are read into memory, unlike layers.
 pub const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
 /// Maximum number of layers in an image.
+/// Manual: limits/pulls
 pub const MAX_LAYERS: usize = 128;
 /// Maximum number of entries in an index.
 pub const MAX_INDEX_ENTRIES: usize = 256;

@@ -43,9 +43,11 @@ impl fmt::Debug for Login {
 /// The waiting times of a pull.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
-    /// For a connection, with its TLS handshake.
+    /// Maximum time for a connection to a registry, with its TLS handshake.
+    /// Manual: limits/pulls
     pub connect: Duration,
-    /// For the next bytes of a response.
+    /// Maximum time to wait for the next bytes of a response.
+    /// Manual: limits/pulls
     pub stall: Duration,
     /// Before the first retry of a request. It doubles with each further one.
     pub retry: Duration,

@@ -51,7 +51,10 @@ const OPTIONS: &[&str] = &[
     "--timeout=600",
 ];
 
-/// The longest path that rsync and the kernel accept, in bytes.
+/// Maximum length of a file's path in a move, in a clone, or in a backup that copies a volume while it is in use.
+/// Manual: limits/volumes; unit: bytes
+///
+/// rsync and the kernel accept no longer path.
 pub(crate) const MAX_PATH: usize = 4095;
 
 /// The size of the largest file that a live copy writes without a list, in bytes.

@@ -43,9 +43,11 @@ const OPTIONS: Options = Options { keeps_owners: true, requires_capabilities: tr
 /// Bounds on one layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The size of the uncompressed archive, with its headers and whatever follows its end marker.
+    /// Maximum size of a layer as an uncompressed archive, with its headers and whatever follows its end marker.
+    /// Manual: limits/pulls; unit: bytes
     pub max_bytes: u64,
-    /// The number of entries, with the parent directories that the archive does not list.
+    /// Maximum number of entries in a layer, with the parent directories that the archive does not list.
+    /// Manual: limits/pulls
     pub max_entries: u64,
 }
 

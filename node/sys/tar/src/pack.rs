@@ -28,7 +28,10 @@ use crate::{
     writer::{WriteError, Writer},
 };
 
-/// Bounds the recursion and the open descriptors.
+/// Maximum number of directory levels in an export, or in an imported directory.
+/// Manual: limits/volumes
+///
+/// It bounds the recursion and the open descriptors.
 const MAX_DEPTH: usize = 256;
 /// Bounds the memory for the names of a container's hard-linked files. Further links become copies.
 const MAX_LINKED_BYTES: usize = 16 << 20;

@@ -128,10 +128,17 @@ pub struct LogLimits {
 }
 
 impl LogLimits {
-    /// The most files that a pod's monitor rotates.
+    /// Maximum number of files of a container's log, which Compose's `logging` can choose. The default is {max_files}.
+    /// Manual: limits/pods
+    ///
+    /// A pod's monitor rotates no more than these.
     pub const MAX_FILES: u32 = 16;
 
-    /// The most bytes of all files. No eviction counts them, so this bounds what one container takes of a disk.
+    /// Maximum size of all files of a container's log, which Compose's `logging` can choose. By default, each file has
+    /// {max_size} bytes.
+    /// Manual: limits/pods; unit: bytes
+    ///
+    /// No eviction counts the files, so this bounds what one container takes of a disk.
     pub const MAX_BYTES: u64 = 16 << 30;
 }
 

@@ -30,9 +30,11 @@ use crate::{
 };
 
 /// Maximum number of a Service's `externalIPs`.
+/// Manual: limits/services
 pub const MAX_EXTERNAL_IPS: usize = 256;
 
-/// Maximum product of a Service's ports and `externalIPs`.
+/// Maximum product of the numbers of a Service's ports and `externalIPs`.
+/// Manual: limits/services
 pub const MAX_EXTERNAL_PORTS: usize = 16 << 10;
 
 /// A port of a Service on one of its `externalIPs`.

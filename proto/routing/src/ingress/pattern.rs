@@ -11,11 +11,15 @@ use std::{ops::Range, sync::Arc};
 use fancy_regex::{CompileError, Expr, Regex, RegexBuilder};
 use thiserror::Error;
 
-/// Maximum length of an expression in bytes.
+/// Maximum length of an expression.
+/// Manual: limits/expressions; unit: bytes
 const MAX_LEN: usize = 16 << 10;
 /// Maximum size of a path's expression, in the units of [`size`].
 const MAX_PATH_SIZE: usize = 100_000;
-/// The same for an annotation's expression, which is compiled whenever the annotations are checked.
+/// Maximum size of the expression in `auth-tls-match-cn` or `canary-by-header-pattern`.
+/// Manual: limits/expressions
+///
+/// Such an expression is compiled whenever the annotations are checked.
 const MAX_ANNOTATION_SIZE: usize = 20_000;
 /// Maximum memory for one compiled part of an expression, in bytes.
 const MAX_COMPILED_BYTES: usize = 1 << 20;

@@ -8,9 +8,13 @@ use serde::{Deserialize, Serialize};
 
 /// Sizes are rounded up to a multiple of this.
 pub const SIZE_UNIT_BYTES: u64 = 1 << 20;
-/// The smallest volume. Smaller requests are rounded up, to leave room for the journal of ext4.
+/// Minimum size of a replicated volume. Smaller requests are rounded up, to leave room for the journal of ext4.
+/// Manual: limits/volumes; unit: bytes
 pub const MIN_SIZE_BYTES: u64 = 32 << 20;
-/// The largest volume. An image is one file, and ext4 limits a file to just under 16 TiB.
+/// Maximum size of a replicated volume.
+/// Manual: limits/volumes; unit: bytes
+///
+/// An image is one file, and ext4 limits a file to just under 16 TiB.
 pub const MAX_SIZE_BYTES: u64 = 15 << 40;
 /// The most replaced copies that may await deletion.
 pub const MAX_RETIRED: usize = 16;

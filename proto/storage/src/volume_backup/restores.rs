@@ -14,7 +14,10 @@ pub const RESTORES: &str = "quorate.dev/restores";
 /// The number of days for which a node keeps the data that a restore has replaced, while it has room.
 pub const UNDO_DAYS: u64 = 7;
 
-/// Maximum number of entries in [`RESTORES`].
+/// Maximum number of a claim's restores that can be undone, each for [{UNDO_DAYS} days](backups.md#replaced-data).
+/// Manual: limits/volumes
+///
+/// They are the entries of [`RESTORES`].
 const MAX_ENTRIES: usize = 32;
 
 /// A restore that has succeeded and was not undone. Fields can only be added.

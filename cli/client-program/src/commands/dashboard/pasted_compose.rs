@@ -27,8 +27,10 @@ use quorate_proto::{
 };
 use serde_json::Value;
 
-/// The memory that one conversion may use, in bytes. A node runs several commands at once, and
-/// aliases can expand a short text to any size.
+/// Maximum size to which a pasted Compose file may expand in memory.
+/// Manual: limits/dashboard; unit: bytes
+///
+/// A node runs several commands at once, and aliases can expand a short text to any size.
 const MEMORY_LIMIT: usize = 8 << 20;
 
 /// The objects of a pasted project.

@@ -45,7 +45,8 @@ use crate::commands::{explain, notify, user};
 /// Time for which each request is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after which a drain gives up.
+/// Maximum time of a drain. It also stops when you close its dialog. The node then stays cordoned.
+/// Manual: limits/dashboard
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 
 /// Seconds after its grace period for which a drain waits for a pod, whose node may be lost.

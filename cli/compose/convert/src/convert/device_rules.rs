@@ -12,6 +12,7 @@ use super::{
 use crate::{diagnostic::Result, files::resolve, node::Node};
 
 /// Maximum number of devices of a service.
+/// Manual: limits/compose
 const MAX_DEVICES: usize = 256;
 
 /// Docker's default: read, write and mknod.

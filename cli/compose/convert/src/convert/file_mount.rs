@@ -27,10 +27,15 @@ use crate::{
     units,
 };
 
-/// Maximum size of the files of one mount in bytes. A Secret holds 1 MiB.
+/// Maximum size of the files of a mount that is copied into the cluster. `quorate apply` and `quorate check` accept a
+/// generated object of at most {MAX_ANNOTATIONS:bytes}.
+/// Manual: limits/compose; unit: bytes
+///
+/// A Secret holds 1 MiB.
 const MAX_BYTES: usize = 900 << 10;
 
-/// Maximum number of files and directories in one mount.
+/// Maximum number of files and directories in a mount that is copied into the cluster.
+/// Manual: limits/compose
 const MAX_ENTRIES: usize = 500;
 
 /// Files that only keep an empty directory in version control.

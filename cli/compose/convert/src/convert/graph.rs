@@ -14,6 +14,7 @@ use crate::{
 };
 
 /// Maximum number of services in a project.
+/// Manual: limits/compose
 const MAX_SERVICES: usize = 500;
 
 /// A Compose service, which becomes one container.

@@ -6,6 +6,7 @@ use super::{context::Context, mount_source::MountOptions};
 use crate::{diagnostic::Result, files::resolve, node::Node, units};
 
 /// Maximum number of mounts of a service.
+/// Manual: limits/compose
 pub(super) const MAX_MOUNTS: usize = 256;
 
 /// An entry of `volumes` before its source is resolved.

@@ -6,9 +6,13 @@ use super::{attachments, context::Context};
 use crate::{diagnostic::Result, node::Node};
 
 /// Maximum number of ports of a service. It has room for the 16,384 dynamic ports, which relays of media use.
+/// Manual: limits/compose
 const MAX_PORTS: usize = 17_408;
 
-/// Maximum number of ports in one object. Each port of a range is a separate entry there.
+/// Maximum number of host ports or random ports of a service.
+/// Manual: limits/compose
+///
+/// One object lists them, and each port of a range is a separate entry there.
 pub(super) const MAX_LISTED_PORTS: usize = 1024;
 
 /// Approximate size in memory of a port's entry in a Service, in bytes.

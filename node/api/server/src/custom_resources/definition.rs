@@ -39,12 +39,17 @@ pub(super) const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 
 /// Maximum number of selectable fields per version, as in Kubernetes.
+/// Manual: limits/custom-resources
 const MAX_SELECTABLE_FIELDS: usize = 8;
 
-/// Maximum number of versions. Each has its own entries in discovery and OpenAPI.
+/// Maximum number of versions of a CRD.
+/// Manual: limits/custom-resources
+///
+/// Each has its own entries in discovery and OpenAPI.
 const MAX_VERSIONS: usize = 100;
 
 /// Maximum number of printer columns per version.
+/// Manual: limits/custom-resources
 const MAX_COLUMNS: usize = 100;
 
 pub(crate) struct CustomResourceDefinitionStrategy;

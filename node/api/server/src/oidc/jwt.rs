@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 
 use super::{TokenError, printable};
 
-/// Maximum size of an ID token in bytes. It allows for several hundred groups.
+/// Maximum size of an ID token. It allows for several hundred groups.
+/// Manual: limits/single-sign-on; unit: bytes
 pub const MAX_TOKEN_SIZE: usize = 32 << 10;
 
 /// A supported signature algorithm. None of them is symmetric.

@@ -13,13 +13,19 @@ use super::{
     jwt::{Algorithm, Jwt},
 };
 
-/// Maximum number of signing keys. A token without a key ID is tried against each of them.
+/// Maximum number of the provider's signing keys.
+/// Manual: limits/single-sign-on
+///
+/// A token without a key ID is tried against each of them.
 const MAX_KEYS: usize = 32;
 
 /// Maximum size of one key as it is stored, in bytes. An RSA key of 8192 bits needs about 1500.
 const MAX_KEY_SIZE: usize = 2048;
 
-/// The smallest RSA modulus that ring accepts, in bytes.
+/// Minimum size of an RSA key.
+/// Manual: limits/single-sign-on; value: {MIN_MODULUS_SIZE * 8} bits
+///
+/// This is the smallest modulus that ring accepts, in bytes.
 const MIN_MODULUS_SIZE: usize = 256;
 
 /// The first byte of an uncompressed curve point (SEC 1).

@@ -64,6 +64,7 @@ const MAX_BUFFER_SIZE: usize = 64 << 10;
 
 /// Maximum number of concurrent HTTP/2 requests on one connection. Go clients open another
 /// connection when they reach it.
+/// Manual: limits/api
 const MAX_STREAMS: u32 = 250;
 
 /// Time that in-flight responses get to finish when the node shuts down.

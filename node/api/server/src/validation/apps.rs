@@ -15,8 +15,8 @@ use quorate_storage::persistent_volume::MAX_CLAIMS;
 use super::{labels, names, pod, rules, storage};
 use crate::errors::{FieldError, FieldReason, truncate};
 
-/// Maximum replicas per deployment or replica set. This exceeds what a cluster of the supported
-/// size can run.
+/// Maximum number of replicas of a workload. This exceeds what a cluster of the supported size can run.
+/// Manual: limits/store
 pub(super) const MAX_REPLICAS: i32 = 100_000;
 
 /// Maximum length of a stateful set's name. With a hash appended, the name becomes a pod label

@@ -20,7 +20,8 @@ use quorate_policy::workload::{
 use super::{immutable_field, labels, names, pod, pod_failure_policy, rules};
 use crate::errors::{FieldError, FieldReason, truncate};
 
-/// Maximum `parallelism` and `completions` of a job.
+/// Maximum `parallelism` and `completions` of a Job.
+/// Manual: limits/store
 const MAX_PODS: i32 = 100_000;
 
 /// Maximum length of a job's name, which becomes a pod label value.

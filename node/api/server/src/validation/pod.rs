@@ -20,9 +20,13 @@ use crate::errors::{FieldError, FieldReason, truncate};
 const MAX_NAMESERVERS: usize = 3;
 
 /// Maximum number of a pod's containers and init containers, and again of its ephemeral containers.
+/// Manual: limits/pods
 const MAX_CONTAINERS: usize = 256;
 
-/// Maximum number of a pod's volumes. Each is compared with the mounts of all containers.
+/// Maximum number of a pod's volumes.
+/// Manual: limits/pods
+///
+/// Each is compared with the mounts of all containers.
 const MAX_VOLUMES: usize = 1024;
 
 pub(crate) fn object(pod: &Pod, errors: &mut Vec<FieldError>) {

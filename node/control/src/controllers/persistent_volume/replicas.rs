@@ -34,6 +34,7 @@ use super::claim_users;
 use crate::object::{edit::number, pod_fit::PodFit};
 
 /// Maximum number of replicated volumes of one namespace, so that no tenant can take all slots.
+/// Manual: limits/volumes
 const MAX_VOLUMES_PER_NAMESPACE: usize = 256;
 
 /// The smallest number of voters that keeps a quorum without any one of them.

@@ -21,10 +21,12 @@ use crate::scheduler::{
     filter::FitError,
 };
 
-/// Maximum number of search steps on one node, so that a hard node leaves steps for the others.
+/// Maximum number of steps of the search for devices on one node, so that a hard node leaves steps for the others.
+/// Manual: limits/resource-claims
 const MAX_STEPS_PER_NODE: usize = 100_000;
 
-/// Maximum number of search steps for one pod on all nodes.
+/// Maximum number of steps of the search for devices on all nodes, in one attempt to schedule a pod.
+/// Manual: limits/resource-claims
 const MAX_STEPS_PER_POD: usize = 1_000_000;
 
 /// A device that is chosen for a request.

@@ -23,7 +23,9 @@ use quorate_mesh::IngressTls;
 use super::tls::MeshTls;
 use crate::backstop::{self, Guarded};
 
-/// Maximum number of client connections.
+/// Maximum number of client connections, and of requests in progress. If the limit on open files divided by
+/// {FILES_PER_CONNECTION} is less, that applies.
+/// Manual: limits/ingress
 const MAX_CONNECTIONS: u64 = 16_384;
 /// The ratio of the open file limit to the connection limit. A request may also need a backend
 /// connection, one to an authentication service, and a file for its body.

@@ -22,10 +22,15 @@ use super::{
 };
 use crate::{body::RequestBody, tls::Io};
 
-/// Maximum size of a response header in bytes, and of an HTTP/1.1 connection's buffer.
+/// Maximum size of a response header.
+/// Manual: limits/ingress; unit: bytes
+///
+/// It is also the size of an HTTP/1.1 connection's buffer.
 const MAX_HEADER_SIZE: u32 = 128 << 10;
-/// Maximum number of fields in an HTTP/1.1 response header. hyper allocates room for all of them
-/// for each response.
+/// Maximum number of fields in an HTTP/1.1 response header.
+/// Manual: limits/ingress
+///
+/// hyper allocates room for all of them for each response.
 const MAX_HEADER_FIELDS: usize = 512;
 /// Maximum number of bytes that are held for an HTTP/2 stream whose receiver does not read.
 const STREAM_WINDOW: u32 = 512 << 10;

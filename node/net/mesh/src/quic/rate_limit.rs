@@ -16,8 +16,10 @@ pub(crate) const MAX_JOIN_CONNECTIONS: usize = 256;
 /// Maximum join connections per address. Machines behind NAT share an address and may all
 /// join at once.
 pub(crate) const MAX_JOIN_CONNECTIONS_PER_ADDRESS: usize = 32;
-/// Maximum connections per address, counted separately for unauthenticated peers and for each
-/// authenticated client.
+/// Maximum number of QUIC connections of one user from one address.
+/// Manual: limits/api
+///
+/// The unauthenticated peers of an address have the same limit, and are counted separately.
 pub(crate) const CONNECTIONS_PER_ADDRESS: usize = 64;
 /// Maximum number of addresses whose failed joins are tracked.
 const MAX_TRACKED_ADDRESSES: usize = 4096;

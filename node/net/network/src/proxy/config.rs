@@ -16,22 +16,27 @@ pub struct Config {
 /// Limits on the resources that clients and other nodes can consume.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Maximum open connections per service port, and to all remote pod IPs together. One client
+    /// Maximum number of open connections to one Service port on a node, and to all remote pod IPs together. One client
     /// may hold half. Further connections are reset.
+    /// Manual: limits/relay
     pub connections_per_service: usize,
-    /// Maximum UDP sessions per service port. At the limit, a new session evicts an existing one.
+    /// Maximum number of UDP sessions per Service port. At the limit, a new session evicts an existing one.
+    /// Manual: limits/relay
     pub sessions_per_service: usize,
-    /// Maximum open streams from one other node. One of its clients may hold half. Further streams
-    /// are rejected.
+    /// Maximum number of connections from one other node. One of its clients may hold half. Further ones are rejected.
+    /// Manual: limits/relay
     pub streams_per_peer: usize,
     /// Maximum number of endpoints to try for one connection.
     pub attempts: usize,
     /// Timeout for connecting to one endpoint.
     pub dial: Duration,
-    /// Idle timeout of a connection, which closes after one to two such periods without data.
+    /// Idle timeout of a TCP connection, which closes after one to two such periods without data.
+    /// Manual: limits/relay
+    ///
     /// Keep-alive detects a dead peer much earlier.
     pub idle: Duration,
-    /// Idle timeout of a UDP session, applied in the same way.
+    /// Idle timeout of a UDP session, which ends after one to two such periods without data.
+    /// Manual: limits/relay
     pub session_idle: Duration,
 }
 

@@ -12,6 +12,8 @@ use rustix::fs::StatVfs;
 
 /// The reserve is this fraction of the bytes and of the inodes, up to the maximums below.
 const RESERVE_DIVISOR: u64 = 20;
+/// Minimum disk space that an image must leave free.
+/// Manual: limits/pulls; value: {100 / RESERVE_DIVISOR}% of the disk, or {MAX_RESERVED_BYTES:bytes} if that is less
 const MAX_RESERVED_BYTES: u64 = 1 << 30;
 const MAX_RESERVED_INODES: u64 = 20_000;
 

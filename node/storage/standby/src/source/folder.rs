@@ -28,7 +28,10 @@ use crate::{
     tree::{Entry, Id, Kind, Name},
 };
 
-/// Maximum number of nested directories. Each takes a file descriptor during a pass.
+/// Maximum number of directory levels in a volume with a standby.
+/// Manual: limits/volumes
+///
+/// Each takes a file descriptor during a pass.
 pub(crate) const MAX_DEPTH: usize = 256;
 
 /// The directory at the top of a disk in which operations stage its volumes.

@@ -17,9 +17,12 @@ use crate::{
     volume_operation::NodeRef,
 };
 
-/// Maximum number of volumes in a move. Unlike a backup, it has no format that limits it to [`MAX_VOLUMES`], and a
-/// Compose project cannot move in parts. Each phase must fit into one transaction, which compares and writes each
-/// claim and volume, and must leave room for the record of a replicated one.
+/// Maximum number of claims in one move.
+/// Manual: limits/volumes
+///
+/// Unlike a backup, a move has no format that limits it to [`MAX_VOLUMES`], and a Compose project cannot move in parts.
+/// Each phase must fit into one transaction, which compares and writes each claim and volume, and must leave room for
+/// the record of a replicated one.
 pub const MAX_MOVED_VOLUMES: usize = 20;
 
 /// The data of a claim of the built-in provisioner.

@@ -21,8 +21,9 @@ use crate::{
     handlers::Shared,
 };
 
-/// The part of the store that users of single namespaces can fill together. The rest stays free for the cluster's
-/// objects and leases.
+/// Maximum usage of the store up to which a user who has the keys of single namespaces can store a value or get a
+/// lease. The rest stays free for the cluster's objects and leases.
+/// Manual: limits/kv; value: {bytes:bytes} of files, and {leases} leases
 const TENANT_LIMIT: StoreUsage = StoreUsage { bytes: 2 << 30, leases: 50_000 };
 
 impl Shared {

@@ -13,10 +13,12 @@ use serde_json::Value;
 
 use crate::errors::{ErrorSubject, truncate};
 
-/// Maximum number of operations in a JSON patch.
+/// Maximum number of operations in a JSON patch, including that of an admission webhook.
+/// Manual: limits/api
 const MAX_OPERATIONS: usize = 1_000;
 
-/// Maximum nesting depth of parsed JSON.
+/// Maximum nesting depth of the JSON in a request.
+/// Manual: limits/api
 const READ_DEPTH: usize = 128;
 
 /// Maximum nesting depth during patching. Objects are processed recursively, and a stack overflow

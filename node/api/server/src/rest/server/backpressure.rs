@@ -22,7 +22,9 @@ use crate::{
     },
 };
 
-/// Time in which a client must read a chunk.
+/// Maximum time for which a client may leave {LARGE_MESSAGE_SIZE:bytes} of a response unread. The node then closes the
+/// connection. Logs and proxied responses are exempt.
+/// Manual: limits/api
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The large chunks of API responses that one connection's client has not read.

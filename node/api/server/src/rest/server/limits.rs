@@ -106,6 +106,8 @@ pub(crate) async fn read_body(body: Incoming, budgets: &TenantBudgets) -> Result
         let because = format!("the request body exceeds the limit of {MAX_TXN} bytes (1.5 MiB)");
         HttpError::from(ApiError::new(Reason::TooLarge, "request failed", because))
     };
+    // Maximum size of a request body.
+    // Manual: limits/api; value: {MAX_TXN:bytes}
     if body.size_hint().lower() > MAX_TXN as u64 {
         return Err(too_large());
     }
