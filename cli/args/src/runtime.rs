@@ -13,15 +13,22 @@ const MAX_HANDLER_LENGTH: usize = 63;
 pub struct RuntimeOptions {
     /// Run containers with `docker`, or with the `native` runtime on crun or runc [default: the node's
     /// current runtime; for a new node, docker if it is installed]
+    // Changing the value on an existing node [switches the node](nodes.md#switching-a-node) to the other runtime.
+    // Manual: settings/node
     #[arg(long, value_name = "RUNTIME", env = "QUORATE_RUNTIME", hide_env = true, hide_possible_values = true)]
     pub runtime: Option<RuntimeName>,
     /// Connect to the Docker Engine at this socket
+    // Manual: settings/node
     #[arg(long, value_name = "URL", default_value = "unix:///var/run/docker.sock")]
     pub docker: String,
     /// Start the native runtime's containers with this program [default: crun, or else runc]
+    // Give the [program](nodes.md#the-oci-runtime) as a name or an absolute path.
+    // Manual: settings/node
     #[arg(long, value_name = "PROGRAM", value_parser = program)]
     pub oci_runtime: Option<PathBuf>,
     /// Give the native runtime this OCI runtime for a RuntimeClass handler; may be repeated
+    // An example is `["nvidia=/usr/bin/nvidia-container-runtime"]`.
+    // Manual: settings/node
     #[arg(long, value_name = "NAME=PATH", value_parser = handler)]
     pub runtime_handler: Vec<Handler>,
     /// Keep the native runtime's sockets in this directory, which must be on a tmpfs

@@ -80,9 +80,17 @@ impl SecuritySettings {
 
     fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         match key {
+            // The [Pod Security level](workloads.md#pod-security) of namespaces without an `enforce` label.
+            // Manual: settings/security; default: `privileged`
             "pod-security-enforce" => self.pod_security.enforce = level(value)?,
+            // The level for warnings in namespaces without a `warn` label.
+            // Manual: settings/security; default: The enforced level
             "pod-security-warn" => self.pod_security.warn = Some(level(value)?),
+            // The namespaces to which `pod-security-enforce` and `pod-security-warn` do not apply.
+            // Manual: settings/security; default: None
             "pod-security-exempt-namespaces" => self.pod_security.exempt_namespaces = names(value)?,
+            // TLS Secrets with [your own certificates](security.md#your-own-certificate) for the API and the dashboard.
+            // Manual: settings/security; default: None
             "api-tls-secrets" => self.api_tls_secrets = names(value)?,
             _ => self.audit.set(key, value)?,
         }

@@ -40,54 +40,99 @@ const DEFAULT_HSTS_MAX_AGE: u32 = 31_536_000;
 /// The parsed settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NetworkSettings {
-    /// The floating addresses for `LoadBalancer` Services.
+    /// Addresses, ranges and CIDRs for the [floating addresses](services.md#floating-addresses) of `LoadBalancer`
+    /// Services.
+    /// Manual: settings/addresses
     pub address_pool: Vec<RangeInclusive<IpAddr>>,
-    /// A floating address for the API and the Ingress controller.
+    /// One floating address for the API, for Ingresses and for the published ports of projects with a
+    /// [standby](standby.md). `quorate address` sets it. The API's certificate includes it.
+    /// Manual: settings/addresses
     pub cluster_address: Option<IpAddr>,
-    /// Static DNS names, each with an address.
+    /// [Static names](network.md#other-names), in the format of `/etc/hosts`.
+    /// Manual: settings/addresses
     pub dns_hosts: Vec<(String, IpAddr)>,
-    /// Domains that are resolved by their own name servers.
+    /// Domains that have their own name servers. Each line has one domain followed by its servers, such as
+    /// `corp.example 192.168.1.53 192.168.1.54:5353`.
+    /// Manual: settings/addresses
     pub dns_stub_domains: Vec<(String, Vec<SocketAddr>)>,
-    /// The clients that may use DNS over QUIC. `None` allows private addresses.
+    /// The addresses and CIDRs of the clients that may use [DNS over QUIC](network.md#dns-over-quic), or `none`. These
+    /// clients can also resolve external names through the node.
+    /// Manual: settings/addresses; default: Private addresses
+    ///
+    /// `None` allows private addresses.
     pub dns_over_quic_clients: Option<Vec<IpNet>>,
-    /// The Ingress controller's port for HTTP.
+    /// The port on which the Ingress proxy serves HTTP.
+    /// Manual: settings/ingress
     pub ingress_http_port: u16,
-    /// The Ingress controller's port for HTTPS.
+    /// The port on which the Ingress proxy serves HTTPS. Redirects to HTTPS also use this port.
+    /// Manual: settings/ingress
     pub ingress_https_port: u16,
-    /// The `LoadBalancer` Service that gets both ports, ahead of all other claims.
+    /// The `LoadBalancer` Service of [another ingress controller](ingress.md#another-ingress-controller), as
+    /// `NAMESPACE/NAME`. That Service gets the HTTP and HTTPS ports instead of the built-in proxy.
+    /// Manual: settings/ingress
+    ///
+    /// It gets them ahead of all other claims.
     pub ingress_ports_service: Option<Key>,
-    /// Whether the Ingress controller logs every request.
+    /// Writes a line for each request to the daemon's log, with the client, method, host, path, status and request ID,
+    /// and the time until the response header arrived.
+    /// Manual: settings/ingress
     pub ingress_access_log: bool,
-    /// The peers whose `X-Forwarded-*` headers are believed.
+    /// The addresses and CIDRs of the load balancers whose [`X-Forwarded-*` headers](ingress.md#behind-a-load-balancer)
+    /// the proxy trusts.
+    /// Manual: settings/ingress
     pub ingress_trusted_proxies: Vec<IpNet>,
-    /// The peers that must send a PROXY header. It is never read from others.
+    /// The addresses and CIDRs of the load balancers that must start each connection with a [PROXY
+    /// header](ingress.md#behind-a-load-balancer).
+    /// Manual: settings/ingress
+    ///
+    /// The header is never read from other peers.
     pub ingress_proxy_protocol: Vec<IpNet>,
-    /// The namespace and the name of the TLS Secret for clients that no other certificate serves.
+    /// The name of a TLS Secret in `kube-system`. The proxy presents its certificate for [hosts without a
+    /// certificate](ingress.md#certificates), and to clients that send no host name (SNI).
+    /// Manual: settings/ingress
+    ///
+    /// The pair is the namespace and the name.
     pub ingress_default_certificate: Option<(String, String)>,
     /// The value of the header `Strict-Transport-Security`.
     pub ingress_hsts: Option<String>,
-    /// The idle time after which a connection to a backend is not reused.
+    /// The number of seconds, at most {MAX_KEEP_ALIVE_SECONDS}, for which the proxy reuses an idle connection to a
+    /// backend.
+    /// Manual: settings/ingress; name: `ingress-upstream-keepalive-timeout`
     pub ingress_keep_alive_seconds: u8,
     /// The URL of the ACME server's directory.
+    /// Manual: settings/acme; default: Let's Encrypt
     pub acme_directory: String,
-    /// The contact address of the ACME account.
+    /// The contact address of the cluster's ACME account.
+    /// Manual: settings/acme
     pub acme_email: Option<String>,
-    /// The certificates, in PEM, that vouch for the ACME server. Empty for the host's trusted roots.
+    /// The CA certificates, in PEM format, with which the cluster verifies the ACME server.
+    /// Manual: settings/acme; default: The machine's trusted roots
     pub acme_ca: String,
-    /// The proxy for connections to the ACME server, as `http://HOST:PORT`.
+    /// The proxy for ACME's HTTPS requests, as `http://HOST:PORT`.
+    /// Manual: settings/acme; default: The daemon's `HTTPS_PROXY`
     pub acme_proxy: Option<String>,
-    /// The name of the Secret in `kube-system` with the external account binding.
+    /// The name of a Secret with the keys `key-id` and `hmac-key`, for a server that requires external account binding.
+    /// Manual: settings/acme
     pub acme_eab_secret: Option<String>,
-    /// The name of the Secret in `kube-system` with the settings for DNS-01.
+    /// The name of a Secret with the [DNS-01 settings](#dns-01).
+    /// Manual: settings/acme
     pub acme_dns_secret: Option<String>,
-    /// The port on which members and workers serve the read-only kubelet API, if they do.
+    /// The number of the TCP port on which each node serves the [kubelet API](metrics.md#kubelet-port). Monitoring
+    /// tools assume `10250`.
+    /// Manual: settings/addresses; default: Closed
     pub kubelet_port: Option<u16>,
 }
 
 /// The settings that make up the header `Strict-Transport-Security`.
 struct Hsts {
+    /// The lifetime of the [HSTS](ingress.md#hsts) policy in seconds. With `0`, the proxy sends no HSTS header.
+    /// Manual: settings/ingress; name: `ingress-hsts-max-age`
     max_age: u32,
+    /// Adds `includeSubDomains` to the HSTS policy.
+    /// Manual: settings/ingress; name: `ingress-hsts-include-subdomains`
     include_subdomains: bool,
+    /// Adds `preload` to the HSTS policy.
+    /// Manual: settings/ingress; name: `ingress-hsts-preload`
     preload: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Checks that the reference pages list what the sources define.
+//! Checks that the reference pages omit nothing that the sources define.
 //!
+//! A generated table lacks whatever has no marker, so these checks look for the definitions themselves.
 //! `tests/suites/contracts/` has the checks that need the product's code.
 
 use std::collections::BTreeSet;
@@ -26,6 +27,14 @@ fn settings_page_lists_every_flag_of_the_daemon() {
     let flags = arguments.iter().filter_map(|argument| argument.strip_prefix("--")?.split([' ', '[']).next());
     let keys: BTreeSet<_> = flags.filter(|flag| *flag != "config").map(str::to_owned).collect();
     assert_eq!(names_in_column("settings.md", "Node", 0), keys);
+}
+
+#[test]
+fn settings_page_lists_every_key_of_dns_01() {
+    let code = production_code();
+    let mut keys = literals_after(&code, "lines.required(\"");
+    keys.extend(literals_after(&code, "lines.optional(\""));
+    assert_eq!(names_in_column("settings.md", "DNS-01", 1), keys.into_iter().map(str::to_owned).collect());
 }
 
 #[test]

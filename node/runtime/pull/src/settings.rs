@@ -93,13 +93,36 @@ pub(crate) struct Endpoint {
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields, expecting = "a table such as [\"registry.example.com\"]")]
 struct Table {
+    /// Servers that the node tries, in this order, before the registry itself.
+    /// Manual: settings/registries
     mirrors: Vec<Spanned<String>>,
+    /// A file with CA certificates in PEM format, which the node trusts in addition to the machine's root certificates.
+    /// The file can also hold the registry's own certificate.
+    /// Manual: settings/registries
     ca_file: Option<PathBuf>,
+    /// Use unencrypted HTTP, which has the same risks as `skip_verify`.
+    /// Manual: settings/registries
     plain_http: bool,
+    /// Use HTTPS, but accept any certificate. Anyone on the network path to the registry can then read passwords and
+    /// replace images.
+    /// Manual: settings/registries
     skip_verify: bool,
+    /// The user name of a login that the node tries after the pod's own pull secrets. **Every pod on the node can then
+    /// use the images that this login can read.**
+    /// Manual: settings/registries
     username: Option<String>,
+    /// The file with the password for `username`.
+    /// Manual: settings/registries
     password_file: Option<PathBuf>,
+    /// A kubelet credential provider (API `v1`) that supplies a login, with the same effect on every pod as `username`.
+    /// Give its `program`, and optionally `args` and `env`. The node runs the program for each pull that needs a login,
+    /// for at most {PROVIDER_TIMEOUT}.
+    /// Manual: settings/registries
     credential_provider: Option<Provider>,
+    /// Lift the [restrictions on what a registry can reach](images.md#what-a-registry-can-reach). The registry can then
+    /// send the node to any address, and obtain a token from any server. Never set this key for a registry that a
+    /// tenant controls.
+    /// Manual: settings/registries
     unrestricted: bool,
 }
 

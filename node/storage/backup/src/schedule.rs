@@ -74,8 +74,16 @@ impl Schedule {
         for (key, value) in settings::entries(config_map) {
             let value = value.map_err(|_| ScheduleError::NotText(key.to_owned()))?;
             match key {
+                // The interval between two files.
+                // Manual: settings/backup-files; flag: `--every`; default: {DEFAULT_INTERVAL}
                 "every" => schedule.every = duration::parse(value).ok_or(ScheduleError::Interval)?,
+                // The number of files that each member keeps. A shorter `--every` without `--keep` raises it, up to
+                // {MAX_KEEP}, so that the files reach as far back.
+                // Manual: settings/backup-files; flag: `--keep`; default: {DEFAULT_KEEP}
                 "keep" => schedule.keep = value.parse().map_err(|_| ScheduleError::Keep)?,
+                // Up to {MAX_RECIPIENTS} age public keys for which the files are encrypted, one per line. Anyone who
+                // has one of the matching private keys can read all Secrets in any copy of the files.
+                // Manual: settings/backup-files; flag: `--recipient`; default: Required
                 "recipients" => {
                     let lines = value.lines().filter_map(|line| line.split('#').next());
                     let words = lines.flat_map(|line| line.split([',', ' ', '\t'])).filter(|word| !word.is_empty());

@@ -29,8 +29,14 @@ impl Default for AuditSettings {
 impl AuditSettings {
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), SettingError> {
         match key {
+            // The size in MiB at which the [audit log](security.md#audit-log) is rotated, up to 1024.
+            // Manual: settings/security; default: {max_file_size / MIB:code}
             "audit-log-maxsize" => self.max_file_size = number(value, 1..=1024, "a size in MiB from 1 to 1024")? * MIB,
+            // The number of rotated audit log files that each member keeps, up to 1000.
+            // Manual: settings/security; default: {max_backups:code}
             "audit-log-maxbackup" => self.max_backups = number(value, 1..=1000, "a number of files from 1 to 1000")?,
+            // The age in days, up to 3650, at which a member removes events from the rotated files, or 0 for no limit.
+            // Manual: settings/security; default: `0`
             "audit-log-maxage" => {
                 let days = number(value, 0..=3650, "a number of days from 1 to 3650, or 0 for no limit")?;
                 self.max_age = (days > 0).then(|| Duration::from_secs(days * SECONDS_PER_DAY));

@@ -12,15 +12,39 @@ use url::Url;
 
 use super::unknown_key;
 
+/// The provider's HTTPS URL, exactly as in the claim `iss`, including a trailing slash.
+/// Manual: settings/oidc; default: Required
 const ISSUER_URL: &str = "oidc-issuer-url";
+/// The ID of the cluster's client at the provider. A token's claim `aud` must contain this ID, and its [claim
+/// `azp`](security.md#single-sign-on), if present, must equal it.
+/// Manual: settings/oidc; default: Required
 const CLIENT_ID: &str = "oidc-client-id";
+/// A client secret, which Google demands even of a public client. **Anyone who can reach a node can read this value,**
+/// so never enter the secret of a confidential client.
+/// Manual: settings/oidc; default: None
 const CLIENT_SECRET: &str = "oidc-client-secret";
+/// The CA certificates, in PEM format, with which the provider is verified.
+/// Manual: settings/oidc; default: The machine's trusted roots
 const CA: &str = "oidc-ca";
+/// The claim that holds the user name. Choose a claim that users cannot edit themselves. If you choose `email`, the
+/// cluster refuses a token whose `email_verified` is false.
+/// Manual: settings/oidc; default: `sub`
 const USERNAME_CLAIM: &str = "oidc-username-claim";
+/// The text that the cluster puts before each user name. The value `-` means no prefix.
+/// Manual: settings/oidc; default: None if the claim is `email`, or else the issuer followed by `#`
 const USERNAME_PREFIX: &str = "oidc-username-prefix";
+/// The claim that holds the user's group, or a list of groups.
+/// Manual: settings/oidc; default: No groups
 const GROUPS_CLAIM: &str = "oidc-groups-claim";
+/// The text that the cluster puts before each group name. Without a prefix, a group of the provider gets all roles that
+/// are bound to a group of the same name for users with certificates. It needs `oidc-groups-claim`.
+/// Manual: settings/oidc; default: None
 const GROUPS_PREFIX: &str = "oidc-groups-prefix";
+/// Claims that a token must have, as one `CLAIM=VALUE` per line.
+/// Manual: settings/oidc; default: None
 const REQUIRED_CLAIM: &str = "oidc-required-claim";
+/// Scopes that a login requests besides `openid`, separated by commas.
+/// Manual: settings/oidc; default: None
 const EXTRA_SCOPES: &str = "oidc-extra-scopes";
 
 const KEYS: [&str; 10] = [

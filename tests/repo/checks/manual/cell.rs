@@ -58,7 +58,7 @@ fn string_literals(code: &str) -> impl Iterator<Item = &str> {
 fn names(code: &str) -> Result<String, String> {
     let name = defined_name(code);
     let after_name = strip_visibility(code).strip_prefix(name).unwrap_or_default();
-    if after_name.starts_with(": ") || after_name == "," {
+    if !code.contains('"') && (after_name.starts_with(": ") || after_name == ",") {
         return Ok(format!("`{name}`"));
     }
     let start = code.find('"').ok_or("the code below the marker has no name; add the cell `name`")?;

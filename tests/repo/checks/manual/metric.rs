@@ -11,7 +11,8 @@ pub(crate) struct Metric {
 
 /// Returns the metrics that `code` registers, which is a part of `source`.
 ///
-/// A registration is a literal in snake case, followed by a literal that starts with a capital or by the variable `help`.
+/// A registration is a literal in snake case, followed by the variable `help` or by a literal that starts with a
+/// capital.
 pub(crate) fn registered_in(code: &str, source: &Source<'_>, sources: &[Source<'_>]) -> Vec<Metric> {
     let mut metrics = Vec::new();
     for (start, _) in code.match_indices('"') {

@@ -193,23 +193,39 @@ impl DnsDomain {
 
     pub(super) fn parse(domain: &str, value: &[u8]) -> Result<Self, EntryError> {
         let mut lines = Lines::parse(std::str::from_utf8(value).or(Err(EntryError::Encoding))?)?;
+        // The name to which the CNAME record `_acme-challenge.HOST` points, if you use one.
+        // Manual: settings/dns-01; provider: All; default: None
         let alias = lines.optional("alias").map(|alias| dns_name("alias", alias)).transpose()?;
+        // `cloudflare`, `rfc2136` or `acme-dns`.
+        // Manual: settings/dns-01; provider: All; default: Required
         let provider = match lines.required("provider")? {
             "rfc2136" => Provider::Rfc2136(Box::new(dynamic_zone(&mut lines, domain, alias.as_ref())?)),
             "acme-dns" => Provider::AcmeDns(acme_dns_account(&mut lines)?),
             "cloudflare" => Provider::Cloudflare(CloudflareAccount {
+                // The URL of the API.
+                // Manual: settings/dns-01; provider: `cloudflare`; default: That of Cloudflare
                 url: api_url(lines.optional("url").unwrap_or(cloudflare::DEFAULT_URL))?,
+                // A token with the permissions Zone:Read and DNS:Edit for the zone.
+                // Manual: settings/dns-01; provider: `cloudflare`; default: Required
                 token: lines.required("api-token")?.to_owned(),
             }),
             _ => return Err(EntryError::Invalid("provider", "`rfc2136`, `acme-dns` or `cloudflare`")),
         };
         let mut check_servers = Vec::new();
+        // Name servers that must serve the TXT record before the validation starts. The cluster waits up to
+        // {dns::CHECK_TIMEOUT} for them.
+        // Manual: settings/dns-01; provider: All; default: `server` for `rfc2136`
         for server in list(lines.optional("check-servers").unwrap_or_default()) {
             check_servers.push(server_address("check-servers", server)?);
         }
+        // The number of seconds, up to {MAX_PROPAGATION_SECONDS}, that the cluster then also waits before the
+        // validation.
+        // Manual: settings/dns-01; provider: All; default: {DEFAULT_PROPAGATION_SECONDS:code}
         let seconds = lines.optional("propagation-seconds").map_or(Ok(DEFAULT_PROPAGATION_SECONDS), str::parse::<u64>);
         let seconds = seconds.ok().filter(|seconds| *seconds <= MAX_PROPAGATION_SECONDS);
         let seconds = seconds.ok_or(EntryError::Invalid("propagation-seconds", "a number from 0 to 600"))?;
+        // The namespaces that may use this entry, or `*` for all. Other namespaces use the HTTP-01 challenge instead.
+        // Manual: settings/dns-01; provider: All; default: Required
         let namespaces = list(lines.required("namespaces")?).map(str::to_owned).collect();
         if let Some(number) = lines.0.values().map(|line| line.number).min() {
             return Err(EntryError::Unknown(number));
@@ -219,14 +235,24 @@ impl DnsDomain {
 }
 
 fn dynamic_zone(lines: &mut Lines<'_>, domain: &str, alias: Option<&Name>) -> Result<DynamicZone, EntryError> {
+    // The primary name server, with an optional port. It must accept TCP.
+    // Manual: settings/dns-01; provider: `rfc2136`; default: Required
     let server = server_address("server", lines.required("server")?)?;
+    // The zone to update.
+    // Manual: settings/dns-01; provider: `rfc2136`; default: The domain
     let zone = dns_name("zone", lines.optional("zone").unwrap_or(domain))?;
     if alias.is_some_and(|alias| !zone.zone_of(alias)) {
         return Err(EntryError::Invalid("zone", "the zone that contains `alias`"));
     }
+    // The name of the TSIG key.
+    // Manual: settings/dns-01; provider: `rfc2136`; default: Required
     let key_name = dns_name("tsig-key-name", lines.required("tsig-key-name")?)?;
+    // The secret of the TSIG key, in base64.
+    // Manual: settings/dns-01; provider: `rfc2136`; default: Required
     let secret = BASE64.decode(lines.required("tsig-secret")?.as_bytes());
     let secret = secret.or(Err(EntryError::Invalid("tsig-secret", "in base64")))?;
+    // `hmac-sha256`, `hmac-sha384`, `hmac-sha512` or `hmac-sha1`.
+    // Manual: settings/dns-01; provider: `rfc2136`; default: `hmac-sha256`
     let key = TsigKey::new(key_name, lines.optional("tsig-algorithm").unwrap_or("hmac-sha256"), &secret);
     let algorithms = "`hmac-sha256`, `hmac-sha384`, `hmac-sha512` or `hmac-sha1`";
     Ok(DynamicZone { server, zone, key: key.ok_or(EntryError::Invalid("tsig-algorithm", algorithms))? })
@@ -242,9 +268,17 @@ fn api_url(text: &str) -> Result<String, EntryError> {
 
 fn acme_dns_account(lines: &mut Lines<'_>) -> Result<AcmeDnsAccount, EntryError> {
     Ok(AcmeDnsAccount {
+        // The URL of the API. The machine's root certificates must trust its certificate.
+        // Manual: settings/dns-01; provider: `acme-dns`; default: Required
         url: api_url(lines.required("url")?)?,
+        // The user name that acme-dns returned at registration.
+        // Manual: settings/dns-01; provider: `acme-dns`; default: Required
         username: lines.required("username")?.to_owned(),
+        // The password that acme-dns returned at registration.
+        // Manual: settings/dns-01; provider: `acme-dns`; default: Required
         password: lines.required("password")?.to_owned(),
+        // The subdomain that acme-dns returned at registration.
+        // Manual: settings/dns-01; provider: `acme-dns`; default: Required
         subdomain: lines.required("subdomain")?.to_owned(),
     })
 }
