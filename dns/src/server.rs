@@ -80,9 +80,15 @@ pub fn start(
         runner.spawn(tcp_task, tcp::TcpServer { responder, listener: tcp, budget, runner: runner.clone() });
     };
     for sockets in sockets {
+        // The task fails if the node's DNS server has stopped serving UDP, which lasts until you restart the daemon, or
+        // cannot accept TCP connections.
+        // Manual: problems/tasks
         serve(sockets, responder.clone(), ["dns_udp", "dns_tcp"]);
     }
     if let Some(sockets) = published {
+        // The task fails if the DNS server fails in the same way as in `dns_udp` and `dns_tcp`, at its published
+        // address.
+        // Manual: problems/tasks
         serve(sockets, responder.for_published_address(), ["dns_published_udp", "dns_published_tcp"]);
     }
     Ok(responder)

@@ -251,6 +251,8 @@ impl Store {
                 follows_unclean_shutdown: unclean_shutdown,
                 runner: runner.clone(),
             };
+            // The task fails if the daily check of all stored data does not complete.
+            // Manual: problems/tasks
             runner.spawn("store_scrub", scrub);
         }
         let ballast = Ballast::new(running.as_deref().and_then(Path::parent), config.ballast);
@@ -342,13 +344,21 @@ impl Store {
             let inner = Arc::clone(&inner);
             |_| latency_monitor::run(inner)
         });
+        // The task fails if the write with which the leader expires a lease is rejected or times out.
+        // Manual: problems/tasks
         runner.spawn("store_lease_expiry", lease::Revoker::new(&inner));
+        // The task fails if the write with which the leader records a lease's remaining time is rejected or times out.
+        // Manual: problems/tasks
         runner.spawn("store_lease_checkpoint", lease::Checkpointer::new(&inner));
         runner.spawn("store_hash_check", hash_check::HashCheck::new(&inner));
         runner.spawn("store_memory_release", memory_release::MemoryReleaser::new(&inner));
         runner.spawn("store_snapshot_cleanup", snapshot_cleanup::SnapshotCleanup::new(&inner));
         runner.spawn("store_compaction", compaction::PhysicalCompaction::new(&inner));
+        // The task fails if the disk is nearly full, and the space of deleted data cannot be freed.
+        // Manual: problems/tasks
         runner.spawn("store_space_reclamation", compaction::SpaceReclamation::new(&inner));
+        // The task fails if the write with which the leader compacts the history is rejected or times out.
+        // Manual: problems/tasks
         runner.spawn("store_auto_compaction", compaction::AutoCompaction::new(&inner, config.retention));
         let store = Self { inner };
         let read = read_index::run(store.clone(), waiting, shutdown);

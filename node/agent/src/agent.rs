@@ -141,8 +141,14 @@ pub struct AgentDependencies {
 /// Spawns the tasks that repair the runtime's images, check its sandboxes and report OOM kills.
 fn spawn_monitors(executor: &ActionExecutor, node: &str, runner: &Runner) {
     let (runtime, recovered) = (Arc::clone(&executor.runtime), executor.paused.recovered.clone());
+    // The task fails if the node cannot discard interrupted or damaged images at startup.
+    // Manual: problems/tasks
     runner.spawn("image_recovery", recovery::ImageRecovery { runtime, recovered });
+    // The task fails if the node [cannot start sandboxes](images.md#a-node-that-cannot-start-pods).
+    // Manual: problems/tasks
     runner.spawn("sandbox_health", sandbox_health::SandboxMonitor::new(executor));
+    // The task fails if the node cannot find the container in which a process was killed for lack of memory.
+    // Manual: problems/tasks
     runner.spawn("oom_events", sync::oom_kills::KillMonitor::new(executor, node));
 }
 

@@ -176,6 +176,8 @@ impl LeaderTasks {
             // Safe mode needs these too: an operator must hear of it, and may upgrade to end it.
             term.spawn("keys", keys::KeyMaintenance(Arc::clone(self)));
             term.spawn("notifications", notifications::ProblemNotifier::new(self));
+            // The task fails if the leader cannot take its next step of an [upgrade](upgrades.md).
+            // Manual: problems/tasks
             term.spawn("upgrade_planner", upgrade::UpgradePlanner::new(self));
             self.spawn_controllers_after_safe_mode(term);
         }
@@ -210,6 +212,8 @@ impl LeaderTasks {
         term.spawn("certificate_signer", certificate_signer::CertificateSigner::new(self));
         term.spawn("scheduler", scheduling::Scheduling::new(self));
         term.spawn("rebalance", rebalance::Rebalancer(Arc::clone(self)));
+        // The task fails if a [standby copy](images.md#standby-copies) keeps failing.
+        // Manual: problems/tasks
         term.spawn("standby_images", standby_images::StandbyCopier::new(self));
         ingress_certificates::spawn(self, term);
         term.spawn("token_secrets", token_secrets::TokenFiller::new(self));

@@ -356,6 +356,9 @@ impl Node {
                 volume_usage::spawn(&reports, data_dir, Arc::clone(&reporter), &deps.faults, runner);
                 let volumes = volumes_dir(&data_dir::pods_dir(data_dir));
                 let writes = VolumeWrites::new(volumes, store.clone(), snapshots.clone(), Arc::clone(&deps.random));
+                // The task fails if a member cannot watch its local volumes for the [rollback
+                // check](recovery.md#copied-data-directory), for example for lack of inotify instances.
+                // Manual: problems/tasks
                 runner.spawn("volume_writes", writes);
             }
             let calls = VolumeCalls::for_member(volume_calls.clone(), own);

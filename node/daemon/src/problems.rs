@@ -29,10 +29,13 @@ use quorate_proto::{
 };
 use quorate_routing::address_conflict::cluster_address;
 
-/// The reason of the problem of a node that is more than one release apart.
+/// The node is [more than one release apart](upgrades.md#one-release-at-a-time) from the responding one, which refuses
+/// its connections.
+/// Manual: problems/nodes
 pub(crate) const UNSUPPORTED_RELEASE: &str = "UnsupportedRelease";
 
-/// The reason of the problem of a member whose history has forked from the responding node's.
+/// The member and the responding node have [each committed writes that the other lacks](recovery.md#two-histories).
+/// Manual: problems/nodes
 pub(crate) const TWO_HISTORIES: &str = "TwoHistories";
 
 const CHOOSE_A_HISTORY: &str = "both are kept until you choose: stop Quorate on all members, run `quorate cluster recover` \
@@ -51,6 +54,8 @@ pub(crate) fn current(snapshot: &Snapshot, health: &ClusterHealth, now: Timestam
         found.push(finding.into_problem(cluster.clone()));
     }
     for (node, alarm) in &health.disk_alarms {
+        // The node is short of disk space for the store.
+        // Manual: problems/nodes
         let finding = Finding::error("StoreDiskLow", alarm).hint("free space on the disk of the node's data directory");
         found.push(finding.into_problem(node_subject(node)));
     }
@@ -138,9 +143,14 @@ fn check_cluster(snapshot: &Snapshot, health: &ClusterHealth) -> Vec<Finding> {
         && upgrade.reason.is_some()
         && let Some(summary) = upgrade.summary()
     {
+        // An [upgrade](upgrades.md#when-a-node-fails) has stopped before it was complete.
+        // Manual: problems/cluster
         findings.push(Finding::warning("UpgradeStopped", summary).hint("run `quorate upgrade status`"));
     }
     if let Some(Err(conflict)) = cluster_address(snapshot) {
+        // No node holds the cluster's [floating address](services.md#choice-of-the-node), for example because another
+        // device answers at it.
+        // Manual: problems/cluster
         let finding = Finding::error("AddressUnavailable", format!("no node holds the cluster's address: {conflict}"));
         findings.push(finding.hint("free that address, or choose another with `quorate address`"));
     }
@@ -171,6 +181,9 @@ fn check_task(task: &TaskStatus) -> Option<Problem> {
     let seconds = task.persistent_failure_seconds()?;
     let duration = human_duration(i64::try_from(seconds).unwrap_or(i64::MAX));
     let cause = format!("its task {} has been failing for {duration}: {}", task.name, task.last_error.as_deref()?);
+    // A [background task](#background-tasks) of a member is failing. The reason is the name of the task, followed by
+    // the word "Failing", as in `ScheduledBackupFailing`.
+    // Manual: problems/nodes; grace: {MIN_FAILING_SECONDS:seconds}
     let problem = Finding::warning("Failing", cause).into_problem(node_subject(&task.node));
     // Each task of a node is a problem of its own, so it needs a reason of its own.
     Some(Problem { reason: format!("{}{}", upper_camel_case(&task.name), problem.reason), ..problem })

@@ -80,6 +80,9 @@ pub(crate) fn spawn(
     runner.spawn_server("volume_meter", move |_| async move {
         meter.run(&data_dir, reader.local.node, &reader.snapshots, &*reader.clock).await;
     });
+    // The task fails if the node cannot measure its free space, or report the [space of its
+    // volumes](volumes.md#local-volumes).
+    // Manual: problems/tasks
     runner.spawn("volume_space", monitor);
 }
 

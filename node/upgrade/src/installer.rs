@@ -53,6 +53,9 @@ const QUICK_RETRIES: u32 = 10;
 const REST_INTERVAL: Duration = Duration::from_secs(900);
 
 /// The name of the task in the cluster's status.
+///
+/// The task fails if the node cannot take its next step of an [upgrade](upgrades.md).
+/// Manual: problems/tasks
 pub const TASK_NAME: &str = "upgrade_installer";
 
 /// Saves a member's backup for the upgrade with this ID, unless the member has it.

@@ -8,74 +8,119 @@ use crate::{accessors::Condition, object::Object};
 /// The condition that is set while the machine has devices that cannot be allocated to containers.
 pub const DEVICES_WITHHELD: &str = "DevicesWithheld";
 
-/// The reason of [`DEVICES_WITHHELD`] if a device plugin is not connected or has unhealthy devices.
+/// A [device plugin](devices.md#health) on the node is not connected, or reports unhealthy devices.
+/// Manual: problems/nodes; grace: {START_GRACE:seconds}
+///
+/// This is the reason of [`DEVICES_WITHHELD`] in that case.
 pub const DEVICE_PLUGIN_FAULT: &str = "DevicePluginFault";
 
 /// A fault of a node's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeFault {
-    /// The machine's clock is wrong.
+    /// The node's [clock](nodes.md#clocks) is wrong.
+    /// Manual: problems/nodes
     ClockSkew,
-    /// A requirement on the host is not met, and the node can still run pods.
+    /// The machine does not meet one of the [host requirements](nodes.md#requirements), but can still run pods.
+    /// Manual: problems/nodes
     HostDegraded,
-    /// A requirement on the host is not met, and the node cannot run pods.
+    /// The machine does not meet one of the [host requirements](nodes.md#requirements), and cannot run pods.
+    /// Manual: problems/nodes
     HostUnfit,
-    /// The node cannot listen on the port of the kubelet API.
+    /// The node cannot listen on the [kubelet port](metrics.md#kubelet-port).
+    /// Manual: problems/nodes
     KubeletPortUnavailable,
-    /// The daemon has crashed repeatedly, and its agent and controllers wait.
+    /// The daemon has [crashed repeatedly](recovery.md#crashes). To stay up, it runs without its agent and its
+    /// controllers.
+    /// Manual: problems/nodes
     SafeMode,
-    /// The daemon skips objects on which it has crashed.
+    /// The daemon skips objects on which it has [crashed](recovery.md#crashes).
+    /// Manual: problems/nodes
     ObjectsSkipped,
-    /// The Ingress proxy skips objects on which it has crashed, or waits before it builds its routes.
+    /// The Ingress proxy skips objects on which it has [crashed](recovery.md#crashes), or waits before it builds its
+    /// routes.
+    /// Manual: problems/nodes
     IngressDegraded,
-    /// A container of Docker can write to a host path that a Compose service writes to.
+    /// A running [container of the node's Docker Engine](compose.md#dockers-containers), which Quorate does not manage,
+    /// can write to a directory that a Compose service also writes to through a bind mount.
+    /// Manual: problems/nodes
     HostPathConflict,
-    /// The file system of a host path that a pod writes to has no space or no inodes left.
+    /// A pod writes to a host path or a volume in place whose file system is full. That means that less than 1% of its
+    /// bytes and also less than {MAX_BYTE_THRESHOLD:bytes} are free, or less than 1% of its inodes and also fewer than
+    /// {host_path_space::MAX_INODE_THRESHOLD}. The node checks this about every {host_path_space::CHECK_INTERVAL}.
+    /// Manual: problems/nodes
     HostPathFull,
-    /// The disk of the data directory is read-only, or fails with I/O errors.
+    /// The disk that holds the node's data directory has become [read-only, or returns
+    /// errors](recovery.md#failed-disk).
+    /// Manual: problems/nodes
     DiskFailed,
-    /// Queries for names outside the cluster keep failing, and none of the machine's name servers answers.
+    /// The node cannot resolve [external names](network.md#other-names) for its pods. Its name servers are all silent
+    /// or return only errors, or they all deny the existence of a name that they resolved before.
+    /// Manual: problems/nodes; grace: {upstream_monitor::GRACE}, or {upstream_monitor::STARTUP_GRACE} if no name server
+    /// has answered since the daemon started
     UpstreamDnsUnavailable,
-    /// The runtime responds, but the self-test's container does not start or run a command.
+    /// The runtime responds, but the container of the [self-test](self-test.md#checks) does not start or run a command.
+    /// Manual: problems/nodes
     ContainersFailing,
-    /// The self-test cannot write a file where volumes live.
+    /// The [self-test](self-test.md#checks) cannot write a file where volumes live.
+    /// Manual: problems/nodes
     VolumeDiskFailing,
-    /// The self-test's pod does not reach cluster DNS or the API server.
+    /// The pod of the [self-test](self-test.md#checks) does not reach cluster DNS or the API server.
+    /// Manual: problems/nodes
     ServicesUnreachable,
-    /// The self-test's two pods do not reach each other.
+    /// The two pods of the [self-test](self-test.md#checks) do not reach each other.
+    /// Manual: problems/nodes
     PodTrafficBlocked,
-    /// The self-test's pod does not reach the pods of another node.
+    /// The pod of the [self-test](self-test.md#checks) does not reach the pods of another node.
+    /// Manual: problems/nodes
     PeersUnreachable,
-    /// A port that the node publishes accepts only the node's own connections.
+    /// The [self-test](self-test.md#checks) has found that a port which the node publishes accepts only the node's own
+    /// connections.
+    /// Manual: problems/nodes
     PublishedPortsUnreachable,
     /// Ports of ready pods serve no connection. The message is a list of
     /// [`FailingPort`](crate::unserved::FailingPort), and each is a problem of its pod.
     PortsNotListening,
-    /// The file system of a host path that a pod writes to has become read-only.
+    /// The file system of a host path or a volume in place that a pod writes to has become read-only. A file system
+    /// that was mounted read-only from the start is not reported.
+    /// Manual: problems/nodes
     HostPathReadOnly,
-    /// The file system of such a path does not respond.
+    /// The file system of a host path or a volume in place does not respond to a write. While it hangs, the node checks
+    /// no other such path.
+    /// Manual: problems/nodes; grace: {host_path_space::RESPONSE_TIMEOUT}
     HostPathHung,
-    /// Connections from this node to a port of a Service's ready pod get no answer.
+    /// The node gets [no answer from a port](self-test.md#ports-without-an-answer) of a ready pod behind a Service.
+    /// Manual: problems/nodes; grace: 1 min
     EndpointsUnreachable,
     /// Many requests for some hosts fail. The message is a list of [`FailingHost`](crate::unserved::FailingHost),
     /// and each is a problem of its Ingress.
     IngressesFailing,
     /// A restore of some volumes would not fit beside their data. The message lists their claims as `NAMESPACE/NAME`.
     RestoreSpaceLacking,
-    /// A repair has moved a store aside, and its directory still exists.
+    /// A [repair](recovery.md#data-corruption) has moved the node's store aside. The problem ends when you delete that
+    /// directory.
+    /// Manual: problems/nodes
     StoreSetAside,
     /// Processes of the machine have ports that Services or pods ask for. The message is a list of
     /// [`TakenPort`](crate::unserved::TakenPort), and each is a problem of its object.
     PortsTaken,
-    /// The node's pods get no answer from outside the cluster, although the node does.
+    /// The node's pods get [no answer from outside](self-test.md#the-way-out) the cluster, although the node does.
+    /// Manual: problems/nodes; grace: 1 min
     OutboundBlocked,
-    /// The kernel's connection tracking table is nearly full.
+    /// The kernel's table of connections is {traffic::FULL_PERCENT}% full. It drops new connections when it is full.
+    /// Manual: problems/nodes; grace: 1 min
     ConnectionTableFull,
-    /// The member reaches some others only through a third. The message lists their names. It is a problem only
-    /// between voters.
+    /// The voter reaches another voter only through a third node, whose loss would part the two.
+    /// Manual: problems/nodes; grace: 1 min
+    ///
+    /// The condition's message lists the names of the members that it reaches in this way. Other members than voters
+    /// have the condition too, but no problem.
     MembersRelayed,
-    /// The node cannot keep its copy of the cluster's state current. It cannot update its Node either, so this
-    /// fault is no condition.
+    /// The cluster has a quorum, but the member does not keep up with the store, so it routes by an old state, and
+    /// gives up its [floating addresses](services.md#choice-of-the-node) and its workers. The cause says why, for
+    /// example a full disk.
+    /// Manual: problems/nodes; grace: {OUTDATED_AFTER}
+    ///
+    /// The member cannot update its Node either, so this fault is no condition.
     StateOutdated,
 }
 

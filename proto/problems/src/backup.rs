@@ -34,7 +34,10 @@ use crate::{
     report::{Report, SHORT_GRACE, START_GRACE},
 };
 
-/// The reason of the problem that no backup has some data.
+/// The cluster has a backup target, but [no backup covers](backups.md#unprotected-data) the claim. A workload or a
+/// retained volume can have this problem too.
+/// Manual: problems/volumes; grace: {SHORT_GRACE:seconds}, or {UNSCHEDULED_GRACE:seconds} for a claim that only lacks a
+/// schedule
 const NOT_BACKED_UP: &str = "NotBackedUp";
 
 /// The seconds in which the owner of a claim without a schedule can set one, or make a backup.
@@ -109,6 +112,9 @@ fn report_same_file_system(snapshot: &Snapshot, target: &BackupTarget, report: &
             "mount the backup disk or choose another target, and run `quorate backup now`; or accept this with \
              `quorate backup setup {location} --allow-same-file-system`"
         );
+        // The node's last backup has found the target on [a file system with its
+        // data](backups.md#a-target-on-the-file-system-of-the-data).
+        // Manual: problems/nodes
         report.add(&node.unparsed(), [Finding::warning("BackupOnSameFileSystem", cause).hint(hint)]);
     }
 }
@@ -125,6 +131,9 @@ fn report_lack_of_space(snapshot: &Snapshot, report: &mut Report) {
             let is_there = checked_volume(snapshot, &claim).is_some_and(|it| persistent_volume::is_on(it, &node));
             if is_there && volume_backup::last_backup(&claim).is_some() {
                 let cause = format!("its disk on node {} has no room to restore a backup beside the data", node.name());
+                // The claim has backups, but its disk has no room for the second copy of its data that a restore needs.
+                // The claim's Node has the condition `RestoreSpaceLacking`.
+                // Manual: problems/volumes
                 report.add(&claim, [Finding::warning("RestoreLacksSpace", cause).hint(fault.hint())]);
             }
         }
@@ -162,6 +171,8 @@ fn check_claim(
     let now = inspector.now.as_second();
     let mut findings = Vec::from_iter(volume_backup::last_failure(claim).map(|failure| {
         let command = format!("quorate backup now {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+        // The claim's last [backup](backups.md#schedules) has failed.
+        // Manual: problems/volumes
         failed("BackupFailed", &failure).hint(format!("correct the cause, and run `{command}`"))
     }));
     if volume_backup::last_backup(claim).is_some()
@@ -188,6 +199,9 @@ fn check_claim(
             possible_since: provisioned.max(target.configured),
             running,
         };
+        // A scheduled backup of the claim is late, or the claim has a schedule but the cluster has no backup target.
+        // Manual: problems/volumes; grace: Half of the schedule's interval, but between {history::MIN_GRACE:seconds}
+        // and {history::MAX_GRACE:seconds}
         findings.extend(overdue("BackupOverdue", &adherence, now));
     }
     findings
@@ -196,6 +210,9 @@ fn check_claim(
 fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> Vec<Finding> {
     if target.is_suspended {
         let finding =
+            // The cluster was restored from a backup. It starts no scheduled backup until [the former cluster has
+            // missed one](backups.md#in-a-restored-cluster).
+            // Manual: problems/cluster
             Finding::warning("BackupsSuspended", "scheduled backups are suspended since the cluster was restored");
         return vec![finding.hint(
             "they resume once the original site has missed a backup; if it is gone, `quorate backup schedule --cluster \
@@ -204,6 +221,8 @@ fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> V
     }
     let mut findings = Vec::new();
     if let Some((time, error)) = target.site_backup_failed.zip(target.site_backup_error.clone()) {
+        // The last [backup of the site](backups.md#schedules) has failed.
+        // Manual: problems/cluster
         findings.push(failed("SiteBackupFailed", &Failure { time, count: 1, error }));
     }
     if let Some(schedule) = target.schedule {
@@ -213,6 +232,9 @@ fn check_site(target: &BackupTarget, running: Option<&Operation>, now: i64) -> V
             possible_since: target.configured,
             running,
         };
+        // A scheduled backup of the site is late.
+        // Manual: problems/cluster; grace: Half of the schedule's interval, but between {history::MIN_GRACE:seconds}
+        // and {history::MAX_GRACE:seconds}
         findings.extend(overdue("SiteBackupOverdue", &adherence, now));
     }
     findings
@@ -250,9 +272,22 @@ fn check_repositories(snapshot: &Snapshot, target: &BackupTarget) -> Vec<Finding
 fn unverified(backups: &str, fault: &Fault, arguments: &str) -> Finding {
     let verify = format!("`quorate backup verify {arguments}`");
     if !fault.is_damage {
+        // The last verification of the site's backup repository could not finish.
+        // Manual: problems/cluster
+        //
+        // The last verification of the claim's backups could not finish.
+        // Manual: problems/volumes
         let finding = Finding::warning("BackupUnverified", format!("{backups} could not be verified: {}", fault.error));
         return finding.hint(format!("correct the cause, and run {verify}"));
     }
+    // A [verification](backups.md#verification) has found corrupt or missing data in the site's backup repository.
+    // Damage in the repository of a namespace is also a problem of the cluster if no claim of that namespace reports
+    // it.
+    // Manual: problems/cluster
+    //
+    // A [verification](backups.md#verification) has found corrupt or missing data, so you may be unable to restore the
+    // claim's backups. [Repair the repository](../guides/backup.md#repair-a-damaged-repository).
+    // Manual: problems/volumes
     Finding::error("BackupDamaged", format!("{backups} may not restore: {}", fault.error)).hint(format!(
         "copy the repository back from another medium; or move it aside, and run `quorate backup target reset` and \
          `quorate backup now`; then run {verify}; docs/guides/backup.md also has a repair in place"

@@ -106,6 +106,8 @@ fn check_secret(secret: &Object, hosts: &[String], now: Timestamp, read: Certifi
     let name = secret.name();
     match read(secret) {
         Ok(certificate) => judge(&certificate, name, hosts, now),
+        // The certificate is malformed, does not match its private key, or is not valid yet.
+        // Manual: problems/ingresses
         Err(why) => Some(Finding::error("CertificateInvalid", format!("the TLS Secret `{name}` is invalid: {why}"))),
     }
 }
@@ -142,6 +144,8 @@ fn judge(certificate: &Certificate, secret: &str, hosts: &[String], now: Timesta
     let seconds_left = seconds_between(now, not_after);
     if seconds_left < 0 {
         let cause = format!("{subject} expired {} ago, at {not_after}", human_duration(-seconds_left));
+        // The certificate has expired.
+        // Manual: problems/ingresses
         return Some(Finding::error("CertificateExpired", cause).since(Some(not_after), 0));
     }
     if now < not_before {
@@ -154,6 +158,8 @@ fn judge(certificate: &Certificate, secret: &str, hosts: &[String], now: Timesta
     // Such a certificate is served, and some clients fall back to its common name.
     if !uncovered.is_empty() && names.is_empty() {
         let cause = format!("{subject} has no DNS name as a subject alternative name, so browsers reject it");
+        // The certificate does not cover a host of the Ingress.
+        // Manual: problems/ingresses
         return Some(Finding::warning("CertificateHostMismatch", cause));
     }
     if !uncovered.is_empty() {
@@ -164,6 +170,9 @@ fn judge(certificate: &Certificate, secret: &str, hosts: &[String], now: Timesta
     let notice = (seconds_between(not_before, not_after) / 6).min(MAX_EXPIRY_NOTICE);
     (seconds_left < notice).then(|| {
         let cause = format!("{subject} expires in {}, at {not_after}", human_duration(seconds_left));
+        // The certificate expires in less than {MAX_EXPIRY_NOTICE:seconds}, and also has less than a sixth of its
+        // lifetime left.
+        // Manual: problems/ingresses
         Finding::warning("CertificateExpiring", cause)
     })
 }

@@ -15,10 +15,13 @@ use crate::{
     workload,
 };
 
-/// The reason of the problem that the responding node has no quorum.
+/// The responding node cannot reach a leader that has a majority of the voters.
+/// Manual: problems/cluster
 pub const NO_QUORUM: &str = "NoQuorum";
 
-/// The reason of the problem that the responding node has left out the problems that objects show.
+/// The responding node is in a [safe mode](recovery.md#crashes) in which it does not check objects for problems, so its
+/// list is incomplete. Every user sees this problem.
+/// Manual: problems/cluster
 pub const OBJECTS_UNCHECKED: &str = "ObjectsUnchecked";
 
 /// Returns the problems that the objects of a snapshot show, in the order of [`sort`]. It does not

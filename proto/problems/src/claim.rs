@@ -23,6 +23,9 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 #[must_use]
 pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     let bound = condition(claim, "Bound").filter(|bound| !bound.is_true() && !claim.is_terminating())?;
+    // The claim cannot get a volume.
+    // Manual: problems/volumes; grace: {SHORT_GRACE:seconds}, or {PROVISIONING_GRACE:seconds} with an external
+    // provisioner
     let unbound = Finding::error("ClaimNotBound", message(bound));
     match bound.reason() {
         // A pod that cannot be scheduled is the problem of its workload.
@@ -31,6 +34,8 @@ pub fn check(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
             if let Some(standby) = Standby::of_claim(inspector.snapshot, claim).filter(|it| it.report.has_copy) =>
         {
             let hint = format!("`{}` starts from its standby copy", standby.failover_command());
+            // The claim's volume is gone.
+            // Manual: problems/volumes
             Some(Finding::error("DataLost", message(bound)).hint(hint).since(changed(bound), 0))
         }
         Some("DataLost") => {

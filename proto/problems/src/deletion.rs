@@ -16,7 +16,8 @@ use serde_json::Value;
 
 use crate::report::{Report, START_GRACE, parse_time};
 
-/// The reason of a deletion that does not finish.
+/// An object was deleted, but a finalizer or a container that has not stopped keeps it from being removed.
+/// Manual: problems/other; grace: {START_GRACE:seconds}
 pub const DELETION_STUCK: &str = "DeletionStuck";
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {

@@ -63,9 +63,14 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         if is_builtin(ingress, snapshot) {
             hosts.extend(requested_hosts(stored));
             findings
+                // The built-in proxy does not serve the Ingress, because it cannot get its port.
+                // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
                 .extend(port_conflict.as_ref().map(|conflict| Finding::error("PortConflict", conflict.to_string())));
         }
         for violation in violations(&INGRESSES, ingress, snapshot) {
+            // The built-in proxy rejects some or all requests of the Ingress. The cause names the rule that forbids
+            // them.
+            // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
             findings.push(violation.into_finding("RequestsDenied"));
         }
         findings.extend(check_annotations(inspector, ingress));
@@ -83,6 +88,9 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     }
     for host in hosts {
         for refused in refused_ingresses(snapshot, host) {
+            // The built-in [Ingress proxy](ingress.md) does not serve the Ingress, because of a conflict over one of
+            // its [hosts](ingress.md#host-ownership).
+            // Manual: problems/ingresses
             report.add(&refused.ingress.object, [Finding::error("HostConflict", refused.conflict.to_string())]);
         }
     }
@@ -101,6 +109,8 @@ pub fn check_class(inspector: Inspector<'_>, ingress: &Object) -> Option<Finding
         None => "no controller serves it, because it names no class and there is no default class".to_owned(),
     };
     let classes = enumerate(inspector.snapshot.list(&INGRESSCLASSES).map(|class| class.object.name().to_owned()));
+    // The Ingress names a class that does not exist.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     let finding = Finding::error("IngressClassNotFound", cause);
     Some(if classes.is_empty() {
         finding
@@ -132,6 +142,9 @@ pub fn check_tls_secret(inspector: Inspector<'_>, ingress: &Object, entry: &TlsE
     let annotations = ingress.strings(&["metadata", "annotations"]);
     if Issuer::of(ingress).is_some() || annotations.keys().any(|key| key.starts_with("cert-manager.io/")) {
         let cause = format!("the certificate for {hosts} has not been issued to the Secret `{name}`");
+        // The TLS Secret that the Ingress names does not exist.
+        // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress, or {ISSUANCE_GRACE:seconds} if an
+        // issuer is to create the certificate
         let finding = Finding::error("CertificateMissing", cause);
         let finding =
             if inspector.is_shared { finding.hint(format!("run `{}`", explain_command(ingress))) } else { finding };
@@ -167,6 +180,8 @@ pub fn follow<'a>(inspector: Inspector<'a>, ingress: &Object, route: &Route<'_>)
         Lookup::Found(service) => service,
         Lookup::Unknown => return Backend::Unknown,
         Lookup::Missing => {
+            // The Ingress names a Service that does not exist.
+            // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
             let finding = Finding::error("ServiceNotFound", format!("the Service `{name}` does not exist"));
             return Backend::Broken(finding.suggest(inspector.similar_name(&SERVICES, ingress.namespace(), name)));
         }
@@ -190,6 +205,8 @@ pub fn follow<'a>(inspector: Inspector<'a>, ingress: &Object, route: &Route<'_>)
             ports.iter().filter_map(|port| Some(describe_port(port["port"].as_u64()?, port["name"].as_str())));
         cause = format!("{cause}, only {}", enumerate(offered));
     }
+    // The Ingress names a port of a Service that does not exist.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     let finding = Finding::error("ServicePortNotFound", cause);
     let with_that_target = number.and_then(|number| ports.iter().find(|port| port["targetPort"] == number));
     Backend::Broken(match with_that_target {

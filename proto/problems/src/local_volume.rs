@@ -81,6 +81,8 @@ fn report_duplicate_writers(snapshot: &Snapshot, node: &str, report: &mut Report
         );
         let hint =
             "stop one of them with `quorate compose -p PROJECT stop`, or silence this if they share it on purpose";
+        // Another Compose project runs the [same service on the same directory](compose.md#shared-directories).
+        // Manual: problems/workloads
         report.add(&pod.object, [Finding::error("DataDirectoryConflict", cause).hint(hint)]);
     }
 }
@@ -96,15 +98,30 @@ fn check_disk_rollback(node: &Object) -> Option<Finding> {
          data with `quorate annotate node {} {OUTDATED_VOLUMES}-`",
         node.name()
     );
+    // The node has started from an [older copy of its disk](recovery.md#copied-data-directory), so its local volumes
+    // may be out of date and are on hold.
+    // Manual: problems/nodes
     Some(Finding::error("VolumesOutdated", cause).hint(hint))
 }
 
 /// Returns the reason of the problem that an operation has failed. Backups have checks of their own.
 const fn failure_reason(operation: &Operation) -> Option<&'static str> {
     match operation.action {
+        // The claim's last move has failed. The problem ends when the cluster no longer has the record of that
+        // operation.
+        // Manual: problems/volumes
         Action::Move { .. } => Some("MoveFailed"),
+        // The claim's last restore has failed. The problem ends when the cluster no longer has the record of that
+        // operation.
+        // Manual: problems/volumes
         Action::Restore { .. } => Some("RestoreFailed"),
+        // The claim's last clone has failed. The problem ends when the cluster no longer has the record of that
+        // operation.
+        // Manual: problems/volumes
         Action::Clone { .. } => Some("CloneFailed"),
+        // The claim's last migration has failed. The problem ends when the cluster no longer has the record of that
+        // operation.
+        // Manual: problems/volumes
         Action::Migrate { .. } => Some("MigrationFailed"),
         Action::Backup { .. }
         | Action::Checkpoint
@@ -142,6 +159,8 @@ fn check_progress(operation: &Operation) -> Option<Finding> {
     let cause = format!("{} does not get past the phase {:?}{waiting}", describe(operation), operation.phase);
     let are_pods_stopped = matches!(operation.phase, Phase::Stopping | Phase::Finishing);
     let finding = if are_pods_stopped {
+        // A move, restore, clone or migration of the claim is waiting, or cannot finish or clean up.
+        // Manual: problems/volumes; grace: {STUCK_GRACE:seconds} in one phase, other than a phase that copies data
         Finding::error("VolumeOperationStuck", cause)
     } else {
         Finding::warning("VolumeOperationStuck", cause)
@@ -155,6 +174,8 @@ fn check_hold(claim: &Object, operations: &[&Operation]) -> Option<Finding> {
         return None;
     }
     let command = format!("quorate restore claim {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
+    // The claim has a hold that keeps its pods from starting, and no operation is running that would remove the hold.
+    // Manual: problems/volumes; grace: {START_GRACE:seconds} for a new claim
     let finding = Finding::error("VolumeHeld", format!("its pods cannot start: {because}"));
     // A source that is being deleted goes with its last unfinished clone.
     let hint = if Hold::of(claim) == Some(Hold::Uncloned) {
@@ -172,6 +193,9 @@ fn check_import(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     if inspector.snapshot.pods_using_claim(claim).any(|pod| pod.object.annotation(POPULATION_SOURCE).is_some()) {
         return None; // The import is running.
     }
+    // `quorate volume import` has not completed, so the claim's data is incomplete and the claim gets no scheduled
+    // backups.
+    // Manual: problems/volumes; grace: {START_GRACE:seconds} for a new claim
     let finding = Finding::warning("ImportInterrupted", "an import was interrupted, so its data is incomplete");
     Some(finding.hint("run `quorate volume import` again").tolerated(claim.creation_time(), START_GRACE))
 }
@@ -184,6 +208,9 @@ fn check_measurement(inspector: Inspector<'_>, warnings: &Warnings, claim: &Obje
         return None;
     }
     let cause = format!("its node cannot measure the volume: {}", warning.message);
+    // The node has failed to measure the size of the claim's volume {PERSISTENT_FAILURES} times in a row. The warning
+    // can remain for up to 11 minutes after the failures have ended.
+    // Manual: problems/volumes
     Some(Finding::warning("VolumeNotMeasured", cause).hint("look for a huge tree, or directories that keep moving"))
 }
 
@@ -202,6 +229,9 @@ fn check_usage(inspector: Inspector<'_>, claim: &Object) -> Option<Finding> {
     let cause = format!("its volume uses about {}Mi, but it requests {requested}", used.div_ceil(1 << 20));
     let command = format!("quorate edit pvc {} -n {}", claim.name(), claim.namespace().unwrap_or_default());
     Some(
+        // The claim's volume [uses more space](volumes.md#local-volumes) than the claim requests. The volumes of
+        // Compose projects never have this problem, because nobody has chosen their size.
+        // Manual: problems/volumes
         Finding::warning("VolumeOverRequest", cause)
             .hint(format!("delete data, or raise the request with `{command}`")),
     )

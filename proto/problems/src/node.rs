@@ -41,6 +41,8 @@ fn report_duplicate_addresses(snapshot: &Snapshot, report: &mut Report) {
         for node in nodes.iter().filter(|node| node.name() != member.name()) {
             let cause = format!("its address {address} is also that of node {}", member.name());
             let hint = "give each machine an address of its own, or name the right one with --advertise";
+            // The node's [address](nodes.md#the-nodes-address) is also the address of a member.
+            // Manual: problems/nodes
             report.add(node, [Finding::warning("DuplicateAddress", cause).hint(hint)]);
         }
     }
@@ -54,12 +56,17 @@ fn check_sctp_host_ports(node: &Object, snapshot: &Snapshot) -> Option<Finding> 
     let port = host_ports(snapshot, node.name()).into_iter().find(|port| port.protocol == Protocol::Sctp)?;
     let pod = format!("{}/{}", port.namespace, port.endpoint.endpoint.pod);
     let cause = format!("it uses the userspace proxy, which cannot forward host port {}/SCTP of pod {pod}", port.port);
+    // A pod has an SCTP port, which its node cannot serve in [relay mode](network.md#relay-mode).
+    // Manual: problems/nodes
     Some(Finding::error("SctpUnavailable", cause).hint("move the pod to another node, or give it `hostNetwork`"))
 }
 
 fn check(node: &Object) -> Vec<Finding> {
     let status = node.as_node().status();
     let Some(ready) = status.condition("Ready") else {
+        // The node is unreachable, or reports that it is not ready.
+        // Manual: problems/nodes; grace: {SHORT_GRACE:seconds} if the node is reachable, or {START_GRACE:seconds} for a
+        // new node
         let finding = Finding::error("NodeNotReady", "it has not reported its status yet");
         return vec![finding.since(node.creation_time(), START_GRACE)];
     };

@@ -21,7 +21,8 @@ use crate::{
     resource_claim, volume,
 };
 
-/// The reason of a pod whose node is not ready.
+/// A pod's node is down and the pod has not been replaced, or a pod waits for its data on such a node.
+/// Manual: problems/workloads; grace: {SCHEDULING_GRACE:seconds}
 pub(crate) const NODE_UNAVAILABLE: &str = "NodeUnavailable";
 
 /// The reason of a container's termination, and of the event about a process, if memory ran out.
@@ -59,6 +60,8 @@ pub fn check(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object) -> Opt
     }
     let status = pod.as_pod().status();
     if status.phase() == Some("Failed") {
+        // A pod that has no controller has failed.
+        // Manual: problems/workloads
         return Some(Finding::warning("PodFailed", failure(pod)).hint("delete the pod once you have read its logs"));
     }
     if let Some(finding) = check_task(pod) {
@@ -142,6 +145,8 @@ fn check_task(pod: &Object) -> Option<Finding> {
     let name = container.name().unwrap_or_default();
     let cause = format!("container {name} {}; it is not restarted", describe_exit(container.state().terminated()?));
     let logs = format!("`quorate logs {} -n {}`", pod.name(), pod.namespace().unwrap_or("default"));
+    // A [task](compose.md#tasks) of a Compose project has failed, and is not restarted.
+    // Manual: problems/workloads
     Some(Finding::error("TaskFailed", cause).hint(failed_task_hint(&logs, name)))
 }
 
@@ -165,6 +170,8 @@ fn check_scheduling(inspector: Inspector<'_>, pod: &Object) -> Option<Finding> {
     }
     let scheduled = pod.as_pod().status().condition("PodScheduled");
     let why = scheduled.map_or("no scheduler has processed it", message);
+    // The scheduler finds no node on which a pod can run.
+    // Manual: problems/workloads; grace: {SCHEDULING_GRACE:seconds} for a new pod
     let mut finding = Finding::error("Unschedulable", format!("it is waiting for a node: {why}"));
     let claims = pod.as_pod().named_claims();
     let claims = claims.filter_map(|name| inspector.snapshot.find(&PERSISTENTVOLUMECLAIMS, pod.namespace(), name));
@@ -180,7 +187,11 @@ fn check_start(inspector: Inspector<'_>, pod: &Object, container: ContainerStatu
     let state = waiting.reason()?;
     let reason = match state {
         "ContainerCreating" | "PodInitializing" | "CrashLoopBackOff" => return None,
+        // A container cannot start because its image is missing or cannot be pulled.
+        // Manual: problems/workloads; name: `ImageUnavailable`; grace: {SHORT_GRACE:seconds} for a new pod
         "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => "ImageUnavailable",
+        // A container cannot start because one of its volumes or one of its settings is missing or wrong.
+        // Manual: problems/workloads; grace: {SHORT_GRACE:seconds} for a new pod
         _ => "ContainerCannotStart",
     };
     let name = container.name().unwrap_or_default();
@@ -232,6 +243,11 @@ fn check_restarts(pod: &Object, container: ContainerStatus<'_>, now: Timestamp) 
     } else {
         format!("run `quorate logs {} -n {} -c {name} --previous`", pod.name(), pod.namespace().unwrap_or("default"))
     };
+    // A container keeps exiting. The problem ends when the container has run for {START_GRACE:seconds} longer than
+    // twice its previous run. A restart that a reboot of the node caused does not count as a crash. A restart after a
+    // crash of the pod's sandbox does count, and the pod's condition `PodReadyToStartContainers` then has the reason
+    // `SandboxChanged`.
+    // Manual: problems/workloads; grace: {SHORT_GRACE:seconds} for a new pod
     Some(Finding::error("CrashLoop", cause).hint(hint))
 }
 
@@ -272,6 +288,8 @@ fn check_health(warnings: &Warnings, pod: &Object, now: Timestamp) -> Option<Fin
         None => format!("container {container} is unhealthy"),
     };
     let hint = "check the service's logs, and the `healthcheck` of the service or of its image";
+    // A container of a Compose service fails its [health check](compose.md#health).
+    // Manual: problems/workloads
     Some(Finding::error("Unhealthy", cause).hint(hint))
 }
 
@@ -286,6 +304,8 @@ fn check_readiness(warnings: &Warnings, pod: &Object) -> Option<Finding> {
     };
     if status.phase() != Some("Running") {
         let cause = with_event("it has not started".to_owned(), &["FailedMount", "FailedCreatePodSandBox", "Failed"]);
+        // A pod is still being created, or is still running its init containers.
+        // Manual: problems/workloads; grace: {CREATION_GRACE:seconds}
         return Some(Finding::error("NotStarted", cause).since(pod.creation_time(), CREATION_GRACE));
     }
     let unready_since = parse_time(status.ready_transition_time()).or_else(|| pod.creation_time());
@@ -296,6 +316,9 @@ fn check_readiness(warnings: &Warnings, pod: &Object) -> Option<Finding> {
         // The time that the image took to arrive does not count.
         let first_start = parse_time(running["startedAt"].as_str()).filter(|_| container.restart_count() == Some(0));
         let cause = format!("container {} is running but not ready", container.name().unwrap_or_default());
+        // A container runs but is not ready.
+        // Manual: problems/workloads; grace: {START_GRACE:seconds}, plus the time that the container's probes allow for
+        // its start
         let finding = Finding::error("NotReady", with_event(cause, &["Unhealthy"]));
         return Some(finding.since(unready_since.max(first_start), grace));
     }
@@ -341,6 +364,8 @@ pub fn check_memory(inspector: Inspector<'_>, warnings: &Warnings, pod: &Object)
             format!("{OOM_KILLED}: {}", event.message)
         }
     };
+    // The kernel has killed a container, or one of its processes, for lack of memory in the last {OOM_WINDOW:seconds}.
+    // Manual: problems/workloads
     Some(Finding::warning("OutOfMemory", cause).hint(memory_hint(pod)))
 }
 

@@ -16,6 +16,9 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
             && let Err(obstacle) = tenants::with_baseline(namespace, snapshot)
         {
             let cause = format!("its users can run privileged pods, and so read every key, because {obstacle}");
+            // The users of a namespace can run privileged pods. It has no Pod Security level, and something in it
+            // [would not meet `baseline`](workloads.md#namespaces-with-users).
+            // Manual: problems/other
             report.add(
                 namespace,
                 [Finding::warning("PodSecurityMissing", cause).hint(BaselineConflict::hint(namespace.name()))],

@@ -75,6 +75,9 @@ fn report_held_services(record: &ProjectRecord, inspector: Inspector<'_>, report
         }
         let finding = if status.active().is_some() {
             Finding::warning(
+                // An [operation](compose-releases.md#operations), such as a rollback or a restore, keeps a service
+                // stopped.
+                // Manual: problems/releases; grace: {HOLD_GRACE:seconds}
                 "OperationSlow",
                 format!("it cannot start a pod until the {kind} of project {project} ends"),
             )
@@ -82,6 +85,8 @@ fn report_held_services(record: &ProjectRecord, inspector: Inspector<'_>, report
             .hint(format!("`{command} operation` shows what that waits for"))
         } else {
             let cause = format!("a rollback or a restore of project {project} has stopped it, and has not finished");
+            // A rollback or a restore has ended without starting a service that it had stopped.
+            // Manual: problems/releases
             Finding::error("OperationFailed", cause).hint(format!(
                 "`{command} operation` shows the cause; repeat that command, or run `{command} rollback`"
             ))
@@ -111,10 +116,15 @@ fn check(release: &Release, project: &str, pods: &[&Object], is_active: bool, no
     };
     if has_failed {
         let cause = release.cause.as_deref().unwrap_or("a container keeps exiting");
+        // The newest [release](compose-releases.md#a-release-that-fails) of a project has a pod that fails or is not
+        // ready. The first release of a project never has this problem, because there is no release to return to.
+        // Manual: problems/releases
         return Some(Finding::error("ReleaseFailed", format!("{subject} has failed: {cause}")));
     }
     let is_unfinished = release.outcome == Outcome::Deploying && !is_active && !pods.is_empty();
     let cause = format!("{subject} was ended early, so some services may run the earlier version");
+    // The release was cancelled or has ended early, so some services may still run the earlier version.
+    // Manual: problems/releases
     is_unfinished.then(|| Finding::warning("ReleaseUnfinished", cause))
 }
 

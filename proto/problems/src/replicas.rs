@@ -94,6 +94,9 @@ fn check(workload: &Object, mut census: Census<'_>, now: Timestamp) -> Option<Fi
     let is_short = census.unfinished < desired || (census.ready < desired && is_losing);
     if !is_short {
         let cause = format!("{} of its pods have failed within 15 minutes, last {}", recent.len(), evidence?);
+        // Within the last {LOSS_WINDOW:seconds}, at least {REPEATED_LOSSES} pods of the workload have failed or have
+        // been evicted, and their number is greater than the workload's number of replicas.
+        // Manual: problems/workloads
         return is_losing.then(|| Finding::warning("PodsKeepFailing", cause).hint(hint));
     }
     // An old failure does not date the shortage of a Deployment, which may be in the middle of a rollout.
@@ -106,5 +109,9 @@ fn check(workload: &Object, mut census: Census<'_>, now: Timestamp) -> Option<Fi
     let evidence = evidence.unwrap_or_else(|| "the cause is unknown".to_owned());
     let cause = format!("{} of its {desired} pods are ready; {evidence}", census.ready);
     let new = if census.ready == 0 { Finding::error } else { Finding::warning };
+    // The workload has too few pods, and no other problem explains why. This happens, for example, if a node refuses
+    // the pods. The cause that is shown quotes the last pod that failed, if there is one.
+    // Manual: problems/workloads; grace: {REPLACEMENT_GRACE:seconds} after a pod has failed, or
+    // {UNEXPLAINED_GRACE:seconds} for a Deployment in which none has failed
     Some(new("ReplicasMissing", cause).hint(hint).since(Some(since), grace))
 }

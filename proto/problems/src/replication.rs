@@ -20,12 +20,30 @@ use quorate_storage::{
 
 use crate::report::{Report, SHORT_GRACE, START_GRACE};
 
+/// The claim asks for a replicated volume, but fewer than two nodes meet the [requirements of
+/// replication](volumes.md#replicated-volumes).
+/// Manual: problems/volumes; grace: {SHORT_GRACE:seconds} for a new claim
 const UNSUPPORTED: &str = "ReplicationUnsupported";
+/// No node serves the claim's replicated volume. This problem also appears while the volume switches or fails over to
+/// its other node.
+/// Manual: problems/volumes; grace: {START_GRACE:seconds} for a new volume
 const UNAVAILABLE: &str = "VolumeUnavailable";
+/// One of the two copies of the replicated volume is not current, so the volume cannot fail over.
+/// Manual: problems/volumes; grace: {START_GRACE:seconds} for a new volume
 const DEGRADED: &str = "VolumeDegraded";
+/// A node with a copy of the replicated volume is unreachable or lost, and no other node can take its place.
+/// Manual: problems/volumes; grace: {START_GRACE:seconds} for a new volume
 const NO_SPARE: &str = "NoSpareNode";
+/// The replicated volume cannot grow to its requested size yet. Both of its nodes must be up, and must have the free
+/// space.
+/// Manual: problems/volumes; grace: {START_GRACE:seconds} for a new volume
 const NOT_EXPANDED: &str = "VolumeNotExpanded";
+/// One of the copies of the replicated volume is waiting for something, which the cause names.
+/// Manual: problems/volumes; grace: {START_GRACE:seconds} for a new volume
 const WAITING: &str = "VolumeWaiting";
+/// The replicated volume is at least {NEARLY_FULL_PERCENT}% full. The warning ends when the usage falls below
+/// {RELIEVED_PERCENT}%.
+/// Manual: problems/volumes
 const NEARLY_FULL: &str = "VolumeNearlyFull";
 
 /// Returns whether a problem is about the replication of a claim.

@@ -10,6 +10,9 @@ use serde_json::Value;
 
 use crate::report::SHORT_GRACE;
 
+/// A pod's [ResourceClaim](devices.md#dynamic-resource-allocation), the claim's template or its device class is
+/// missing, or a pod that already has a node cannot use its claim.
+/// Manual: problems/workloads; grace: {SHORT_GRACE:seconds} for a new pod
 const REASON: &str = "ResourceClaimNotReady";
 
 /// Finds a claim that keeps a pod pending, for another reason than a lack of free devices. The

@@ -29,6 +29,8 @@ const MAX_PODS_COMPARED: usize = 20;
 /// Seconds for which a selector may miss narrowly. Its workload may be created after others.
 const TYPO_GRACE: i64 = 30;
 
+/// The Service's `targetPort` is a number, and the containers of its pods declare only other numbers.
+/// Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
 const UNDECLARED_PORT: &str = "TargetPortUndeclared";
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
@@ -38,22 +40,31 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
         let service = stored.object.unparsed();
         let mut findings = Vec::new();
         if let Some(Err(error)) = floating.get(&stored.key) {
+            // The Service cannot get an [address](services.md#floating-addresses) that it asks for.
+            // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
             findings.push(Finding::error("AddressUnavailable", error.to_string()));
         }
         if is_builtin_load_balancer(&service, snapshot)
             && let Some(conflict) = service_port_conflict(snapshot, &service)
         {
+            // The Service cannot get a [port](services.md#port-conflicts) that it asks for. A process of a node may
+            // have the port.
+            // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
             findings.push(Finding::error("PortConflict", conflict.to_string()));
         }
         if let Some(cause) = pending_on_metallb(&service, snapshot) {
             findings.push(Finding::warning("AddressUnavailable", cause));
         }
         if let Some(cause) = sctp_limitation(&service, snapshot) {
+            // The Service has an SCTP port, which a node in [relay mode](network.md#relay-mode) cannot serve.
+            // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
             findings.push(Finding::warning("SctpUnavailable", cause));
         }
         for violation in
             violations(&SERVICES, &service, snapshot).into_iter().chain(slice_violations(&service, snapshot))
         {
+            // The Service may not use an address that it asks for.
+            // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
             findings.push(violation.into_finding("AddressDenied"));
         }
         let pods = selected_pods(inspector, &service);
@@ -74,6 +85,8 @@ fn check_size(inspector: Inspector<'_>, service: &Object, selected_pods: usize) 
     if addresses > endpoints::MAX_EXTERNAL_IPS || addresses * ports > endpoints::MAX_EXTERNAL_PORTS {
         let cause =
             format!("only its first external IPs are served, because {addresses} with {ports} ports are too many");
+        // The Service exceeds a [limit](limits.md), and uses only some of its endpoints or external IPs.
+        // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
         return Some(Finding::warning("LimitExceeded", cause).hint("divide them among several Services"));
     }
     let count = if service.as_service().selector().is_empty() {
@@ -156,6 +169,9 @@ pub fn check_selector(inspector: Inspector<'_>, service: &Object) -> Option<Find
     let nearest = pods.filter_map(|pod| near_miss(&labels, &pod.object)).min_by_key(|miss| miss.distance);
     Some(match nearest {
         Some(miss) => {
+            // The Service's selector matches no pod, and no pod template of a workload.
+            // Manual: problems/services; grace: {START_GRACE:seconds} for a new Service, or {TYPO_GRACE:seconds} if
+            // some pod nearly matches
             Finding::error("NoPodsSelected", cause).hint(miss.hint).tolerated(service.creation_time(), TYPO_GRACE)
         }
         // An operator may create the pods later, or only at times.
@@ -239,6 +255,8 @@ fn compare_port(port: &Value, pods: &[Object]) -> Option<Finding> {
             cause = format!("{cause}, only {}", list_declared());
         }
         let similar = near_match::closest(name, declared().filter_map(|port| port.name()));
+        // The Service's `targetPort` is a name that no container of its pods declares.
+        // Manual: problems/services; grace: {SHORT_GRACE:seconds} for a new Service
         return Some(Finding::error("TargetPortNotFound", cause).suggest(similar));
     }
     let target = port["targetPort"].as_u64().or(port["port"].as_u64())?;

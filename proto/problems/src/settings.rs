@@ -24,6 +24,9 @@ pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
 }
 
 fn invalid_entry((key, error): &(&str, SettingError)) -> Finding {
+    // An entry of the network or security [settings](settings.md) is invalid. The API refuses such an entry, but an
+    // earlier release may have stored one.
+    // Manual: problems/other
     Finding::error("SettingInvalid", format!("`{key}` {error}")).hint("correct or remove the entry")
 }
 
@@ -31,5 +34,8 @@ fn check_default_certificate(inspector: Inspector<'_>, settings: &NetworkSetting
     let (namespace, name) = settings.ingress_default_certificate.as_ref()?;
     let is_missing = matches!(inspector.lookup(&SECRETS, Some(namespace.as_str()), name), Lookup::Missing);
     let cause = format!("the Secret `{name}` of `ingress-default-certificate` does not exist");
+    // The Secret that `ingress-default-certificate` names does not exist. The settings' ConfigMap can also have the
+    // problems `CertificateInvalid`, `CertificateExpired` and `CertificateExpiring` for this certificate.
+    // Manual: problems/other
     is_missing.then(|| Finding::error("CertificateMissing", cause))
 }

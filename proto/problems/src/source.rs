@@ -15,10 +15,12 @@ use quorate_proto::clock::Timestamp;
 
 use crate::report::Report;
 
-/// The reason of the problem that no user vouches for a source's settings.
+/// The source no longer has the [rights](follow.md#rights) of the user who set it up.
+/// Manual: problems/releases
 pub const UNAUTHORIZED: &str = "SourceUnauthorized";
 
-/// The reason of the problem that a source waits for the end of an upgrade.
+/// The source deploys nothing until the cluster's upgrade is finalized.
+/// Manual: problems/releases
 pub const WAITING: &str = "SourceWaiting";
 
 /// Seconds for which a Git server may be unreachable. Small sites are often offline.
@@ -76,11 +78,16 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
         let since = Timestamp::from_second(*since).ok();
         let grace = if project.is_some() { REGISTRY_GRACE } else { SERVER_GRACE };
         findings.push(match kind {
+            // The leader cannot run the source, for example because its user has lost a right.
+            // Manual: problems/releases
             PollFailureKind::Stopped => Finding::error("SourceStopped", format!("source {name} has stopped: {cause}"))
                 .since(since, 0)
                 .hint(format!("remove the cause; if its user has lost the rights, {renewal}")),
             PollFailureKind::Unreachable => {
                 let cause = format!("source {name} cannot look for changes: {cause}");
+                // The cluster cannot fetch from the source's Git server, or from its registry.
+                // Manual: problems/releases; grace: {SERVER_GRACE:seconds} for a Git server, or
+                // {REGISTRY_GRACE:seconds} for a registry
                 Finding::warning("SourceUnreachable", cause).since(since, grace).hint(&retry)
             }
         });
@@ -89,6 +96,8 @@ fn check(name: &str, config_map: &Object, snapshot: &Snapshot) -> Vec<Finding> {
         findings.extend(check_images(project, namespace, &state, snapshot, &retry));
     } else if let Some(attempt) = state.status.attempt.clone().filter(|attempt| attempt.phase == Phase::Failed) {
         let (commit, cause) = (short_commit(&attempt.commit), attempt.cause.unwrap_or_default());
+        // The source's last deployment of a commit has failed.
+        // Manual: problems/releases
         let finding = Finding::error("CommitFailed", format!("commit {commit} of {name} has failed: {cause}"));
         let next = if state.retry().is_some() { "the source tries again by itself" } else { &retry };
         let remedy = attempt.hint.unwrap_or_else(|| "push a correction".to_owned());
@@ -114,12 +123,16 @@ fn check_images(project: &str, namespace: &str, state: &State, snapshot: &Snapsh
     let mut findings = Vec::new();
     if let Some((image, cause)) = outdated.iter().find_map(|image| Some((image, image.failure.as_ref()?))) {
         let cause = format!("the update of {} in project {project} has failed: {cause}", name(image));
+        // The source's last deployment of a new image has failed.
+        // Manual: problems/releases
         findings.push(Finding::error("ImageUpdateFailed", cause).hint(format!("the next image is tried; {retry}")));
     }
     let announced = enumerate(outdated.iter().filter(|image| !image.is_tried).map(|image| name(image)));
     if !announced.is_empty() && !state.status.is_unfinished() {
         let cause = format!("project {project} has a new image for {announced}");
         let hint = format!("`quorate follow run {project}{IMAGES_SUFFIX} -n {namespace}` deploys it");
+        // The tag that a service uses now refers to a new image.
+        // Manual: problems/releases
         findings.push(Finding::warning("ImageUpdateAvailable", cause).hint(hint));
     }
     findings

@@ -20,7 +20,10 @@ use quorate_storage::{
 
 use crate::report::{Report, START_GRACE, changed};
 
-/// The reason of the problem about a takeover. Its cause changes only with the next one.
+/// The standby has taken over by itself. The cause names the period of writes that stay on the lost node.
+/// Manual: problems/volumes
+///
+/// The cause changes only with the next takeover.
 pub const FAILED_OVER: &str = "FailedOver";
 
 /// More would not fit into a hint. The next ones follow once these are settled.
@@ -61,6 +64,9 @@ fn check(snapshot: &Snapshot, standby: &Standby, claim: &Object) -> Vec<Finding>
         // A person is needed only if the takeover is overdue.
         let delay = standby.failover_delay().unwrap_or_default() + COLD_START_DELAY;
         let finding =
+            // The node with the claim's data is not Ready or has lost that data, and another node has a standby.
+            // Manual: problems/volumes; grace: Its delay and {COLD_START_DELAY}, if the standby would take over by
+            // itself
             Finding::error("FailoverAvailable", cause).hint(hint).tolerated(lost_at, delay.as_secs().cast_signed());
         return Vec::from_iter(report.has_copy.then_some(finding));
     }
@@ -76,6 +82,8 @@ fn check(snapshot: &Snapshot, standby: &Standby, claim: &Object) -> Vec<Finding>
     }
     let mut findings = Vec::new();
     if let Some(obstacle) = &standby.obstacle {
+        // The claim asks for a [standby](standby.md), but no node may keep it, or the pods could not start there.
+        // Manual: problems/volumes; grace: {START_GRACE:seconds} for a new claim
         let finding = Finding::warning("StandbyUnavailable", format!("its standby cannot take over: {obstacle}"));
         let hint = "correct that, join another machine, or turn the standby off";
         findings.push(finding.hint(hint).tolerated(claim.creation_time(), START_GRACE));
@@ -85,12 +93,17 @@ fn check(snapshot: &Snapshot, standby: &Standby, claim: &Object) -> Vec<Finding>
             true => format!("is more than {} s behind", MAX_LAG.as_secs()),
             false => "has no whole copy yet".to_owned(),
         };
+        // The standby's last round was more than {standby::MAX_LAG} ago. The cause says why.
+        // Manual: problems/volumes
         let finding = Finding::warning("StandbyBehind", format!("its standby on node {node} {state}: {delay}"));
         findings.push(finding.hint("it catches up by itself once the cause is gone; `quorate status` shows the lag"));
     }
     if let Some(time) = report.difference.and_then(|time| Timestamp::from_second(time).ok()) {
         let cause = format!("a comparison at {time} found that its standby on node {node} differed, which is repaired");
         let hint = format!("check the disks of nodes {} and {node}; this problem ends after a day", primary.name);
+        // A comparison has found that the standby differed from the data, and has repaired it. The problem ends after a
+        // day.
+        // Manual: problems/volumes
         findings.push(Finding::warning("StandbyDiffered", cause).hint(hint));
     }
     findings
@@ -126,6 +139,8 @@ fn check_left_data(
         let cause = format!(
             "node {nodes} still has its data from before a failover or a restore, with the writes that those lacked"
         );
+        // A failover or `restore --node` has left the claim's former data on another node.
+        // Manual: problems/volumes
         return Some(Finding::warning("DataLeftBehind", cause).hint(hint));
     };
     let [start, end] = [copied_until, served_until].map(|time| Timestamp::from_second(*time).unwrap_or_default());

@@ -33,8 +33,12 @@ fn report_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) {
         }
         let place = format!("its TCP port {port} on {}", node.name());
         let mut finding = match symptom {
+            // A [port of a ready pod](self-test.md#ports-of-pods) refuses connections.
+            // Manual: problems/workloads; grace: 1 min
             Symptom::Refused => Finding::warning("PortNotListening", format!("nothing listens on {place}"))
                 .hint(NodeFault::PortsNotListening.hint()),
+            // A [port of a ready pod](self-test.md#ports-of-pods) does not answer its clients.
+            // Manual: problems/workloads; grace: 1 min
             Symptom::Silent => Finding::warning("PortNotAnswering", format!("{place} accepts no connection"))
                 .hint("the program may hang or be overloaded: read its logs, and restart it"),
             Symptom::OnlyLocal => Finding::warning(
@@ -45,6 +49,8 @@ fn report_ports(node: &Object, snapshot: &Snapshot, report: &mut Report) {
                 "check the node's firewall, and the routes and the firewall in the container; a restart resets those",
             ),
             Symptom::RouteLost => {
+                // A ready pod has lost its default route.
+                // Manual: problems/workloads; grace: 1 min
                 Finding::warning("RouteLost", format!("it has lost its default route on {}", node.name()))
                     .hint("find the program in it that changes routes; a new pod gets them back")
             }
@@ -58,6 +64,9 @@ fn report_hosts(node: &Object, snapshot: &Snapshot, report: &mut Report) {
     for FailingHost { namespace, ingress, host, since } in FailingHost::reported_by(node) {
         let Some(stored) = snapshot.find(&INGRESSES, Some(&namespace), &ingress) else { continue };
         let cause = format!("its requests through {} keep ending with a server error, or get no response", node.name());
+        // On one node, at least a quarter of the [requests for a host](self-test.md#requests) of the Ingress fail. That
+        // Node has the condition `IngressesFailing`.
+        // Manual: problems/ingresses; grace: 1 min
         let mut finding = Finding::error("RequestsFailing", cause).hint(NodeFault::IngressesFailing.hint());
         finding.scope.host = Some(host).filter(|host| !host.is_empty());
         report.add(&stored.object, [dated(finding, since)]);

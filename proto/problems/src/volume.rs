@@ -36,6 +36,9 @@ fn check_hold(volume: &Object) -> Option<Finding> {
     let name = volume.name();
     let hint =
         format!("when no machine outside the cluster has it mounted, run `kubectl annotate pv {name} {ATTACH_HOLD}-`");
+    // The PersistentVolume of a CSI driver is [on hold](volumes.md#one-writer-per-volume) until you confirm that its
+    // former node no longer writes to it. Pods that wait for the volume show this reason too.
+    // Manual: problems/volumes
     Some(Finding::error("VolumeOnHold", format!("volume {name} is on hold: {cause}")).hint(hint))
 }
 
@@ -56,6 +59,8 @@ fn check_detach(attachment: &Object) -> Option<Finding> {
     let node = attachment.as_attachment().node_name().unwrap_or_default();
     let cause = format!("volume {volume} cannot be detached from node {node}: {error}");
     let since = parse_time(attachment.deletion_timestamp());
+    // The CSI driver fails to detach the volume from a node. The problem is listed on the VolumeAttachment.
+    // Manual: problems/volumes; grace: {SHORT_GRACE:seconds}
     Some(Finding::error("DetachFailed", cause).hint(ATTACHER_HINT).since(since, SHORT_GRACE))
 }
 
@@ -108,6 +113,8 @@ fn check_holder(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option
     let unique_name = csi::unique_name_of(volume)?;
     let held = |state: &str| {
         let cause = format!("volume {} is still attached to node {holder}, {state}", volume.name());
+        // A pod's [CSI volume](volumes.md#csi-drivers) is in use on another node.
+        // Manual: problems/workloads; grace: {START_GRACE:seconds} for a new pod
         Finding::error("VolumeInUse", cause)
     };
     let finding = match inspector.lookup(&NODES, None, holder) {
@@ -141,6 +148,8 @@ fn check_driver(inspector: Inspector<'_>, driver: &str, node: &str) -> Option<Fi
     }
     let cause = format!("the CSI driver {driver} is not registered on node {node}");
     let hint = format!("check that the driver's node pod runs on {node}, and see `quorate describe node {node}`");
+    // The driver of a pod's [CSI volume](volumes.md#csi-drivers) is missing on the pod's node.
+    // Manual: problems/workloads; grace: {START_GRACE:seconds} for a new pod
     Some(Finding::error("DriverNotRegistered", cause).hint(hint))
 }
 
@@ -155,5 +164,8 @@ fn check_attach(inspector: Inspector<'_>, volume: &Object, node: &str) -> Option
         None => ("the driver has not responded", ATTACH_GRACE),
     };
     let cause = format!("volume {} is not attached to node {node}: {why}", volume.name());
+    // The CSI driver has not attached a pod's volume to the node.
+    // Manual: problems/workloads; grace: {SHORT_GRACE:seconds} if the driver reports an error, or else
+    // {ATTACH_GRACE:seconds}
     Some(Finding::error("VolumeNotAttached", cause).hint(ATTACHER_HINT).since(attachment.creation_time(), grace))
 }

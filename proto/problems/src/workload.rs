@@ -185,6 +185,8 @@ pub(crate) fn desired_pods(controller: &Object) -> Option<u64> {
 
 /// Finds out whether admission, such as a quota, refuses the pods of a controller.
 fn check_pod_creation(snapshot: &Snapshot, warnings: &Warnings, controller: &Object) -> Option<Finding> {
+    // A quota or another admission rule refuses the workload's pods.
+    // Manual: problems/workloads; grace: {SHORT_GRACE:seconds}
     let refused = |why: &str| Finding::error("PodCreationFailed", format!("its pods cannot be created: {why}"));
     if let Some(failure) = condition(controller, "ReplicaFailure").filter(|failure| failure.is_true()) {
         return Some(refused(message(failure)).since(changed(failure), SHORT_GRACE));
@@ -208,6 +210,8 @@ fn check_rollout(deployment: &Object) -> Option<Finding> {
     }
     let stalled = condition(deployment, "Progressing")
         .filter(|progressing| progressing.reason() == Some("ProgressDeadlineExceeded"))?;
+    // A Deployment's rollout has passed its progress deadline, and no other problem explains why.
+    // Manual: problems/workloads
     let finding = Finding::warning("RolloutStalled", format!("its rollout makes no progress: {}", message(stalled)));
     Some(finding.hint(format!("run `{}`", explain_command(deployment))).since(changed(stalled), 0))
 }
@@ -218,6 +222,9 @@ fn is_finished(job: &Object) -> bool {
 
 fn check_job(snapshot: &Snapshot, job: &Object) -> Option<Finding> {
     let failed = condition(job, "Failed").filter(|failed| failed.is_true())?;
+    // A Job, the last Job of a CronJob, or the last run of a [scheduled service](compose.md#scheduled-jobs) has failed.
+    // The Job keeps the exit code of its last pod.
+    // Manual: problems/workloads
     let mut finding = Finding::error("JobFailed", format!("job {} has failed: {}", job.name(), message(failed)));
     let pods = snapshot.controlled_by(&PODS, job).into_iter();
     let failed_pods = pods.filter(|pod| pod.object.as_pod().status().phase() == Some("Failed"));
@@ -268,6 +275,8 @@ fn check_cron_job(inspector: Inspector<'_>, cron_job: &Object) -> Option<Finding
     if jobs.iter().any(|job| !is_finished(&job.object)) {
         return check_blocking_job(cron_job, &jobs, due, inspector.now);
     }
+    // A CronJob or a scheduled service has not started a run that is due.
+    // Manual: problems/workloads; grace: {CONTROLLER_GRACE:seconds}
     let finding = Finding::warning("ScheduleMissed", format!("the Job that was due at {due} has not been started"));
     Some(finding.hint(format!("run `{}`", explain_command(cron_job))).since(Some(due), 0))
 }
@@ -298,6 +307,11 @@ fn check_blocking_job(cron_job: &Object, jobs: &[&Stored], due: Timestamp, now: 
         "if it hangs, run `quorate delete job {name} -n {namespace}`; `activeDeadlineSeconds` in the job template \
          ends such runs"
     );
+    // A CronJob with `concurrencyPolicy: Forbid` cannot start its next Job, because the previous Job seems to hang. A
+    // Job counts as hung if it has no `activeDeadlineSeconds`, and has run twice as long as the CronJob's longest
+    // completed Job and at least {CONTROLLER_GRACE:seconds}, or for {FIRST_RUN_GRACE:seconds} if none has completed.
+    // The run of a scheduled service counts as hung after {FIRST_RUN_GRACE:seconds}.
+    // Manual: problems/workloads; grace: {CONTROLLER_GRACE:seconds}
     Some(Finding::warning("ScheduleBlocked", cause).hint(hint).since(Some(due), 0))
 }
 
@@ -309,6 +323,9 @@ pub fn check_autoscaler(inspector: Inspector<'_>, autoscaler: &Object) -> Option
         let target = |field: &str| autoscaler.text(&["spec", "scaleTargetRef", field]).unwrap_or_default();
         let kind = CONTROLLERS.iter().find(|kind| kind.kind == target("kind"));
         let similar = kind.and_then(|kind| inspector.similar_name(kind, autoscaler.namespace(), target("name")));
+        // The autoscaler cannot find the workload that it should scale, or gets no metrics for it.
+        // Manual: problems/workloads; grace: {SHORT_GRACE:seconds} for a missing workload, or
+        // {CONTROLLER_GRACE:seconds} for missing metrics
         let finding = Finding::warning("AutoscalerInactive", message(unable));
         return Some(finding.suggest(similar).since(changed(unable), SHORT_GRACE));
     }

@@ -62,6 +62,8 @@ pub fn check_annotations(inspector: Inspector<'_>, ingress: &Object) -> Vec<Find
         findings.extend(check_www_redirects(inspector.snapshot, ingress));
     }
     for (key, error) in &survey.skipped {
+        // An invalid annotation, or a `www.` redirect, has no effect.
+        // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
         findings.push(Finding::warning("AnnotationIgnored", skipped_warning(key, error)).hint(error.hint()));
     }
     findings
@@ -80,6 +82,8 @@ fn check_password_secret(inspector: Inspector<'_>, ingress: &Object, auth: &Basi
     if matches!(inspector.lookup(&SECRETS, ingress.namespace(), name), Lookup::Missing) {
         let cause = format!("all requests are rejected, because the password Secret `{name}` does not exist");
         let similar = inspector.similar_name(&SECRETS, ingress.namespace(), name);
+        // The Ingress names a password Secret, or a key of it, that does not exist.
+        // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
         return Some(Finding::error("PasswordSecretMissing", cause).suggest(similar));
     }
     let secret = readable_secret(inspector, ingress, name)?;
@@ -98,6 +102,8 @@ fn check_passwords(inspector: Inspector<'_>, ingress: &Object, auth: &BasicAuth)
     let cause = format!("some users of the password Secret `{}` cannot log in", auth.secret);
     // The role `view` may not learn the names of the users.
     if inspector.is_shared {
+        // An entry of the password Secret has no effect.
+        // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
         return Some(Finding::warning("PasswordUnusable", cause).hint(format!("run `{}`", explain_command(ingress))));
     }
     let details = enumerate(entries.iter().map(ToString::to_string));
@@ -114,6 +120,8 @@ fn check_authority(inspector: Inspector<'_>, ingress: &Object, settings: &Client
         "has no PEM certificate under the key `ca.crt`"
     };
     let cause = format!("all requests are rejected, because the Secret `{name}` of `auth-tls-secret` {fault}");
+    // The CA certificate with which the Ingress verifies client certificates is missing.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     Some(Finding::error("ClientCaMissing", cause))
 }
 
@@ -124,6 +132,9 @@ fn has_pem_certificate(secret: &Object) -> bool {
 
 /// Checks that an Ingress may choose the authority of its hosts, which is fixed in the TLS handshake.
 fn check_hosts(inspector: Inspector<'_>, ingress: &Object, settings: &ClientCertificates) -> Option<Finding> {
+    // The Ingress may not choose the CA for the client certificates of its host, for example because another namespace
+    // owns the host.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     let denied = |cause: String| Some(Finding::error("ClientCaConflict", cause));
     for host in hosts(ingress) {
         if is_foreign_host(inspector.snapshot, ingress, host) {
@@ -163,6 +174,8 @@ fn check_auth_service(inspector: Inspector<'_>, ingress: &Object, auth: &Forward
         // This is reported as a violation.
         Err(AuthServiceError::Forbidden(_)) => return None,
     };
+    // The `auth-url` of the [access control](ingress.md#access-control) names a Service or a port that does not exist.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     Some(Finding::error("AuthServiceNotFound", format!("all requests fail at their `auth-url`, because {fault}")))
 }
 
@@ -189,6 +202,8 @@ fn check_auth_host(inspector: Inspector<'_>, ingress: &Object, url: &AuthUrl) ->
         return None;
     };
     let cause = format!("all requests fail at their `auth-url` if `{host}` resolves to this cluster, because {error}");
+    // The `auth-url` names a Service that the Ingress may not use.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     Some(Finding::warning("AuthServiceForbidden", cause).hint(error.hint()))
 }
 
@@ -223,6 +238,8 @@ fn check_auth_headers(inspector: Inspector<'_>, ingress: &Object, name: &str) ->
     };
     let cause =
         format!("all requests are rejected, because the ConfigMap `{name}` of `auth-proxy-set-headers` {fault}");
+    // The ConfigMap that `auth-proxy-set-headers` names is missing or invalid.
+    // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
     Some(Finding::error("AuthHeadersInvalid", cause))
 }
 
@@ -275,6 +292,8 @@ fn check_canary(snapshot: &Snapshot, ingress: &Object, options: &Options) -> Opt
         };
         let rule = key.path.map_or_else(|| "the default backend".to_owned(), |path| format!("`{}{path}`", key.host));
         let cause = format!("the canary for {rule} receives no requests, because {fault}");
+        // A canary rule has no effect.
+        // Manual: problems/ingresses; grace: {SHORT_GRACE:seconds} for a new Ingress
         return Some(Finding::error("CanaryUnused", cause));
     }
     None

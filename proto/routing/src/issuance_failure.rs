@@ -13,10 +13,17 @@ use serde_json::json;
 /// The annotation. Its value is a JSON object of [`IssuanceFailure`] by the name of the Secret.
 pub const ANNOTATION: &str = "quorate.dev/tls-failures";
 
-/// The reason of the event and of the problem.
+/// The last attempt to [issue or renew](ingress.md#failures) a certificate has failed.
+/// Manual: problems/ingresses
+///
+/// The event has the same reason.
 pub const REASON: &str = "CertificateIssuanceFailed";
 
-/// The reason of the event and of the problem if a certificate is not even attempted.
+/// The cluster cannot issue a certificate that the Ingress requests, for example a wildcard without DNS-01, or a
+/// certificate whose Secret would exceed a quota.
+/// Manual: problems/ingresses
+///
+/// The event has the same reason.
 pub const REFUSAL_REASON: &str = "CertificateRefused";
 
 /// Maximum number of failures in one annotation, which bounds its size.

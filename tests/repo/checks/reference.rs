@@ -37,31 +37,49 @@ fn settings_page_lists_every_key_of_dns_01() {
     assert_eq!(names_in_column("settings.md", "DNS-01", 1), keys.into_iter().map(str::to_owned).collect());
 }
 
-#[test]
-fn problems_page_lists_every_reason() {
-    // The daemon replaces the first two with a more exact reason. Only `explain why` shows the third.
-    let unlisted = ["Alarm", "Failing", "NotListening"];
-    let code = production_code();
-    let mut reasons = literals_after(&code, "Finding::error(\"");
-    reasons.extend(literals_after(&code, "Finding::warning(\""));
-    // The findings of `quorate doctor` start with the name of their check, in lower case.
-    reasons.retain(|reason| reason.starts_with(char::is_uppercase) && !unlisted.contains(reason));
-    assert!(reasons.len() > 30, "only these reasons were found: {reasons:?}");
+/// Returns the reasons that findings, alarms and the faults of nodes have.
+fn reasons(code: &str) -> BTreeSet<&str> {
+    let mut reasons = BTreeSet::new();
+    for arguments in ["Finding::error(", "Finding::warning("].iter().flat_map(|call| code.split(call).skip(1)) {
+        let reason = arguments.split(',').next().unwrap_or_default();
+        match reason.strip_prefix('"') {
+            Some(literal) => reasons.extend(literal.strip_suffix('"')),
+            // Unrelated constants have this name too.
+            None if reason == "REASON" => {}
+            None => reasons.extend(literals_after(code, &format!("const {reason}: &str = \""))),
+        }
+    }
+    let alarms = code.split("NodeAlarm {").skip(1).filter_map(|rest| rest.split('}').next());
+    reasons.extend(alarms.flat_map(|fields| literals_after(fields, "reason: \"")));
 
-    let listed = names_in_column("problems.md", "Reasons", 1);
-    let missing = reasons.into_iter().filter(|reason| !listed.contains(*reason));
-    assert_no_violations("docs/reference/problems.md omits a reason", &Vec::from_iter(missing.map(str::to_owned)));
+    let (_, faults) = code.split_once("fn condition_type(self) -> &'static str {").unwrap();
+    reasons.extend(literals_after(faults.split('}').next().unwrap(), "=> \""));
+
+    // The findings of `quorate doctor` start with the name of their check, in lower case.
+    reasons.retain(|reason| reason.starts_with(char::is_uppercase));
+    reasons
 }
 
 #[test]
-fn listed_reasons_and_tasks_exist() {
+fn problems_page_lists_every_reason() {
+    let unlisted = [
+        // The daemon replaces it with a more exact reason.
+        "Alarm",
+        // Only `explain why` shows it.
+        "NotListening",
+        // These conditions of a Node are lists, whose entries are problems of other objects.
+        "IngressesFailing",
+        "PortsNotListening",
+        "PortsTaken",
+        "RestoreSpaceLacking",
+    ];
     let code = production_code();
-    let mut listed = names_in_column("problems.md", "Reasons", 1);
-    // This one is derived from a task's name.
-    listed.remove("ScheduledBackupFailing");
-    listed.extend(names_in_column("problems.md", "Background tasks", 0));
-    listed.retain(|name| !code.contains(&format!("\"{name}\"")));
-    assert_no_violations("docs/reference/problems.md names what no source does", &Vec::from_iter(listed));
+    let reasons = reasons(&code);
+    assert!(reasons.len() > 100, "only these reasons were found: {reasons:?}");
+
+    let listed = names_in_column("problems.md", "Reasons", 0);
+    let missing = reasons.into_iter().filter(|reason| !listed.contains(*reason) && !unlisted.contains(reason));
+    assert_no_violations("docs/reference/problems.md omits a reason", &Vec::from_iter(missing.map(str::to_owned)));
 }
 
 #[test]

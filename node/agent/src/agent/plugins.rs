@@ -44,6 +44,9 @@ impl Plugins {
             tokens: Arc::clone(&parts.tokens),
             clock: Arc::clone(clock),
         });
+        // The task fails if the node cannot unstage a [CSI volume](volumes.md#csi-drivers), or report its drivers and
+        // volumes.
+        // Manual: problems/tasks
         runner.spawn("csi_volumes", Arc::clone(&csi).into_task());
 
         let device_manager = DeviceManager::new(DeviceInputs {
@@ -55,6 +58,9 @@ impl Plugins {
         });
         let manager = Arc::clone(&device_manager);
         #[expect(clippy::disallowed_methods, reason = "it serves the plugins' sockets")]
+        // The task fails if the node cannot serve the sockets of [device plugins](devices.md), or cannot read or write
+        // their checkpoint.
+        // Manual: problems/tasks
         runner.spawn_server("device_plugins", |pass| manager.run(pass));
 
         if let Some(kubelet_dir) = &config.kubelet_dir {
@@ -64,9 +70,14 @@ impl Plugins {
                 (DRA_PLUGIN, Arc::new(DraRegistrar(Arc::clone(&device_manager))) as Arc<dyn Handler>),
             ]);
             runner.spawn(
+                // The task fails if the node cannot watch its [kubelet directory](nodes.md#kubelet-directory) for
+                // plugins, for example for lack of inotify instances.
+                // Manual: problems/tasks
                 "plugin_registration",
                 RegistryWatch { directory: kubelet_dir.join("plugins_registry"), handlers },
             );
+            // The task fails if the node cannot delete the ResourceSlices of a DRA driver that has left it.
+            // Manual: problems/tasks
             runner.spawn("dra_drivers", DriverMonitor::new(Arc::clone(&device_manager), Arc::clone(&parts.reporter)));
         }
         let volumes = Volumes::new(Arc::clone(&parts.runtime), config.kubelet_dir.clone(), csi);

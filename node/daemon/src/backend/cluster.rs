@@ -221,6 +221,9 @@ impl ClusterBackend for NodeClusterBackend {
         overview.elections = Some(cluster_status::elections(self.store.timing()));
         let backup_alarm = |directory| scheduled_backup::alarm(&self.name, &snapshot, directory, self.clock.wall());
         if let Some(message) = self.backups.as_deref().and_then(backup_alarm) {
+            // The member's scheduled [backup file](backups.md#scheduled-files) is overdue, or its schedule is
+            // suspended. The list shows this only for the responding node and for the leader.
+            // Manual: problems/nodes
             let alarm = NodeAlarm { node: self.name.clone(), reason: "BackupOverdue".to_owned(), message };
             cluster_status::add_node_alarm(&mut overview, alarm);
         }

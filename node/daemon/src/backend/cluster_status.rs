@@ -215,6 +215,9 @@ pub(crate) fn clock_skew_alarms(own: &str, clocks: &[(NodeId, i64)], snapshot: &
             "the clock of {behind} is at least {skew} behind that of {other}, so one rejects the other: correct the \
              wrong clock"
         );
+        // The node's clock differs so much from that of the responding node or of the leader that the two nodes cannot
+        // connect.
+        // Manual: problems/nodes
         NodeAlarm { node: peer, reason: "ClockRejected".to_owned(), message }
     });
     reported.collect()
@@ -227,6 +230,8 @@ pub(crate) fn foreign_address_alarm(node: NodeId, address: std::net::SocketAddr,
         "another cluster answers at {address}, the address of {peer}: if that machine was reset, delete node {peer} \
          and join it again"
     );
+    // The node is unreachable, and a node with a certificate from another CA answers at its address.
+    // Manual: problems/nodes
     NodeAlarm { node: peer, reason: "OtherClusterAtAddress".to_owned(), message }
 }
 

@@ -210,6 +210,8 @@ impl ClockSync {
             save_retry_at: None,
             sync: Arc::clone(&sync),
         };
+        // The task fails if the node cannot save the [last known time](nodes.md#when-no-clock-is-set).
+        // Manual: problems/tasks
         runner.spawn("clock", decider);
         runner.spawn("clock_polls", Poller { sync, answers, poll_now });
     }

@@ -142,6 +142,9 @@ impl<'a> PodHost<'a> {
         let network_gate = network.clone().map(gate);
         if let Some(writers) = deps.docker_writers.clone() {
             let (node, snapshots, faults) = (local.name.clone(), snapshots.clone(), deps.faults.clone());
+            // The task fails if the node cannot ask a running Docker Engine which of [its
+            // containers](compose.md#dockers-containers) write to the bind mounts of Compose services.
+            // Manual: problems/tasks
             runner.spawn("docker_writers", ConflictMonitor { writers, node, snapshots, faults });
         }
         if let Some(data_dir) = deps.data_dir.as_ref().filter(|_| !deps.simulated) {

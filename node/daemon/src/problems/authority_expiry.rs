@@ -26,6 +26,8 @@ fn check_cluster_ca(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
     let cause = format!("the cluster has renewed its CA's certificate, and copies of the old one expire at {expiry}");
     let hint = "give the `ca.crt` of the ConfigMap `kube-root-ca.crt` to programs outside the cluster that have a copy, \
                 such as kubeconfigs with a token or single sign-on; then silence this problem";
+    // Copies of the CA's certificate from before its [renewal](security.md#renewal-of-the-ca) expire within {NOTICE}.
+    // Manual: problems/cluster
     Some(Finding::warning("CaCopiesExpiring", cause).hint(hint))
 }
 
@@ -38,8 +40,12 @@ fn check_ingress_ca(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
         return None;
     }
     let finding = if now > not_after {
+        // The [Ingress CA](ingress.md#cluster-ca) has expired.
+        // Manual: problems/cluster
         Finding::error("IngressCaExpired", format!("the Ingress CA expired at {not_after}"))
     } else {
+        // The [Ingress CA](ingress.md#cluster-ca) expires within {NOTICE}, and is in the last third of its lifetime.
+        // Manual: problems/cluster
         Finding::warning("IngressCaExpiring", format!("the Ingress CA expires at {not_after}"))
     };
     let hint =

@@ -64,11 +64,15 @@ fn ingress_subject(namespace: Option<&str>, name: &str) -> Subject {
 fn check_acme_secrets(snapshot: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     if let Some(error) = DnsSettings::read(snapshot).first_error() {
+        // The Secret that the setting `acme-dns-secret` names is missing or invalid.
+        // Manual: problems/other
         findings.push(Finding::error("AcmeDnsInvalid", chain(&error)));
     }
     if let Some(name) = &NetworkSettings::read(snapshot).acme_eab_secret
         && let Err(error) = ExternalAccount::read(snapshot, name)
     {
+        // The Secret that the setting `acme-eab-secret` names is missing or invalid.
+        // Manual: problems/other
         findings.push(Finding::error("AcmeBindingInvalid", chain(&error)));
     }
     findings
@@ -89,6 +93,9 @@ fn check_client_authorities(snapshot: &Snapshot, ingress: &Object, now: Timestam
         }
         Err(error) => format!("all requests are rejected, because the Secret `{name}` is invalid: {error}"),
     };
+    // The CA certificate or the revocation list with which the Ingress verifies client certificates is malformed, or
+    // that CA has expired.
+    // Manual: problems/ingresses
     Some(Finding::error("ClientCaInvalid", cause).hint("correct `ca.crt` or `ca.crl` in the Secret"))
 }
 

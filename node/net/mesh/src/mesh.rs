@@ -287,6 +287,9 @@ impl Mesh {
         });
         inner.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
         let runner = Runner { tracker: inner.tasks.clone(), registry: config.task_registry, shutdown };
+        // The task fails if the node's listener for other nodes has stopped serving. The failure lasts until you
+        // restart the daemon.
+        // Manual: problems/tasks
         runner.spawn("mesh_listener", AcceptTask { port, dispatcher });
         if let Some((path, sink)) = inner.fast_path.clone().zip(inner.handlers.packets.clone()) {
             inner.spawn_on_packet_runtime(path.receive(sink));

@@ -173,6 +173,8 @@ impl Announcer {
     pub(crate) fn spawn(self, states: watch::Receiver<Option<Arc<FloatingState>>>, runner: &Runner) {
         // `nft` can be slow, and must not delay a heartbeat.
         runner.spawn("floating_handover", handover::HandoverRules(self.forwarding.subscribe()));
+        // The task fails if the node cannot hold, announce or release a floating address.
+        // Manual: problems/tasks
         runner.spawn("floating_addresses", AnnounceTask { announcer: self, states });
     }
 

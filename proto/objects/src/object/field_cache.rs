@@ -37,6 +37,9 @@ pub const DOCKER_RUNTIME: &str = "docker";
 /// The runtime of a node that runs its pods itself.
 pub const NATIVE_RUNTIME: &str = "native";
 
+/// The node is short of disk space for pods and images, or of memory.
+/// Manual: problems/nodes
+///
 /// The conditions with which a node reports that it is short of a resource.
 pub const PRESSURE_CONDITIONS: [&str; 2] = ["DiskPressure", "MemoryPressure"];
 

@@ -201,6 +201,8 @@ fn start_member_tasks(
     audit_log.start(runner, objects.clone());
     services.api.access().enable_audit(audit_log);
     runner.spawn(
+        // The task fails if a member cannot fetch the keys of the [identity provider](security.md#outages).
+        // Manual: problems/tasks
         "oidc_keys",
         oidc_keys::KeyRefresh { api: services.api.clone(), snapshots: snapshots.clone(), seen: None },
     );
@@ -218,6 +220,9 @@ fn start_member_tasks(
     let certificate = ServingCertificate::new(daemon, record, tls.clone(), sealer.clone(), snapshots.clone());
     runner.spawn("serving_certificate", certificate);
     let loader = NamedCertificateLoader::new(&record.cluster.zone, tls.clone(), snapshots.clone(), Arc::clone(clock));
+    // The task fails if one of [your own certificates](security.md#your-own-certificate) is missing, invalid or
+    // expired.
+    // Manual: problems/tasks
     runner.spawn("api_certificates", loader);
     let approver = JoinApprover::new(
         Arc::new(objects.clone()),

@@ -89,6 +89,9 @@ impl KernelBackend {
         runner.tracker.spawn(restart::finish(announcer.shutdown_plan()));
         let _runtime = runtime.enter();
         #[expect(clippy::disallowed_methods, reason = "it forwards packets")]
+        // The task fails if the node's tunnel for pod traffic has stopped serving. The failure lasts until you restart
+        // the daemon.
+        // Manual: problems/tasks
         runner.spawn_server("pod_tunnel", |pass| async move {
             if let Err(error) = tunnel.forward().await {
                 pass.failed_permanently(format!("the tunnel to other nodes has stopped: {error}; restart the daemon"));

@@ -89,6 +89,10 @@ impl Proxy {
             health: report,
             runner: runner.clone(),
         };
+        // The task fails if the node's Service proxy cannot listen on the port of a Service, for example for lack of
+        // file descriptors. If another program on the machine uses the port, or the machine lacks a requested `hostIP`,
+        // the task does not fail: the node logs the error and tries again.
+        // Manual: problems/tasks
         runner.spawn("proxy_listeners", binder);
         let inner = Inner {
             config,

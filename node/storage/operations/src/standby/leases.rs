@@ -81,6 +81,9 @@ impl Leases {
         let leases =
             Self { host, fences, upstream, local_pods, stopping, grantors: Arc::default(), faults: Arc::default() };
         let (tracker, running) = (TaskTracker::new(), BTreeMap::new());
+        // The task fails if the pods of a standby's primary are [cut off](standby.md#automatic-failover), or the node
+        // cannot renew their lease.
+        // Manual: problems/tasks
         runner.spawn("standby_leases", Supervisor { leases: leases.clone(), snapshots, tracker, running, seen: None });
         leases
     }

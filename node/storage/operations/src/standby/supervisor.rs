@@ -45,6 +45,8 @@ struct Assignment {
 /// Starts the tasks. The rounds stop when the tasks end.
 pub fn spawn(host: VolumeHost, runner: &Runner) {
     let snapshots = host.snapshots.clone();
+    // The task fails if the node cannot read or delete the copy of a [standby](standby.md).
+    // Manual: problems/tasks
     runner.spawn("standby_copies", Janitor { host: host.clone(), snapshots: snapshots.clone(), seen: Vec::new() });
     let tracker = TaskTracker::new();
     let mut running = BTreeMap::<String, (Assignment, AbortOnDropHandle<!>)>::new();
