@@ -29,7 +29,8 @@ use crate::{
 /// The namespace whose annotations hold the cluster setting.
 pub const SETTING_NAMESPACE: &str = "kube-system";
 
-/// The annotation that enables automatic rebalancing if its value is `true`.
+/// `"true"` turns on [rebalancing](nodes.md#rebalancing).
+/// Manual: annotations/quorate; on: The namespace `kube-system`
 pub const AUTO_REBALANCE: &str = "quorate.dev/auto-rebalance";
 
 /// Interval between reconciles.

@@ -7,8 +7,13 @@ use crate::object::Object;
 /// The prefixes of MetalLB's annotations. The newer spelling comes first, and wins.
 const PREFIXES: [&str; 2] = ["metallb.io/", "metallb.universe.tf/"];
 
+/// Requests one address, or one IPv4 and one IPv6 address. `spec.loadBalancerIP` takes precedence.
+/// Manual: annotations/metallb
+///
 /// `proto/objects/src/object/summary.rs` repeats these, because the snapshot indexes requests.
 const ADDRESSES: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
+/// The key for [sharing an address](services.md#sharing-an-address). Services with different keys never share one.
+/// Manual: annotations/metallb
 const SHARING_KEY: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 const POOL: [&str; 2] = ["metallb.io/address-pool", "metallb.universe.tf/address-pool"];
 /// MetalLB writes these itself, so they appear in manifests that were exported from another cluster.

@@ -8,10 +8,12 @@ use thiserror::Error;
 
 use crate::object::Object;
 
-/// The annotation that lists a Service's further names, separated by commas.
+/// Up to {MAX_ENTRIES} [further names](network.md#further-names), such as `my_db,db.example.com`.
+/// Manual: annotations/quorate; on: Service
 pub const DNS_NAMES: &str = "quorate.dev/dns-names";
 
-/// The annotation that lists the networks of a Service or a pod, separated by commas.
+/// The networks on which names resolve as in Docker, such as `back,*/proxy`.
+/// Manual: annotations/quorate; on: Service, Pod
 pub const DNS_NETWORKS: &str = "quorate.dev/dns-networks";
 
 /// The prefix of a network that spans all namespaces. Any other network belongs to one namespace.

@@ -29,10 +29,14 @@ pub const PROMOTION_ALLOWED: &str = "allowed";
 /// The worker is to become a member now.
 pub const PROMOTION_REQUESTED: &str = "requested";
 
-/// The label that marks a worker whose link is billed by volume.
+/// `true` [reduces a worker's traffic](nodes.md#metered-links).
+/// Manual: annotations/quorate; on: Node label
+///
+/// It marks a worker whose link is billed by volume.
 pub const METERED_LABEL: &str = "quorate.dev/metered";
 
-/// The label that lets a worker serve Ingresses, for which it receives their Secrets.
+/// `true` lets a worker [serve Ingresses](nodes.md#ingress-on-workers), for which it receives their Secrets.
+/// Manual: annotations/quorate; on: Node label
 pub const INGRESS_LABEL: &str = "quorate.dev/ingress";
 
 /// The label with a node's container runtime, which the leader derives from the node's status.

@@ -20,11 +20,13 @@ use thiserror::Error;
 
 use crate::network_settings::{NetworkSettings, is_routable};
 
-/// The annotation of a Service or a Namespace that lists the other namespaces that may use it as a
-/// backend. `*` stands for all.
+/// The namespaces, or `*`, whose Ingresses and EndpointSlices [may send
+/// traffic](ingress.md#backends-outside-the-namespace) to this Service or into this namespace.
+/// Manual: annotations/quorate; on: Service, Namespace
 pub const ALLOW_BACKENDS_FROM: &str = "quorate.dev/allow-backends-from";
 
-/// The annotation of a Namespace whose Ingresses may connect to the addresses of nodes, if it is `true`.
+/// `"true"` lets the Ingresses of this namespace connect to the addresses of nodes.
+/// Manual: annotations/quorate; on: Namespace
 pub const ALLOW_NODE_BACKENDS: &str = "quorate.dev/allow-node-backends";
 
 /// The part of the cluster to which an address belongs.

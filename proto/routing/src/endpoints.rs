@@ -56,8 +56,8 @@ pub(crate) use self::{
     port_holder::port_claimable,
 };
 
-/// The annotation that, with `true`, makes a cluster IP forward the ports and protocols that its Service
-/// does not list.
+/// `"true"` [forwards unlisted ports](services.md#all-ports) too.
+/// Manual: annotations/quorate; on: Service
 pub const ALL_PORTS: &str = "quorate.dev/all-ports";
 
 /// The labels that make kube-proxy ignore a Service, regardless of their values.

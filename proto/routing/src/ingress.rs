@@ -44,7 +44,8 @@ use crate::network_settings::NetworkSettings;
 pub const CLASS: &str = "quorate";
 /// The `spec.controller` of the classes that the built-in controller serves.
 pub const CONTROLLER: &str = "quorate.dev/ingress";
-/// The annotation that requests a certificate: `acme` or `cluster-ca`.
+/// `acme` or `cluster-ca` [issues its certificates](ingress.md#certificates).
+/// Manual: annotations/quorate; on: Ingress
 pub const TLS_ISSUER: &str = "quorate.dev/tls";
 /// The annotation with which an Ingress prefers the site's own ACME server to the cluster's CA.
 pub const PREFERS_OWN_ACME: &str = "quorate.dev/tls-prefers-own-acme";

@@ -30,7 +30,10 @@ use serde_json::{Value, json};
 
 use crate::{cluster_dns::DNS_NAMESPACE, endpoints::pod_ports, namespace_limits::Limit};
 
-/// The annotation with the index of the ingress rule that admits only connections to a port of the pod's node.
+/// The index of an ingress rule, from 0. That rule admits only connections to a port of the pod's node, and none to the
+/// address of the pod or a cluster IP.
+/// Manual: annotations/quorate; on: NetworkPolicy
+///
 /// A port that is published on one address of the node must stay closed at the pod's and its Services' addresses.
 pub const HOST_PORT_RULE: &str = "quorate.dev/host-port-rule";
 

@@ -12,20 +12,28 @@ use quorate_objects::{compose, object::Object};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The annotation of a claim with the absolute path of its directory. Setting it needs the right to a `hostPath`.
+/// An absolute path, which makes the claim a [volume in place](volumes.md#volumes-in-place). Setting it needs the right
+/// to a `hostPath`.
+/// Manual: annotations/quorate; on: Claim
 pub const HOST_PATH: &str = "quorate.dev/host-path";
 
-/// The annotation that limits a claim to some paths in its [`HOST_PATH`], as a JSON list.
+/// A JSON array of paths, relative to `quorate.dev/host-path`. Only these paths belong to the claim.
+/// Manual: annotations/quorate; on: Claim
 pub const HOST_FILES: &str = "quorate.dev/host-files";
 
-/// The annotation whose value `true` makes a volume in place a separate volume. Such a directory may be large, and other
-/// programs may use it. It has a backup of its own, does not move, and keeps its files unless a restore names it.
+/// `"true"` makes a volume in place a [separate volume](compose.md#separate-volumes).
+/// Manual: annotations/quorate; on: Claim
+///
+/// Such a directory may be large, and other programs may use it. It has a backup of its own, does not move, and keeps
+/// its files unless a restore names it.
 pub const SEPARATE: &str = "quorate.dev/backup-separately";
 
 /// The annotation with which a claim goes on without the data that was on another disk. The error gives its value.
 pub const ACCEPTED_DISK: &str = "quorate.dev/accepted-disk";
 
-/// The annotation of a workload with the host paths and volume names that need no backup, as a JSON list.
+/// A JSON array of host paths and volume names that need no backup, so that the cluster does not report them as
+/// [unprotected](backups.md#unprotected-data).
+/// Manual: annotations/quorate; on: Workload, Pod
 pub const EXCLUDED_PATHS: &str = "quorate.dev/backup-exclude-paths";
 
 /// Maximum length of a path in bytes.

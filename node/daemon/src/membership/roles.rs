@@ -33,7 +33,8 @@ pub const MAX_MEMBERS: usize = 15;
 /// Time for which a member must be lost before a worker takes its place.
 const REPLACE_AFTER: Duration = Duration::from_secs(300);
 
-/// Label and value that exclude a node from voting.
+/// `never` keeps a member from becoming a Raft voter.
+/// Manual: annotations/quorate; on: Node label
 const NO_VOTE_LABEL: (&str, &str) = ("quorate.dev/voter", "never");
 
 /// The role and the key that the cluster records for a node. Absent values are left unchanged.

@@ -24,7 +24,10 @@ use crate::{
     object::Object,
 };
 
-/// The annotation that holds [`PodOptions`].
+/// [Settings](#container-options) for which Kubernetes has no field.
+/// Manual: annotations/quorate; on: Pod
+///
+/// It holds [`PodOptions`].
 pub const ANNOTATION: &str = "quorate.dev/container-options";
 
 /// The value of a [`Ulimit`] that sets no limit.
@@ -55,25 +58,35 @@ const DNS_PORT: u16 = 53;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct PodOptions {
-    /// Replaces `spec.hostname`, and need not be a DNS label.
+    /// The host name, of at most {MAX_HOST_NAME_BYTES:bytes}, which replaces `spec.hostname`. It may have dots,
+    /// underscores and capitals.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
-    /// The domain that completes the host name in `/etc/hosts`.
+    /// The domain that follows the host name in `/etc/hosts`, and therefore in the output of `hostname -f`.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "Option::is_none")]
     pub domainname: Option<String>,
-    /// Sysctls of the pod's network and IPC namespaces.
+    /// Sets `net.*`, `fs.mqueue.*`, `kernel.msg*`, `kernel.sem` and `kernel.shm*` in the pod's namespaces.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub sysctls: BTreeMap<String, String>,
-    /// The servers to which cluster DNS forwards the pod's queries for external names.
+    /// Up to {MAX_DNS_SERVERS} DNS servers that resolve the pod's queries for names outside the cluster. A loopback
+    /// address means the pod itself.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dns_servers: Vec<IpAddr>,
-    /// The owner of the file that a `subPath` mounts from a ConfigMap or a Secret, by the volume's name.
+    /// The owner, as `uid` and `gid`, of a file that a `subPath` mounts from a ConfigMap or a Secret. The key of each
+    /// entry is the name of the volume.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub file_owners: BTreeMap<String, FileOwner>,
-    /// The volumes in memory from which no program can be run, by name.
+    /// The names of volumes in memory from which no program can be run.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub no_exec_volumes: BTreeSet<String>,
     /// The options of each container, by its name.
+    /// Manual: annotations/pod-options
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub containers: BTreeMap<String, ContainerOptions>,
 }
@@ -82,37 +95,51 @@ pub struct PodOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct ContainerOptions {
-    /// `USER` or `USER:GROUP`, as names in the image or as IDs. The container's own `runAsUser`
-    /// takes precedence.
+    /// `USER` or `USER:GROUP`, as names in the image or as IDs. The container's own `runAsUser` takes precedence.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// Supplemental groups, as names in the image.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// The node's devices that the container can open.
+    /// Devices of the node, or directories of them. Each has `hostPath`, `containerPath`, and `permissions` such as
+    /// `rwm`.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
-    /// Further rules of the device cgroup, such as `c 188:* rmw`.
+    /// Rules such as `c 188:* rmw`.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub device_cgroup_rules: Vec<String>,
-    /// Resource limits of the processes, by names such as `nofile`.
+    /// `soft` and `hard` for each limit, such as `nofile`. `-1` is unlimited.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, Ulimit>,
     /// The maximum number of processes and threads.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pids_limit: Option<u32>,
-    /// With `restartPolicy: Always`, the container stays stopped after it exits by itself with code 0.
+    /// In a pod with `restartPolicy: Always`, the node does not restart this container after it exits by itself with
+    /// code 0.
+    /// Manual: annotations/container-options
+    ///
     /// Its pod stays in the phase `Running`, so that no controller replaces it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub stays_completed: bool,
-    /// The state that each of these containers must reach before this one starts. They precede it in
-    /// `spec.containers`. It stops before them, within half of the pod's grace period.
+    /// The containers that this one waits for, each with the state that it must reach: `started`, `healthy` or
+    /// `completed`. An example is `{"vpn": "healthy"}`. They must come earlier in the pod's list of containers. When
+    /// the pod stops, this container stops before them, and gets half of the pod's grace period.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub starts_after: BTreeMap<String, StartCondition>,
-    /// The commands of probes and hooks can refer to the variables that start with [`COMMAND_SECRET_PREFIX`].
+    /// The commands of probes and hooks can refer to variables that start with {COMMAND_SECRET_PREFIX}, as `$(NAME)`,
+    /// even if those come from a Secret.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secrets_in_commands: bool,
-    /// The size of the log, if it is not the default.
+    /// `maxSize` in bytes and `maxFiles` of the container's log.
+    /// Manual: annotations/container-options
     #[serde(skip_serializing_if = "Option::is_none")]
     pub logs: Option<LogLimits>,
 }

@@ -3,14 +3,19 @@
 
 use crate::{accessors::ContainerStatus, object::Object};
 
-/// The annotation of a pod whose containers stay stopped. Its value limits their grace period, in seconds.
-/// On a workload, it passes to each new pod, so that a replacement is stopped too.
+/// Keeps the containers stopped. The value is the longest time in seconds that they get to stop. On a workload, the
+/// annotation passes to each new pod, so that a replacement is stopped too.
+/// Manual: annotations/run-state; confirmation: The waiting reason `Stopped` of each container
 pub const STOPPED: &str = "quorate.dev/stopped";
 
-/// The annotation of a pod whose processes stay frozen.
+/// Keeps the pod's processes frozen, with any value.
+/// Manual: annotations/run-state; confirmation: The pod condition `ContainersPaused`
 pub const PAUSED: &str = "quorate.dev/paused";
 
-/// The annotation that asks for a signal, as `SIGNAL NONCE CONTAINER...`. Each value is sent at most once.
+/// Sends a signal. The value is `SIGNAL NONCE CONTAINER…`, such as `SIGHUP 1 web`. The node acts on each value at most
+/// once, so change the nonce to send the same signal again.
+/// Manual: annotations/run-state; confirmation: The pod condition `SignalSent`. Its message repeats the value, and
+/// gives the cause if the signal could not be sent.
 pub const SIGNAL: &str = "quorate.dev/signal";
 
 /// The waiting reason of a container that [`STOPPED`] keeps from running.

@@ -10,7 +10,8 @@ use super::{
 };
 use crate::{accessors::ContainerStatus, kinds::JOBS, object::Object};
 
-/// The annotation of a pod with the number of restarts after which a container's failure is final.
+/// The number of restarts after which a container's failure is final.
+/// Manual: annotations/quorate; on: Pod
 pub const MAX_RESTARTS: &str = "quorate.dev/max-restarts";
 
 /// The annotation of a workload that is stopped only because its task has finished in an earlier pod.

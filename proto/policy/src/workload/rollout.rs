@@ -30,9 +30,12 @@ pub const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 /// The Deployment's maximum total replicas when the ReplicaSet was last scaled.
 pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
-/// `"true"`: a deployment whose rollout fails runs its last good revision again.
+/// `"true"` [rolls a failed rollout back](workloads.md#automatic-rollback).
+/// Manual: annotations/quorate; on: Deployment
 pub const AUTO_ROLLBACK: &str = "quorate.dev/auto-rollback";
-/// `"true"`: a deployment, a stateful set or a daemon set replaces its pods when a config map or secret that they use has changed.
+/// `"true"` [replaces the pods](workloads.md#restart-on-configuration-change) when a ConfigMap or Secret that they use
+/// changes.
+/// Manual: annotations/quorate; on: Deployment, StatefulSet, DaemonSet
 pub const RESTART_ON_CONFIG_CHANGE: &str = "quorate.dev/restart-on-config-change";
 /// The rollout options of a Deployment, which are independent of its template. They are copied to
 /// all its ReplicaSets, because `kubectl rollout undo` replaces the Deployment's annotations with

@@ -23,8 +23,9 @@ const SENT_HEADERS: [(&str, &[&str]); 7] = [
 pub const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"];
 
-/// The annotation with the name for which the certificate of an `https` `auth-url` must be valid.
+/// The name for which the certificate of an `https` [`auth-url`](ingress.md#forward-authentication) must be valid.
 /// Without it, the certificate is not verified, as in ingress-nginx.
+/// Manual: annotations/quorate; on: Ingress
 pub const AUTH_SERVER_NAME: &str = "quorate.dev/auth-server-name";
 
 /// Forward authentication.

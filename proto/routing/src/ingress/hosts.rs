@@ -17,7 +17,9 @@ use quorate_objects::{
 use super::is_builtin;
 use crate::claims::{Claim, claim_of};
 
-/// The annotation that lists the namespaces which may add paths to the hosts of an Ingress.
+/// Up to {MAX_GUESTS} namespaces, or `*`, that may share the [hosts](ingress.md#host-ownership) of this Ingress or the
+/// [floating address](services.md#sharing-an-address) of this Service.
+/// Manual: annotations/quorate; on: Ingress, Service
 pub const SHARED_WITH: &str = "quorate.dev/shared-with";
 /// The entry of [`SHARED_WITH`] that stands for all namespaces.
 pub const ALL_NAMESPACES: &str = "*";

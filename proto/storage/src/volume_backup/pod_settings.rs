@@ -7,13 +7,19 @@ use serde_json::Value;
 
 use super::annotation::{AnnotationError, parse_duration};
 
-/// The annotation with the command to run before a backup, as a JSON array.
+/// A command to run before each backup, as a JSON array. If the command fails, the backup fails.
+/// Manual: annotations/quorate; on: Pod
 pub const COMMAND: &str = "quorate.dev/backup-command";
-/// The annotation with the container in which the command runs.
+/// The container or sidecar in which the backup command runs. The default is the first container.
+/// Manual: annotations/quorate; on: Pod
 pub const CONTAINER: &str = "quorate.dev/backup-container";
-/// The annotation with the time that the command may take.
+/// The time that the backup command may take, such as `20m`. It is {DEFAULT_TIMEOUT} by default, and at most
+/// {MAX_TIMEOUT_SECONDS:seconds}.
+/// Manual: annotations/quorate; on: Pod
 pub const TIMEOUT: &str = "quorate.dev/backup-timeout";
-/// The annotation with the time for which a backup may freeze the pod.
+/// The time for which a backup or a clone may freeze the pod, such as `45s`. It is {DEFAULT_FREEZE_LIMIT} by default,
+/// and at most {MAX_FREEZE_SECONDS:seconds}.
+/// Manual: annotations/quorate; on: Pod
 pub const FREEZE_LIMIT: &str = "quorate.dev/backup-freeze-limit";
 
 /// The time for which a backup may freeze a pod without [`FREEZE_LIMIT`].

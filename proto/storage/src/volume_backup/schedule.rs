@@ -16,15 +16,27 @@ use super::{
 };
 use crate::{backup_target::BackupTarget, persistent_volume};
 
-/// The annotation of a claim or a namespace with the interval of backups, or [`NEVER`].
+/// The [interval between scheduled backups](backups.md#schedules), such as `12h`, from {MIN_INTERVAL_SECONDS:seconds}
+/// to {MAX_INTERVAL_SECONDS:seconds}, or {NEVER}. A claim without this annotation uses the value of its namespace, or
+/// else the site's schedule.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const EVERY: &str = "quorate.dev/backup-every";
-/// The annotation of a claim or a namespace with the number of intervals of which a backup is kept.
+/// The number of backup intervals, from 1 to {MAX_KEEP}, for each of which the cluster [keeps](backups.md#retention) a
+/// scheduled backup. A claim without this annotation uses the value of its namespace, or else that of the site, or else
+/// {DEFAULT_KEEP}.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const KEEP: &str = "quorate.dev/backup-keep";
-/// Like [`KEEP`], for days.
+/// The number of days, from 0 to {MAX_KEEP}, for each of which the cluster keeps a scheduled backup. A claim without
+/// the annotation uses the value of its namespace, or else that of the site, or else 0.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const KEEP_DAILY: &str = "quorate.dev/backup-keep-daily";
-/// Like [`KEEP`], for weeks.
+/// The number of weeks, from 0 to {MAX_KEEP}, for each of which the cluster keeps a scheduled backup. A claim without
+/// the annotation uses the value of its namespace, or else that of the site, or else 0.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const KEEP_WEEKLY: &str = "quorate.dev/backup-keep-weekly";
-/// Like [`KEEP`], for months.
+/// The number of months, from 0 to {MAX_KEEP}, for each of which the cluster keeps a scheduled backup. A claim without
+/// the annotation uses the value of its namespace, or else that of the site, or else 0.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const KEEP_MONTHLY: &str = "quorate.dev/backup-keep-monthly";
 /// All annotations of a schedule.
 pub const SCHEDULE_ANNOTATIONS: [&str; 6] = [EVERY, AT, KEEP, KEEP_DAILY, KEEP_WEEKLY, KEEP_MONTHLY];
