@@ -101,8 +101,15 @@ const ADMIN: &[Rule] = &[
 /// The ClusterRoles that take part in aggregation: the name, the role that it is aggregated into,
 /// and its rules. A role without rules is aggregated from others.
 const AGGREGATED_ROLES: &[(&str, Option<&str>, &[Rule])] = &[
+    // Allows everything in `edit`, and also managing Roles and RoleBindings.
+    // Manual: permissions/roles
     ("admin", None, &[]),
+    // Allows everything in `view`, and also changing workloads, Services and configuration, reading Secrets, `exec`,
+    // and acting as any service account in the namespace.
+    // Manual: permissions/roles
     ("edit", Some("admin"), &[]),
+    // Allows reading most objects and logs, but not Secrets, roles or nodes.
+    // Manual: permissions/roles
     ("view", Some("edit"), &[]),
     ("system:aggregate-to-admin", Some("admin"), ADMIN),
     ("system:aggregate-to-edit", Some("edit"), EDIT),
@@ -113,6 +120,8 @@ const AGGREGATED_ROLES: &[(&str, Option<&str>, &[Rule])] = &[
 /// The other ClusterRoles: the name, the groups that a binding of the same name grants it to, and
 /// its rules.
 const PLAIN_ROLES: &[(&str, &[&str], &[Rule])] = &[
+    // Allows everything.
+    // Manual: permissions/roles
     ("cluster-admin", &[MASTERS], &[("*", "*", "*"), ("*", "", "*")]),
     (
         "system:basic-user",

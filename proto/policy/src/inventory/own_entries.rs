@@ -14,16 +14,24 @@ use super::{Entry, Location, Permission, Writer};
 /// The permission to promote a node.
 pub(super) const NODE_ROLES: Permission = Permission { verb: "update", resource: "noderoles" };
 
-/// The permission to send a worker the Secrets of all Ingresses.
+/// The permission to set or remove the node label `quorate.dev/ingress`, which sends a worker the Secrets of all
+/// Ingresses. To limit it to some nodes, list their names in `resourceNames`.
+/// Manual: permissions/protected-writes
 const INGRESS_NODES: Permission = Permission { verb: "update", resource: "ingressnodes" };
 
-/// The permission to decide who authenticates.
+/// The permission to create, change or delete the ConfigMap `kube-system/quorate-security`, which decides who
+/// authenticates.
+/// Manual: permissions/protected-writes
 const SECURITY_SETTINGS: Permission = Permission { verb: "update", resource: "securitysettings" };
 
-/// The permission to obtain a backup, which contains all Secrets.
+/// The permission to create, change or delete the ConfigMap `kube-system/quorate-backup`, as `quorate backup schedule`
+/// does for [backup files](settings.md#backup-files). A backup contains all Secrets.
+/// Manual: permissions/protected-writes
 const BACKUPS: Permission = Permission { verb: "create", resource: "backups" };
 
-/// The permission to have the problems of all namespaces sent to any address that a member reaches.
+/// The permission to create, change or delete the Secrets of [notifications](notifications.md), as `quorate notify`
+/// does. They have the problems of all namespaces sent to any address that a member reaches.
+/// Manual: permissions/protected-writes
 const NOTIFICATIONS: Permission = Permission { verb: "update", resource: "notifications" };
 
 /// The entries, in the order of the reference page.

@@ -109,12 +109,22 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             .on(object.namespace().unwrap_or_default(), object.name()),
         Request::Usage { .. } => Attributes::new("list", "metrics.k8s.io", "pods"),
         Request::UsageIn { namespace } => Attributes::new("list", "metrics.k8s.io", "pods").on(namespace, ""),
+        // For `quorate status`, `quorate upgrade status`, and the [problems](#diagnosis) of nodes and of the cluster.
+        // Manual: permissions/commands
         Request::Overview { .. } | Request::NodeLoss { .. } | Request::SelfTest => own("get", "clusters/status"),
+        // For `quorate token create`.
+        // Manual: permissions/commands
         Request::CreateToken { .. } => own("create", "jointokens"),
         Request::Cluster(request) => match request {
             ClusterRequest::CreateWorkerToken { .. } => own("create", "jointokens"),
             // Not a verb on Nodes, which many charts may update.
+            //
+            // For `quorate node promote` and `quorate node demote`.
+            // Manual: permissions/commands
             ClusterRequest::Promote(node) | ClusterRequest::Demote(node) => own("update", "noderoles").on("", node),
+            // For `quorate ca rotate`, and for the commands that rotate the data key, unlock a node, or encrypt or
+            // decrypt Secrets.
+            // Manual: permissions/commands
             ClusterRequest::RotateAuthority { .. }
             | ClusterRequest::RotateDataKey
             | ClusterRequest::Unlock(_)
@@ -122,15 +132,32 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             | ClusterRequest::EncryptSecrets => own("update", "clusterkeys"),
             ClusterRequest::Upgrade(request) => upgrade(request),
         },
+        // For `quorate token list`.
+        // Manual: permissions/commands
         Request::ListTokens => own("list", "jointokens"),
+        // For `quorate token revoke`.
+        // Manual: permissions/commands
         Request::RevokeToken { id, .. } => own("delete", "jointokens").on("", id),
         // Not `get`, so that a role that may read everything cannot copy the store.
+        //
+        // For `quorate backup save`, `quorate backup now`, `quorate restore namespace` and `quorate backup verify
+        // --site`.
+        // Manual: permissions/commands
         Request::Backup { .. } => own("create", "backups"),
         Request::Store(request) => match request {
+            // For reads with `quorate kv`.
+            // Manual: permissions/commands
             KvRequest::Query { .. } | KvRequest::TimeToLive(_) | KvRequest::Leases => own("get", "keys"),
+            // For `quorate kv watch`.
+            // Manual: permissions/commands
             KvRequest::Watch(_) => own("watch", "keys"),
             // Compaction also discards the history of objects.
+            //
+            // For `quorate kv compact`.
+            // Manual: permissions/commands
             KvRequest::Execute(Command::Compact { .. }) => own("create", "compactions"),
+            // For writes, transactions and leases with `quorate kv`.
+            // Manual: permissions/commands
             KvRequest::Execute(
                 Command::Apply { .. }
                 | Command::Conditional { .. }
@@ -141,9 +168,17 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             | KvRequest::KeepAlive(_) => own("update", "keys"),
         },
         Request::Image(request) => match request {
+            // For `quorate image list`.
+            // Manual: permissions/commands
             ImageRequest::List => own("list", "images"),
+            // For the upload of `quorate image load`.
+            // Manual: permissions/commands
             ImageRequest::Upload { .. } => own("create", "images/upload"),
+            // For `quorate image load`.
+            // Manual: permissions/commands
             ImageRequest::Load { .. } | ImageRequest::Fetch { .. } => own("create", "images"),
+            // For `quorate image remove`.
+            // Manual: permissions/commands
             ImageRequest::Remove { name, .. } => own("delete", "images").on("", name),
             // A pod in that namespace can use the same pull secrets and the same local images.
             ImageRequest::Resolve(query) => on_object("create", &PODS, "", &query.namespace, ""),
@@ -163,8 +198,14 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
         },
         Request::Delegate(delegation) => of_delegation(delegation),
         Request::User(request) => match request {
+            // For `quorate user add`.
+            // Manual: permissions/commands
             UserRequest::Add(user) => own("create", "users").on("", &user.name),
+            // For `quorate user list`.
+            // Manual: permissions/commands
             UserRequest::List => own("list", "users"),
+            // For `quorate user revoke`.
+            // Manual: permissions/commands
             UserRequest::Revoke { name, .. } => own("delete", "users").on("", name),
         },
     }))

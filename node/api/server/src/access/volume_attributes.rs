@@ -27,8 +27,15 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         // It reads the site's backups, which have every Secret. Each object is then created with the user's rights.
         VolumeRequest::RestoreObjects { .. } | VolumeRequest::RestoreProject { .. } => site_backups(),
         // A manual backup is out of a tenant's reach.
+        //
+        // For `quorate backup delete`.
+        // Manual: permissions/commands
         VolumeRequest::DeleteBackup { .. } => Attributes::new("delete", GROUP, "backups"),
+        // For showing the target and its schedule with `quorate backup target` and `quorate backup schedule --cluster`.
+        // Manual: permissions/commands
         VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
+        // For changing the target or its schedule with `quorate backup target` and `quorate backup schedule --cluster`.
+        // Manual: permissions/commands
         VolumeRequest::SetTarget { .. }
         | VolumeRequest::SetSchedule { .. }
         | VolumeRequest::SetFullSchedule { .. }

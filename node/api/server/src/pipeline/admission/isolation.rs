@@ -74,6 +74,9 @@ fn authorize_external_ips(
     let added = external_ports(after).into_iter().filter(|port| !known.contains(port));
     let addresses: BTreeSet<IpAddr> = added.map(|port| port.address).collect();
     for address in addresses {
+        // The permission to add an address to a Service's [`externalIPs`](services.md#external-ips). To limit it to
+        // some addresses, list them in `resourceNames`. A RoleBinding can grant this permission too.
+        // Manual: permissions/protected-writes
         let attributes = Attributes {
             verb: "use".to_owned(),
             group: "quorate.dev".to_owned(),
