@@ -54,6 +54,7 @@ pub(crate) fn record(transport: Transport, code: ResponseCode) {
 }
 
 /// Adds the DNS server's metrics to `registry`.
+/// Manual: metrics/daemon; rows: metrics
 pub fn register_metrics(registry: &mut Registry) {
     registry.register("coredns_dns_requests", "DNS queries by transport", REQUESTS.family.clone());
     registry.register("coredns_dns_responses", "DNS responses by response code", RESPONSES.family.clone());

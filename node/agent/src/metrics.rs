@@ -159,6 +159,7 @@ pub(crate) fn record_image_bytes(bytes: u64) {
 }
 
 /// Adds the agent's part of `/metrics` to `registry`.
+/// Manual: metrics/daemon; rows: metrics
 pub fn register_metrics(registry: &mut Registry) {
     registry.register("kubelet_running_pods", "Pods with a running sandbox", RUNNING_PODS.clone());
     registry.register("kubelet_running_containers", "Containers by state", CONTAINERS.clone());
@@ -176,6 +177,7 @@ pub fn register_metrics(registry: &mut Registry) {
 }
 
 /// Adds the metrics of `/metrics/probes` to `registry`.
+/// Manual: metrics/other; rows: metrics
 pub fn register_probe_metrics(registry: &mut Registry) {
     registry.register("prober_probe", "Probes of a container by type and result", PROBES.clone());
 }

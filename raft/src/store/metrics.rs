@@ -63,6 +63,7 @@ struct StoreGauges {
 }
 
 impl StoreGauges {
+    /// Manual: metrics/daemon; rows: metrics
     fn register(&self, registry: &mut Registry) {
         let Status { leader, leading, term, revision, members, .. } = &self.status;
         let voters = members.iter().filter(|member| member.voter).count();

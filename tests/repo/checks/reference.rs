@@ -10,6 +10,8 @@ use quorate_repo::{
     sources::{assert_no_violations, files, non_test_lines},
 };
 
+use crate::manual::{Source, metric};
+
 /// Returns the production sources as one text, without the white space that formatting adds.
 fn production_code() -> String {
     let sources = files(".rs");
@@ -80,6 +82,19 @@ fn problems_page_lists_every_reason() {
     let listed = names_in_column("problems.md", "Reasons", 0);
     let missing = reasons.into_iter().filter(|reason| !listed.contains(*reason) && !unlisted.contains(reason));
     assert_no_violations("docs/reference/problems.md omits a reason", &Vec::from_iter(missing.map(str::to_owned)));
+}
+
+#[test]
+fn metrics_page_lists_every_metric() {
+    let rust_files = files(".rs");
+    let mut names = Vec::from_iter(metric::all_of(&Source::all(&rust_files)).into_iter().map(|metric| metric.name));
+    assert!(names.len() > 80, "only these metrics were found: {names:?}");
+
+    let sections = ["Daemon", "Containers", "Probes and resources"];
+    let listed: BTreeSet<_> = sections.iter().flat_map(|section| names_in_column("metrics.md", section, 0)).collect();
+    // This one is only a part of the names of a pod's traffic.
+    names.retain(|name| !listed.contains(name) && name != "packets_dropped");
+    assert_no_violations("docs/reference/metrics.md omits a metric", &names);
 }
 
 #[test]

@@ -209,6 +209,7 @@ impl BudgetMetrics {
 }
 
 /// Adds the API server's metrics to `registry`.
+/// Manual: metrics/daemon; rows: metrics
 pub fn register_metrics(registry: &mut Registry) {
     registry.register("apiserver_request", "API requests by operation and status code", REQUESTS.counters.clone());
     registry.register(

@@ -15,6 +15,7 @@ use super::exposition::{Exposition, labels};
 
 /// Adds the site, and the claims whose volumes are on `node`, so that each claim has one series. A
 /// worker knows neither the site's backups nor the claims that none of its pods uses.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, snapshot: &Snapshot, node: NodeId) {
     // `quorate problems` reports an unreadable target.
     let target = BackupTarget::read(snapshot).unwrap_or_default();

@@ -84,6 +84,7 @@ pub(crate) fn clear() {
     FAILING.clear();
 }
 
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn register(registry: &mut Registry) {
     let help = "Unix time from which the certificate in a TLS Secret of an Ingress is valid";
     registry.register("quorate_ingress_certificate_not_before_timestamp_seconds", help, START.clone());

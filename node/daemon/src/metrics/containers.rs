@@ -14,12 +14,14 @@ use super::{
 type Metric<Subject, Value> = (&'static str, &'static str, fn(&Subject) -> Value);
 
 /// The metrics of both endpoints.
+/// Manual: metrics/containers; rows: metrics
 const USAGE: [Metric<MeasuredContainer, Option<f64>>; 3] = [
     ("container_cpu_usage_seconds_total", "CPU time", |it| Some(it.stats.cpu.as_secs_f64())),
     ("container_memory_working_set_bytes", "Memory without inactive file pages", |it| Some(it.stats.memory as f64)),
     ("container_start_time_seconds", "Unix time of the start", |it| Some(it.started.as_second() as f64)),
 ];
 
+/// Manual: metrics/containers; rows: metrics
 const LIMITS: [Metric<MeasuredContainer, Option<f64>>; 4] = [
     ("container_spec_cpu_shares", "Relative CPU weight", |it| Some(it.limits.cpu_shares as f64)),
     ("container_spec_cpu_period", "CFS period in microseconds", |_| Some(CPU_PERIOD as f64)),
@@ -27,6 +29,7 @@ const LIMITS: [Metric<MeasuredContainer, Option<f64>>; 4] = [
     ("container_spec_memory_limit_bytes", "Memory limit, or 0", |it| Some(it.limits.memory.unwrap_or(0) as f64)),
 ];
 
+/// Manual: metrics/containers; rows: metrics
 const CGROUP: [Metric<CgroupStats, f64>; 9] = [
     ("container_cpu_cfs_periods_total", "CFS periods with runnable threads", |it| it.periods as f64),
     ("container_cpu_cfs_throttled_periods_total", "CFS periods at the limit", |it| it.throttled_periods as f64),
@@ -39,6 +42,7 @@ const CGROUP: [Metric<CgroupStats, f64>; 9] = [
     ("container_threads", "Threads", |it| it.threads as f64),
 ];
 
+/// Manual: metrics/containers; rows: metrics
 const DISK: [Metric<DiskStats, u64>; 4] = [
     ("container_fs_reads_bytes_total", "Bytes read from a block device", |it| it.read_bytes),
     ("container_fs_writes_bytes_total", "Bytes written to a block device", |it| it.written_bytes),
@@ -68,6 +72,7 @@ fn containers(pods: &[PodStats]) -> impl Iterator<Item = (Labels, &MeasuredConta
 
 /// Builds `/metrics/cadvisor`. There are no series for the cgroups of whole pods, so a sum over
 /// containers counts nothing twice. `devices` has the paths of block devices by number.
+/// Manual: metrics/containers; rows: metrics
 pub(super) fn cadvisor(
     machine: &MachineStats,
     devices: &BTreeMap<String, String>,
@@ -106,6 +111,12 @@ pub(super) fn cadvisor(
     }
     let seen = containers.iter().map(|(labels, _)| (labels.clone(), now as f64));
     metrics.add("container_last_seen", "Unix time of this scrape", seen);
+    // The traffic of each pod outside the host's network.
+    // Manual: metrics/containers; name: `container_network_receive_bytes_total`,
+    // `container_network_receive_packets_total`, `container_network_receive_packets_dropped_total`,
+    // `container_network_receive_errors_total`, `container_network_transmit_bytes_total`,
+    // `container_network_transmit_packets_total`, `container_network_transmit_packets_dropped_total`,
+    // `container_network_transmit_errors_total`
     for (unit, help, value) in NETWORK {
         for (index, direction) in ["receive", "transmit"].into_iter().enumerate() {
             let sample = |pod: &PodStats| {
@@ -124,11 +135,14 @@ pub(super) fn cadvisor(
 }
 
 /// Builds `/metrics/resource`.
+/// Manual: metrics/other; rows: metrics
 pub(super) fn resource(machine: &MachineStats, pods: &[PodStats]) -> Exposition {
     let mut metrics = Exposition::default();
     for (name, help, value) in USAGE {
         metrics.add(name, help, containers(pods).filter_map(|(labels, it)| Some((labels, value(it)?))));
     }
+    // The sums over a pod's containers.
+    // Manual: metrics/other; name: `pod_cpu_usage_seconds_total`, `pod_memory_working_set_bytes`
     for (name, help, value) in &USAGE[..2] {
         let running = pods.iter().filter(|pod| !pod.containers.is_empty());
         let sums = running.map(|pod| (pod_labels(pod), pod.containers.iter().filter_map(value).sum()));

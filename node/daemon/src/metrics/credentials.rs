@@ -32,6 +32,7 @@ pub(crate) fn record_node_certificate(not_after: Timestamp) {
     NODE_EXPIRY.store(not_after.as_second(), Relaxed);
 }
 
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, tasks: &[TaskHealth], wall: Timestamp) {
     let help = "Remaining validity of the client certificate of each new HTTPS connection";
     metrics.0.register("apiserver_client_certificate_expiration_seconds", help, CLIENT_VALIDITY.clone());

@@ -20,6 +20,7 @@ use super::{
 use crate::local::LocalNode;
 
 /// Collects the metrics. Blocks while it reads `/proc` and lists the store's files.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn collect(
     local: &LocalNode,
     store: Option<&Store>,
@@ -63,6 +64,7 @@ pub(super) fn collect(
 }
 
 /// Adds the version of the Kubernetes API, and the state of the aggregated APIs.
+/// Manual: metrics/daemon; rows: metrics
 fn add_kubernetes(metrics: &mut Exposition, snapshot: &Snapshot) {
     let version = quorate_apiserver::rest::version("");
     let fields = [("major", "major"), ("minor", "minor"), ("git_version", "gitVersion"), ("platform", "platform")];
@@ -75,6 +77,7 @@ fn add_kubernetes(metrics: &mut Exposition, snapshot: &Snapshot) {
     metrics.add("aggregator_unavailable_apiservice", "Whether an APIService is unavailable", services);
 }
 
+/// Manual: metrics/daemon; rows: metrics
 fn add_process(metrics: &mut Exposition) -> ProcResult<()> {
     let process = Process::myself()?;
     let stat = process.stat()?;

@@ -44,11 +44,17 @@ pub(crate) fn clear() {
     super::certificates::clear();
 }
 
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn register(registry: &mut Registry) {
     for (name, passes) in [("scheduler", &SCHEDULER), ("controller", &CONTROLLERS)] {
         let help = format!("Time that a {name} pass takes to decide");
+        // Time that a pass of the controllers or of the scheduler takes to decide.
+        // Manual: metrics/daemon; name: `quorate_controller_pass_duration_seconds`,
+        // `quorate_scheduler_pass_duration_seconds`
         registry.register(format!("quorate_{name}_pass_duration_seconds"), help, passes.duration.clone());
         let help = format!("Transactions that {name} passes have proposed");
+        // Transactions that the passes of the controllers or of the scheduler have proposed.
+        // Manual: metrics/daemon; name: `quorate_controller_transactions_total`, `quorate_scheduler_transactions_total`
         registry.register(format!("quorate_{name}_transactions"), help, passes.transactions.clone());
     }
     registry.register("scheduler_pending_pods", "Pods that cannot be scheduled", SCHEDULER.pending.clone());

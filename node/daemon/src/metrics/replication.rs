@@ -6,6 +6,7 @@ use quorate_storage::replicated_volume::{Health, ReplicatedVolume, Report};
 use super::exposition::{Exposition, Labels, labels};
 
 /// Adds one series of each metric for every volume of which the node named `node` has a copy.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, snapshot: &Snapshot, node: &str) {
     let mut copies: Vec<(Labels, Option<Report>)> = Vec::new();
     for (_, mut volume) in ReplicatedVolume::readable(snapshot) {

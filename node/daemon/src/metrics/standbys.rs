@@ -9,6 +9,7 @@ use quorate_storage::standby::Standby;
 use super::exposition::{Exposition, labels};
 
 /// Adds one series for each claim of which the node has a whole copy. `copies` has them by the name of their record.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, snapshot: &Snapshot, copies: &BTreeMap<String, StandbyCopy>) {
     let mut samples = Vec::new();
     for (_, standby) in Standby::readable(snapshot) {

@@ -5,6 +5,7 @@ use quorate_proto::task_health::TaskHealth;
 use super::exposition::{Exposition, labels};
 
 /// Adds the metrics of `tasks`. Error texts are left out, because each would create a series.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, tasks: &[TaskHealth]) {
     let mut last_successes = Vec::new();
     let mut errors = Vec::new();

@@ -31,6 +31,7 @@ const MEASURES: [Measure; 6] = [
 ];
 
 /// Adds the series of the volumes that have a claim. Pods that share a claim share its series.
+/// Manual: metrics/daemon; rows: metrics
 pub(super) fn add(metrics: &mut Exposition, volumes: &[MeasuredVolume]) {
     let mut claims: Vec<(Labels, &VolumeStats)> = Vec::new();
     for volume in volumes {
@@ -39,6 +40,11 @@ pub(super) fn add(metrics: &mut Exposition, volumes: &[MeasuredVolume]) {
             claims.push((identity, &volume.stats));
         }
     }
+    // The claims that the node's pods use, measured at most every {stats::MIN_INTERVAL}. For a local volume, only the
+    // used bytes are its own, and the rest are its file system's.
+    // Manual: metrics/daemon; name: `kubelet_volume_stats_capacity_bytes`, `kubelet_volume_stats_used_bytes`,
+    // `kubelet_volume_stats_available_bytes`, `kubelet_volume_stats_inodes`, `kubelet_volume_stats_inodes_used`,
+    // `kubelet_volume_stats_inodes_free`
     for Measure { metric, help, read, .. } in MEASURES {
         let samples = claims.iter().filter_map(|(identity, stats)| Some((identity.clone(), read(stats)? as f64)));
         metrics.add(&format!("kubelet_volume_stats_{metric}"), help, samples);

@@ -108,6 +108,7 @@ impl Counts {
         self.requests.entry(labels).or_default().add(traffic);
     }
 
+    /// Manual: metrics/daemon; rows: metrics
     fn register(self, registry: &mut Registry) {
         let requests = Family::<Labels, Counter>::default();
         for (labels, traffic) in &self.requests {

@@ -24,6 +24,10 @@ pub(crate) static RECEIVED: LazyLock<Traffic> = LazyLock::new(Traffic::default);
 
 /// Adds the tunnel's metrics to `registry`.
 pub fn register_metrics(registry: &mut Registry) {
+    // The traffic of the pod tunnel.
+    // Manual: metrics/daemon; name: `quorate_tunnel_transmit_packets_total`, `quorate_tunnel_transmit_bytes_total`,
+    // `quorate_tunnel_transmit_packets_dropped_total`, `quorate_tunnel_receive_packets_total`,
+    // `quorate_tunnel_receive_bytes_total`, `quorate_tunnel_receive_packets_dropped_total`
     for (direction, traffic, peers, cause) in [
         ("transmit", &TRANSMITTED, "to", "no node has their destination"),
         ("receive", &RECEIVED, "from", "their addresses are not allowed or the kernel refused them"),

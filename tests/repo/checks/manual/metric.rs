@@ -1,6 +1,6 @@
 //! Finds the registrations of metrics, whose help strings are their rows in the manual.
 
-use super::{Source, code_of, leading_identifier};
+use super::{Source, code_of, leading_identifier, strip_visibility};
 
 /// A metric, under the name that a scrape shows.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,9 +43,9 @@ fn last_help(code: &str) -> Option<&str> {
 fn is_counter(argument: &str, source: &Source<'_>, sources: &[Source<'_>]) -> bool {
     let path = argument.split([',', ')']).next().unwrap_or_default().trim_end_matches(".clone(");
     let variable = path.rsplit('.').next().unwrap_or_default();
-    let declarations = [format!(" {variable}: "), format!("let {variable} = ")];
+    let declarations = [format!("{variable}: "), format!("static {variable}: "), format!("let {variable} = ")];
     let mut lines: Vec<&&str> = source.lines.iter().collect();
-    lines.retain(|line| declarations.iter().any(|declaration| line.contains(declaration)));
+    lines.retain(|line| declarations.iter().any(|declaration| strip_visibility(line.trim()).starts_with(declaration)));
     if lines.is_empty() {
         let declaration = format!("static {variable}: ");
         lines.extend(sources.iter().flat_map(|other| &other.lines).filter(|line| line.contains(&declaration)));
@@ -55,19 +55,26 @@ fn is_counter(argument: &str, source: &Source<'_>, sources: &[Source<'_>]) -> bo
 
 /// Returns all metrics that the sources register.
 pub(crate) fn all_of(sources: &[Source<'_>]) -> Vec<Metric> {
-    sources.iter().flat_map(|source| registered_in(&code_of(&source.lines), source, sources)).collect()
+    // Elsewhere, pairs of literals have the form of a registration by chance.
+    let has_registry = |line: &&str| line.contains("prometheus_client") || line.contains("Exposition");
+    let with_registry = sources.iter().filter(|source| source.lines.iter().any(has_registry));
+    with_registry.flat_map(|source| registered_in(&code_of(&source.lines), source, sources)).collect()
 }
 
 #[test]
 fn counters_get_their_suffix_and_labels_are_no_metrics() {
     let lines = vec![
+        "use prometheus_client::registry::Registry;",
         "static CALLS: LazyLock<Counter> = LazyLock::new(Counter::default);",
         r#"registry.register("api_calls", "Calls", CALLS.clone());"#,
         r#"let help = "Open files";"#,
         r#"registry.register("open_files", help, FILES.clone());"#,
+        "Self { runs: Counter::default(), pending: Gauge::default() }",
+        r#"registry.register("pending_pods", "Pods", PASSES.pending.clone());"#,
         r#"labels([("git_version", "gitVersion"), ("a", "b")]);"#,
     ];
     let metric = |name: &str, help: &str| Metric { name: name.to_owned(), help: help.to_owned() };
-    let expected = [metric("api_calls_total", "Calls"), metric("open_files", "Open files")];
+    let expected =
+        [metric("api_calls_total", "Calls"), metric("open_files", "Open files"), metric("pending_pods", "Pods")];
     assert_eq!(all_of(&[Source { path: "a.rs", lines }]), expected);
 }
