@@ -91,6 +91,9 @@ pub struct Node {
     /// Set the stderr log filter: error, warn, info, debug, trace, or per module:
     /// info,quorate_raft=debug
     // Manual: settings/node
+    //
+    // The variable overrides the setting `log`.
+    // Manual: settings/variables; name: `QUORATE_LOG`
     #[arg(
         long,
         value_name = "FILTER",
@@ -138,6 +141,9 @@ pub struct Up {
 #[derive(Debug, Args)]
 pub struct Join {
     /// Use this join token, as printed by `quorate token create`
+    //
+    // The variable gives `quorate join` its token.
+    // Manual: settings/variables; name: `QUORATE_TOKEN`
     #[arg(env = "QUORATE_TOKEN", hide_env_values = true)]
     pub token: String,
     /// Discard this machine's previous node identity and join as a new node

@@ -15,6 +15,9 @@ pub struct RuntimeOptions {
     /// current runtime; for a new node, docker if it is installed]
     // Changing the value on an existing node [switches the node](nodes.md#switching-a-node) to the other runtime.
     // Manual: settings/node
+    //
+    // The variable overrides the setting `runtime`.
+    // Manual: settings/variables; name: `QUORATE_RUNTIME`
     #[arg(long, value_name = "RUNTIME", env = "QUORATE_RUNTIME", hide_env = true, hide_possible_values = true)]
     pub runtime: Option<RuntimeName>,
     /// Connect to the Docker Engine at this socket

@@ -69,6 +69,9 @@ pub struct Arguments {
 #[command(next_help_heading = "Global options")]
 pub struct Global {
     /// Use this context instead of the current one
+    //
+    // The variable overrides the CLI's current [context](security.md#contexts).
+    // Manual: settings/variables; name: `QUORATE_CONTEXT`
     #[arg(long, global = true, value_name = "NAME", env = "QUORATE_CONTEXT", hide_env = true)]
     context: Option<String>,
     /// Connect to this node, HOST:PORT, ssh://USER@HOST or unix:///SOCKET, instead of the context's

@@ -14,7 +14,8 @@ use thiserror::Error;
 
 use crate::config::{Config, Context};
 
-/// The environment variable that holds an exported context.
+/// The variable gives the CLI an [exported context](security.md#contexts), in place of the current one.
+/// Manual: settings/variables
 pub const VARIABLE: &str = "QUORATE_CONTEXT_DATA";
 
 /// The name under which the context of [`VARIABLE`] is selected. It is never saved.

@@ -81,6 +81,8 @@ pub(crate) async fn run(arguments: &Daemon, console: &mut Console<'_>) -> Result
     }
     match load_settings(arguments.config.as_deref(), &arguments.flags.explicit) {
         Ok(settings) => findings.extend(check_unless_interrupted(&settings).await?),
+        // The check fails if the config file is invalid.
+        // Manual: problems/doctor
         Err(CliError::Api(errors)) => findings.extend(errors.into_iter().map(|error| Finding::error("config", error))),
         Err(CliError::Usage(error)) => findings.push(Finding::error("config", error)),
         Err(error) => return Err(error),
@@ -212,6 +214,9 @@ async fn check_runtime(settings: &RuntimeSettings, data: &Path, tries_container:
 }
 
 /// Returns the alarms of the local node and the leader, such as clock skew between members.
+///
+/// The check warns if `quorate status` has an alarm, such as a [node fault](#reasons).
+/// Manual: problems/doctor; name: `cluster`
 async fn cluster_alarms(socket: &Path) -> Vec<Finding> {
     // The node check reports a node that does not respond.
     let overview = local_node::request(socket, &Request::Overview { forwarded: false }, PROBE_TIMEOUT).await;

@@ -10,7 +10,7 @@ mod marker;
 pub(crate) mod metric;
 mod table;
 
-use std::{collections::BTreeMap, env, fs};
+use std::{collections::BTreeMap, env, fs, sync::LazyLock};
 
 use quorate_repo::sources::{assert_no_violations, files, non_test_lines, root};
 
@@ -50,8 +50,11 @@ fn strip_visibility(code: &str) -> &str {
     ["pub ", "pub(crate) ", "pub(super) "].iter().find_map(|prefix| code.strip_prefix(prefix)).unwrap_or(code)
 }
 
-#[test]
-fn generated_tables_match_the_sources() {
+/// The differences between the pages and the sources. With `UPDATE=1`, computing them rewrites the pages, so a check
+/// that reads a generated table forces this first.
+pub(crate) static VIOLATIONS: LazyLock<Vec<String>> = LazyLock::new(check_pages);
+
+fn check_pages() -> Vec<String> {
     let rust_files = files(".rs");
     let sources = Source::all(&rust_files);
     let constants = Constants::new(&sources);
@@ -67,11 +70,17 @@ fn generated_tables_match_the_sources() {
             Ok(page) if page == written => {}
             Ok(page) if env::var_os("UPDATE").is_some() => fs::write(root().join(path), page).unwrap(),
             Ok(_) => violations.push(format!("{path} is out of date; run `UPDATE=1 make check-docs`")),
-            Err(error) => violations.push(format!("{path} cannot be generated: {error}")),
+            // The page's later tables are unplaced too, which would only repeat this error.
+            Err(error) => return vec![format!("{path} cannot be generated: {error}")],
         }
     }
-    assert_no_violations("a reference page does not match the sources", &violations);
+    for marker in unplaced.values().flatten() {
+        violations.push(format!("{}: no page has the table {}; correct the marker", marker.place(), marker.table));
+    }
+    violations
+}
 
-    let strays = unplaced.values().flatten().map(|marker| format!("{}: {}", marker.place(), marker.table));
-    assert_no_violations("no page has the table that a marker names", &Vec::from_iter(strays));
+#[test]
+fn generated_tables_match_the_sources() {
+    assert_no_violations("a reference page does not match the sources", &VIOLATIONS);
 }

@@ -3,14 +3,20 @@
 //! A generated table lacks whatever has no marker, so these checks look for the definitions themselves.
 //! `tests/suites/contracts/` has the checks that need the product's code.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use quorate_repo::{
-    pages::names_in_column,
+    pages,
     sources::{assert_no_violations, files, non_test_lines},
 };
 
-use crate::manual::{Source, metric};
+use crate::manual::{self, Source, metric};
+
+/// Returns the names in a column of a page, which `UPDATE=1` has rewritten first.
+fn names_in_column(page: &str, heading: &str, column: usize) -> BTreeSet<String> {
+    LazyLock::force(&manual::VIOLATIONS);
+    pages::names_in_column(page, heading, column)
+}
 
 /// Returns the production sources as one text, without the white space that formatting adds.
 fn production_code() -> String {
@@ -99,13 +105,13 @@ fn metrics_page_lists_every_metric() {
 
 #[test]
 fn permissions_page_lists_every_resource_of_the_commands() {
-    let page = &files("docs/reference/permissions.md")["docs/reference/permissions.md"];
+    let listed = names_in_column("permissions.md", "Commands", 0);
     let sources = files("access/request_attributes.rs");
     let calls = non_test_lines(&sources).filter_map(|(_, _, line)| line.split_once("own(\""));
     // The arguments are a verb and a resource.
     let resources: BTreeSet<_> = calls.filter_map(|(_, arguments)| arguments.split('"').nth(2)).collect();
     assert!(resources.len() > 5, "only these resources were found: {resources:?}");
-    let missing = resources.into_iter().filter(|resource| !page.contains(&format!("`{resource}`")));
+    let missing = resources.into_iter().filter(|resource| !listed.contains(*resource));
     assert_no_violations("docs/reference/permissions.md omits a resource", &Vec::from_iter(missing.map(str::to_owned)));
 }
 

@@ -108,6 +108,10 @@ fn collect(
         let because = "AWS_SESSION_TOKEN is set, so the keys in the environment are temporary";
         return Err(ApiError::new(Reason::Invalid, READ_FAILED, because).hint("use an access key that does not expire"));
     }
+    // The variables give the access keys and the region to a command that takes an S3 [backup target](#backup-target),
+    // unless flags give them. Temporary keys, with `AWS_SESSION_TOKEN`, are refused.
+    // Manual: settings/variables; name: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`,
+    // `AWS_DEFAULT_REGION`
     let region = arguments.s3_region.clone().or_else(|| variable("AWS_REGION"));
     let given = TargetCredentials {
         password: defaults.password,

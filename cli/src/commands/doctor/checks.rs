@@ -41,6 +41,9 @@ pub(super) struct DiskFacts {
     pub(super) is_in_memory: bool,
 }
 
+/// The check fails if the node is stopped or degraded, has no quorum, or is not Ready. It warns if the node has left
+/// its cluster.
+/// Manual: problems/doctor; name: `node`
 pub(super) fn node(stored: Option<&StoredNode>, health: Health) -> Finding {
     let message = health.to_string();
     match (stored, health) {
@@ -67,6 +70,9 @@ pub(super) fn node(stored: Option<&StoredNode>, health: Health) -> Finding {
 }
 
 /// Checks the service. `unit` is `None` on a machine without systemd.
+///
+/// The check warns if the machine does not run systemd, or the node does not start at boot.
+/// Manual: problems/doctor; name: `service`
 pub(super) fn service(unit: Option<&UnitState>, is_member: bool) -> Finding {
     match unit {
         None => Finding::warning(
@@ -89,6 +95,9 @@ pub(super) fn service(unit: Option<&UnitState>, is_member: bool) -> Finding {
     }
 }
 
+/// On a node with Docker, the check fails if the engine is unreachable, rootless or older than 20.10. It warns if the
+/// engine's live restore is off.
+/// Manual: problems/doctor; name: `docker`
 pub(super) fn docker(settings: Result<EngineSettings, ApiError>) -> Vec<Finding> {
     let EngineSettings { version, live_restore } = match settings {
         Ok(settings) => settings,
@@ -112,11 +121,19 @@ pub(super) fn docker(settings: Result<EngineSettings, ApiError>) -> Vec<Finding>
 }
 
 /// Reports the cgroup controllers of a Docker node.
+///
+/// The check fails if the controller `cpu`, `memory` or `pids` is missing. The native runtime on cgroup v1 also needs
+/// `devices` and `freezer`.
+/// Manual: problems/doctor; name: `cgroups`
 pub(super) fn cgroups(outcome: Result<String, Unmet>) -> Finding {
     native::requirement(Check { group: "cgroups", outcome })
 }
 
 /// Checks an address range. `flag` is the name of the flag that selects it.
+///
+/// On a machine that has not joined yet, the check fails if an IPv4 or IPv6 route overlaps the service range or the pod
+/// range. It warns if the machine has only IPv6 addresses, and pods would have only IPv4.
+/// Manual: problems/doctor; name: `routes`
 pub(super) fn range(flag: &str, range: IpNet, overlap: Result<Option<String>, ApiError>) -> Finding {
     match overlap {
         Ok(None) => Finding::ok("routes", format!("{range} overlaps no route")),
@@ -134,6 +151,9 @@ pub(super) fn range(flag: &str, range: IpNet, overlap: Result<Option<String>, Ap
 
 /// Reports the unmet host requirements. They are warnings, because the daemon is probably repairing them. If
 /// it cannot, the node raises an alarm or is not Ready.
+///
+/// The check warns if a [host requirement](nodes.md#requirements) of the running node is unmet.
+/// Manual: problems/doctor; name: `host`
 pub(super) fn host(violations: Result<Vec<Violation>, ApiError>) -> Vec<Finding> {
     let describe = |violation: &Violation| {
         let message = format!("{}: {}", violation.requirement.name(), violation.message);
@@ -155,6 +175,10 @@ pub(super) fn ipv4(addresses: &[SocketAddr]) -> Option<Finding> {
 }
 
 /// Checks the results of binding the listen address.
+///
+/// The check fails if another program uses the node's UDP port, or if a program listens on port 53 of all addresses,
+/// and `nft` is missing. It warns if another program uses the node's TCP port.
+/// Manual: problems/doctor; name: `ports`
 pub(super) fn ports(listen: SocketAddr, udp: io::Result<()>, tcp: io::Result<()>) -> Finding {
     let port = listen.port();
     let fix = format!("stop the program that `ss -tulpn sport = :{port}` shows, or choose another --listen address");
@@ -177,6 +201,9 @@ pub(super) fn dns_port(sockets: &str) -> Option<Finding> {
 }
 
 /// Checks the `NTPSynchronized` property of `timedatectl`, if it could be read.
+///
+/// The check warns if `timedatectl` does not report a synchronised clock.
+/// Manual: problems/doctor; name: `clock`
 pub(super) fn clock(synchronized: Option<&str>) -> Finding {
     let fix = "install chrony or systemd-timesyncd; certificates and tokens require similar clocks on all nodes";
     match synchronized.map(str::trim) {
@@ -187,6 +214,10 @@ pub(super) fn clock(synchronized: Option<&str>) -> Finding {
 }
 
 /// Checks the interfaces' MTUs. `pod_mtu` is the one that the daemon gives to new pods.
+///
+/// The check fails if an interface's MTU is below {MIN_MTU}. It warns if the MTU of the default route is below the MTU
+/// of the pods.
+/// Manual: problems/doctor; name: `mtu`
 pub(super) fn mtu(interfaces: io::Result<Vec<Interface>>, pod_mtu: u16) -> Vec<Finding> {
     let check = |Interface { name, mtu, is_default }: Interface| {
         if mtu < MIN_MTU {
@@ -211,6 +242,10 @@ pub(super) fn mtu(interfaces: io::Result<Vec<Interface>>, pod_mtu: u16) -> Vec<F
     }
 }
 
+/// The check fails if the data directory is not writable, or its disk has less than {MIN_FREE_BYTES:bytes} free. It
+/// warns if the disk has less than {LOW_FREE_BYTES:bytes} or {LOW_FREE_INODES} inodes free, the 99th percentile of its
+/// `fsync` times exceeds {SLOW_FSYNC}, or the data directory is on tmpfs.
+/// Manual: problems/doctor; name: `disk`
 pub(super) fn disk(data: &Path, facts: io::Result<DiskFacts>) -> Vec<Finding> {
     let data = data.display();
     let DiskFacts { mut latencies, free_bytes, free_inodes, is_in_memory } = match facts {

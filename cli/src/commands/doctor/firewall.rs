@@ -21,6 +21,9 @@ pub(super) struct FirewallFacts {
     pub(super) nftables: String,
 }
 
+/// The check warns if a rule of ufw, firewalld, iptables or nftables appears to block the node's UDP port, or
+/// `iptables` is installed but the command cannot run it.
+/// Manual: problems/doctor; name: `firewall`
 pub(super) fn check(facts: FirewallFacts, port: u16) -> Vec<Finding> {
     let mut findings = Vec::new();
     let iptables = facts.iptables.unwrap_or_else(|error| {

@@ -12,6 +12,9 @@ use quorate_proto::{
 use super::finding::Finding;
 
 /// Checks the running node `name`. The node check reports one that does not respond.
+///
+/// The check warns if the running node cannot listen on the [kubelet port](metrics.md#kubelet-port).
+/// Manual: problems/doctor; name: `kubelet`
 pub(super) async fn check(socket: &Path, name: &str) -> Option<Finding> {
     // Root on a worker may read its own Node, but not the setting.
     let object = Reference { kind: "nodes".to_owned(), namespace: None, name: name.to_owned() };

@@ -16,6 +16,11 @@ pub(super) fn requirement(Check { group, outcome }: Check) -> Finding {
 }
 
 /// Reports the pod features that only some kernels support.
+///
+/// The check fails if a node with the native runtime does not meet one of its
+/// [requirements](nodes.md#what-the-native-runtime-needs). It warns if AppArmor's parser, or the program of a
+/// RuntimeClass handler, is missing.
+/// Manual: problems/doctor; name: `runtime`
 pub(super) fn features(probed: io::Result<RuntimeFeatures>) -> Finding {
     let features = match probed {
         Ok(features) => features,

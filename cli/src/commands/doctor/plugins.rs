@@ -11,6 +11,10 @@ use super::finding::Finding;
 pub(super) const CNI_DIRECTORY: &str = "/etc/cni/net.d";
 
 /// Evaluates the kubelet directory. A node works without it, so no finding is a failure.
+///
+/// The check warns if the node cannot use its [kubelet directory](nodes.md#kubelet-directory), or that directory is not
+/// on a shared mount.
+/// Manual: problems/doctor; name: `plugins`
 pub(super) fn kubelet_dir(path: &Path, state: Result<KubeletDirState, KubeletDirError>, has_started: bool) -> Finding {
     let path = path.display();
     match state {
@@ -53,6 +57,9 @@ pub(super) fn file_names(directory: &Path) -> io::Result<Vec<String>> {
 }
 
 /// Reports the network configurations among the files in [`CNI_DIRECTORY`].
+///
+/// The check warns if `/etc/cni/net.d` configures a [CNI plugin](nodes.md#cni-plugins).
+/// Manual: problems/doctor; name: `cni`
 pub(super) fn cni(files: io::Result<Vec<String>>) -> Option<Finding> {
     let mut files = match files {
         Ok(files) => files,

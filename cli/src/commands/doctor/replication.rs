@@ -9,6 +9,9 @@ use super::finding::Finding;
 const CHECK: &str = "volumes";
 const FIX: &str = "see the requirements in docs/reference/volumes.md";
 
+/// The check fails if the machine has copies of replicated volumes, but no longer meets the [requirements of
+/// replication](volumes.md#replicated-volumes). It warns if the command cannot list those copies.
+/// Manual: problems/doctor; name: `volumes`
 pub(super) async fn check(data: &Path) -> Finding {
     let machine = HostMachine::new(data);
     let copies = machine.slots().await.map(|slots| slots.len());

@@ -15,6 +15,9 @@ const NAME: &str = "self-test";
 /// A container can take this long to start on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The check fails if the running node fails the check `containers`, `disk`, `services` or `local-pods` of its
+/// [self-test](self-test.md). It warns if the node fails the check `peers` or `published-ports`.
+/// Manual: problems/doctor; name: `self-test`
 pub(super) async fn check(socket: &Path) -> Vec<Finding> {
     let reports = match local_node::request(socket, &Request::SelfTest, TIMEOUT).await {
         Ok(Response::Overview(json)) => {

@@ -11,7 +11,13 @@ use quorate_proto::error::chain;
 
 use super::finding::Finding;
 
+/// On a machine without a running node, the check fails if the [trial](self-test.md#before-a-machine-joins) of a
+/// container fails.
+/// Manual: problems/doctor
 pub(super) const CONTAINER: &str = "container";
+/// On a machine without a running node, the check fails if the [trial](self-test.md#before-a-machine-joins) of the pod
+/// network fails. It warns if a node on this machine would have to use relay mode.
+/// Manual: problems/doctor
 pub(super) const NETWORK: &str = "network";
 
 const NESTING_FIX: &str = "in an LXC container, enable `nesting` and `keyctl`";

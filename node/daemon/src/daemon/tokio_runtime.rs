@@ -11,7 +11,8 @@ use std::{env, ffi::OsStr, io, time::Duration};
 
 use tokio::runtime::{Builder, Runtime};
 
-/// Tokio's standard environment variable for the number of worker threads.
+/// The variable sets the number of the daemon's worker threads, which is one per two cores by default.
+/// Manual: settings/variables
 const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 
 /// Maximum value of [`WORKERS_VARIABLE`].

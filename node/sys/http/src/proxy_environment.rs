@@ -25,6 +25,10 @@ use crate::{
 };
 
 /// The variables for HTTPS, for plain HTTP and for the exemptions. The first of a pair takes precedence.
+///
+/// The variables set the [proxy](#http-proxy) with which the daemon and the CLI reach services outside the site. The
+/// names can be in upper or lower case.
+/// Manual: settings/variables; name: `HTTPS_PROXY`, `HTTP_PROXY`, `NO_PROXY`
 pub const VARIABLES: [[&str; 2]; 3] =
     [["HTTPS_PROXY", "https_proxy"], ["HTTP_PROXY", "http_proxy"], ["NO_PROXY", "no_proxy"]];
 
