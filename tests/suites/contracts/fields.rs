@@ -7,7 +7,23 @@ use std::{collections::BTreeSet, env, fmt::Write as _, fs, path::Path};
 
 use quorate_schema::schema::{self, Field, SupportLevel};
 
-const HEAD: &str = "# Fields\n\nHow Quorate handles each field of the kinds that it serves. This page is generated from the field support table\n(`labels.txt`) by `tests/suites/contracts/fields.rs`; do not edit it. The CLI reports the same information, with file and line,\nbefore it sends a manifest to the cluster.\n\n| label | meaning |\n|---|---|\n| honoured | behaves as documented by Kubernetes |\n| warned | is stored but has no effect; setting it produces a warning |\n| refused | an object that sets it is rejected |\n| server | is written by the cluster; a value from a user is accepted and discarded |\n\nEmpty values (`null`, `\"\"`, `[]`, `{}`) are always accepted. A field that is not listed is unknown and is rejected. Subfields\nof a field that is not honoured are not listed. A pod template has the fields of\na Pod. The template of a CronJob has the fields of a Job, and an init or ephemeral container has the fields of a container.\n";
+const HEAD: &str = "\
+# Fields
+
+The fields that Quorate does not honour. Every other field of a kind that it serves behaves as Kubernetes documents it,
+and an unknown field is rejected. The CLI reports the same information, with file and line, before it sends a manifest
+to the cluster. `tests/suites/contracts/fields.rs` generates this page from the field support table; do not edit it.
+
+| Support | Meaning |
+|---|---|
+| warned | The field is stored but has no effect. Setting it produces a warning. |
+| refused | An object that sets the field is rejected. |
+| server | The cluster writes the field. A value from a user is accepted and discarded. |
+
+Empty values (`null`, `\"\"`, `[]`, `{}`) are always accepted. A row also covers the subfields of its field. A pod
+template has the fields of a Pod. The template of a CronJob has the fields of a Job, and an init or ephemeral container
+has the fields of a container.
+";
 
 /// Excludes nested fields that are already listed elsewhere, such as those of a pod template.
 fn is_listed(field: &Field) -> bool {
@@ -16,10 +32,11 @@ fn is_listed(field: &Field) -> bool {
         .all(|path| !field.path.starts_with(path))
 }
 
-fn render_support(field: &Field) -> String {
+/// Returns the row of a field, or `None` if the field is honoured.
+fn render_row(field: &Field) -> Option<String> {
     let label = match field.label {
-        SupportLevel::Honoured => return "honoured".to_owned(),
-        SupportLevel::Server => return "server".to_owned(),
+        SupportLevel::Honoured => return None,
+        SupportLevel::Server => return Some(format!("| `{}` | server |\n", field.path)),
         SupportLevel::Warned => "**warned**",
         SupportLevel::Refused => "**refused**",
     };
@@ -28,20 +45,32 @@ fn render_support(field: &Field) -> String {
         let values: Vec<_> = field.unless.iter().map(|value| format!("`{value}`")).collect();
         write!(text, " unless {}", values.join(", ")).unwrap();
     }
-    write!(text, ": {}", field.reason).unwrap();
-    text
+    Some(format!("| `{}` | {text}: {} |\n", field.path, field.reason))
+}
+
+struct Section {
+    heading: String,
+    rows: Vec<String>,
 }
 
 fn render_page() -> String {
-    let mut page = HEAD.to_owned();
+    let mut sections = Vec::new();
     for kind in schema::kinds() {
-        let fields: Vec<_> = schema::fields(kind).into_iter().filter(is_listed).collect();
-        write!(page, "\n## {} ({})\n\n", kind.kind, kind.api_version()).unwrap();
-        page.push_str("| field | type | |\n|---|---|---|\n");
-        for field in &fields {
-            let required = if field.required { ", required" } else { "" };
-            writeln!(page, "| `{}` | {}{required} | {} |", field.path, field.type_name, render_support(field)).unwrap();
-        }
+        let rows = schema::fields(kind).into_iter().filter(is_listed).filter_map(|field| render_row(&field)).collect();
+        sections.push(Section { heading: format!("{} ({})", kind.kind, kind.api_version()), rows });
+    }
+
+    // The rows that all kinds have, such as those of `metadata`, are listed once.
+    let mut common = sections[0].rows.clone();
+    common.retain(|row| sections.iter().all(|section| section.rows.contains(row)));
+    for section in &mut sections {
+        section.rows.retain(|row| !common.contains(row));
+    }
+    sections.insert(0, Section { heading: "All kinds".to_owned(), rows: common });
+
+    let mut page = HEAD.to_owned();
+    for Section { heading, rows } in sections.iter().filter(|section| !section.rows.is_empty()) {
+        write!(page, "\n## {heading}\n\n| Field | Support |\n|---|---|\n{}", rows.concat()).unwrap();
     }
     page
 }
