@@ -77,6 +77,8 @@ pub(crate) async fn run(arguments: &Daemon, console: &mut Console<'_>) -> Result
     let mut findings = Vec::new();
     if !geteuid().is_root() {
         let message = "not running as root, so some checks are incomplete or fail";
+        // The check warns if the command does not run as root.
+        // Manual: problems/doctor
         findings.push(Finding::warning("user", message, "run the command with sudo"));
     }
     match load_settings(arguments.config.as_deref(), &arguments.flags.explicit) {
