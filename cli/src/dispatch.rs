@@ -8,7 +8,8 @@ use quorate_args::{
 use quorate_client::{config, error::CliError, output::Console, transport};
 use quorate_dev::daemon::DaemonFunctions;
 use quorate_host::clock::SystemClock;
-use quorate_node::{daemon::maintenance::import_native_images, leader::voters::expected_voters};
+use quorate_leader::voters::expected_voters;
+use quorate_node::daemon::maintenance::import_native_images;
 use quorate_proto::error::ApiError;
 use quorate_remote::{block_on, commands::provision::steps};
 

@@ -40,12 +40,9 @@ use std::{
 };
 
 use futures_util::future::{Either, select};
+use quorate_keys::sealer::SecretSealer;
+use quorate_membership::{registration, roles::Privileges};
 use quorate_mesh::{ClusterAuthority, ClusterKey};
-use quorate_node::{
-    cluster_config::ClusterSettings,
-    keys::sealer::SecretSealer,
-    membership::{registration, roles::Privileges},
-};
 use quorate_objects::{
     kinds::{JOINTOKENS, NODES},
     node_role::{NodeRole, PUBLIC_KEY},
@@ -61,6 +58,7 @@ use quorate_proto::{
 };
 use quorate_routing::endpoints;
 use quorate_runtime::simulated::Behaviour;
+use quorate_state::cluster_config::ClusterSettings;
 use quorate_storage::replicated_volume::ReplicatedVolume;
 use serde_json::{Value, json};
 use tokio::{runtime::RngSeed, time::timeout};

@@ -11,12 +11,12 @@ use quorate_client::{
     error::CliError,
     output::{self, Console},
 };
-use quorate_node::recovery::quorum_loss::{self, Position, SurvivorReport};
 use quorate_options::log_summary::{EntryId, LogSummary};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::NodeId,
 };
+use quorate_recovery::quorum_loss::{self, Position, SurvivorReport};
 
 /// The summary line of every recovery error.
 const RECOVER_FAILED: &str = "failed to recover the cluster";

@@ -9,11 +9,11 @@ use quorate_client::{
     output::{Console, progress::Progress},
 };
 use quorate_host::clock::{SystemClock, SystemRandom};
-use quorate_node::recovery::backup::{self, RestoreReport, RestoreSource, RestoreTarget};
 use quorate_proto::{
     error::{ApiError, Reason},
     random::Random,
 };
+use quorate_recovery::backup::{self, RestoreReport, RestoreSource, RestoreTarget};
 use quorate_remote::commands::backup::{keys, print_summary};
 
 use super::up;
@@ -100,8 +100,8 @@ fn print_restore_result(
 #[cfg(test)]
 mod tests {
     use quorate_client::output::Escaping;
-    use quorate_node::recovery::backup::CleanupSummary;
     use quorate_proto::ids::ClusterId;
+    use quorate_recovery::backup::CleanupSummary;
 
     use super::*;
 

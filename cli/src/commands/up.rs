@@ -18,14 +18,12 @@ use quorate_client::{
     output::console,
 };
 use quorate_commands::resource::compose;
-use quorate_node::{
-    daemon::{
-        self, Engine, PodNetworkMode, Settings, rlimit,
-        runtime::{RuntimeKind, RuntimeSettings},
-        setup::{self, ResumeError},
-        tokio_runtime,
-    },
-    membership::bootstrap::BootstrapCredentials,
+use quorate_membership::bootstrap::BootstrapCredentials;
+use quorate_node::daemon::{
+    self, Engine, PodNetworkMode, Settings, rlimit,
+    runtime::{RuntimeKind, RuntimeSettings},
+    setup::{self, ResumeError},
+    tokio_runtime,
 };
 use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_options::voters::MAX_VOTERS;

@@ -4,7 +4,6 @@ mod administration;
 pub(crate) mod cluster;
 pub(crate) mod cluster_status;
 pub(crate) mod egress;
-pub(crate) mod images;
 pub(crate) mod kv;
 pub(crate) mod node_loss;
 pub(crate) mod objects;

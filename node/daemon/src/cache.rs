@@ -18,15 +18,16 @@ pub(crate) mod watch_router;
 
 use std::sync::Arc;
 
-use quorate_objects::snapshot::{Snapshot, SnapshotError};
+use quorate_keys::sealer::SecretSealer;
+use quorate_objects::snapshot::Snapshot;
 use quorate_offload::{offload, offload_if};
 use quorate_proto::{
     error::chain,
     kv::{key::USER_PREFIX, txn::Revision},
 };
 use quorate_raft::{Store, WatchError};
+use quorate_state::snapshots::CacheError;
 use quorate_task::{Next, Pass, PassResult, Task};
-use thiserror::Error;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until},
@@ -34,38 +35,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::{decryption::Decryptor, sweeper::Sweeper, wake_limiter::WakeLimiter, watch_router::WatchRouter};
-use crate::keys::sealer::SecretSealer;
 
 /// Largest batch that is parsed on the runtime's worker, which takes about 2 ms.
 const MAX_INLINE_CHANGES: usize = 64;
-
-/// Receiver for this node's latest snapshot.
-pub(crate) type Snapshots = watch::Receiver<Arc<Snapshot>>;
-
-/// An error that stops the object cache.
-#[derive(Debug, Error)]
-pub enum CacheError {
-    /// The store cannot be read.
-    #[error("failed to read the store")]
-    Read(#[source] quorate_raft::ReadError),
-    /// The store cannot be watched.
-    #[error("failed to watch the store")]
-    Watch(#[source] WatchError),
-    /// The store contains an invalid object.
-    #[error(transparent)]
-    Object(#[from] SnapshotError),
-}
-
-/// Loads a snapshot of the store's current objects. Secrets stay encrypted.
-///
-/// # Errors
-/// Fails if the store cannot be read or contains an invalid object.
-pub(crate) fn load(store: &Store) -> Result<Snapshot, CacheError> {
-    offload(|| {
-        let (revision, rows) = store.rows_outside(USER_PREFIX).map_err(CacheError::Read)?;
-        Ok(Snapshot::load(revision, rows)?)
-    })
-}
 
 /// The object cache of a running node.
 pub(crate) struct ObjectCache {
@@ -98,7 +70,7 @@ impl ObjectCache {
         Self { store, decryptor: Decryptor::new(sealer) }
     }
 
-    /// Like [`load`], but decrypts Secrets.
+    /// Loads a snapshot of the store's current objects, and decrypts its Secrets.
     pub(crate) fn load(&mut self) -> Result<Snapshot, CacheError> {
         offload(|| {
             let (revision, rows) = self.store.rows_outside(USER_PREFIX).map_err(CacheError::Read)?;

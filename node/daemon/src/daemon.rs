@@ -18,7 +18,12 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use ipnet::Ipv4Net;
 use quorate_apiserver::rest::Frontend;
+use quorate_cluster_time::{ClusterClock, last_known};
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_membership::{
+    bootstrap::{self, BootstrapCredentials, OnBootstrap},
+    registration,
+};
 use quorate_mesh::{ClusterKey, Identity, UserIdentity};
 use quorate_objects::{
     dual_stack::{DualStack, Ipv6Ranges},
@@ -35,18 +40,12 @@ use quorate_proto::{
 };
 pub use quorate_raft::OPENRAFT_LOG_FILTER;
 use quorate_raft::is_disk_full;
+use quorate_state::{
+    cluster_config::ClusterSettings,
+    data_dir::{self, DataDir, NodeRecord, Seal},
+};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-
-use crate::{
-    cluster_config::ClusterSettings,
-    cluster_time::{ClusterClock, last_known},
-    data_dir::{self, DataDir, NodeRecord, Seal},
-    membership::{
-        bootstrap::{self, BootstrapCredentials, OnBootstrap},
-        registration,
-    },
-};
 
 pub use quorate_network::Mode as PodNetworkMode;
 

@@ -11,13 +11,11 @@ use quorate_objects::node_fault::NodeFault;
 use quorate_peer::Upstream;
 use quorate_proto::kv::query::ReadConsistency;
 use quorate_raft::{DiskSpace, Status, Store};
+use quorate_state::faults::NodeFaults;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::time::{Instant, timeout};
 
-use crate::{
-    backend::objects::RaftObjectStore,
-    local::{faults::NodeFaults, network::NetworkSetup},
-};
+use crate::{backend::objects::RaftObjectStore, local::network::NetworkSetup};
 
 const INTERVAL: Duration = Duration::from_secs(3);
 const READ_TIMEOUT: Duration = Duration::from_secs(5);

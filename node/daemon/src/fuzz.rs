@@ -6,22 +6,20 @@ use data_encoding::BASE64;
 use quorate_age::{EncryptTo, Identity, Recipient};
 use quorate_backup::encryption::{DecryptionKey, KeyError, decrypt};
 use quorate_host::clock::SystemRandom;
+use quorate_keys::{
+    envelope,
+    sealer::SecretSealer,
+    state::{DataKey, Encryption, KeyState, SealedAuthority},
+};
 use quorate_launcher::package::signature;
 use quorate_mesh::ClusterKey;
 use quorate_objects::kinds::{CONFIGMAPS, SECRETS};
 use quorate_proto::kv::txn::{Document, Revision, Versioned};
 use quorate_storage::backup_target::location::Location;
 use quorate_volume::repository::{self, RepositoryError};
+use quorate_worker_sync::protocol::Entry;
 
-use crate::{
-    keys::{
-        envelope,
-        sealer::SecretSealer,
-        state::{DataKey, Encryption, KeyState, SealedAuthority},
-    },
-    worker::local_copy,
-    worker_sync::protocol::Entry,
-};
+use crate::worker::local_copy;
 
 const AGE_IDENTITY: &str = "AGE-SECRET-KEY-1EC84UG7PJ9ESQLJPPQCLKKHEKD0PZLU653L7PW3F56ML2M8TW4TQ4ZJD2S";
 const DATA_KEY_ID: &str = "fuzz";

@@ -8,6 +8,13 @@ use std::{io, sync::Arc};
 use quorate_agent::{Agent, LocalTokenSigner, Reporter};
 use quorate_apiserver::{Api, ApiSettings, Caller, ClusterBackend};
 use quorate_dns::{Responder, Settings as DnsSettings};
+use quorate_keys::{sealer::SecretSealer, token_key::ClusterTokenKey};
+use quorate_leader::{
+    LeaderTasks, heartbeats::NodeHeartbeats, notifications::quorum_loss, pending_reasons::PendingReasons,
+    trigger::Trigger, volumes::VolumeDeps, voters::VoterPlanner,
+};
+use quorate_membership::member_state;
+use quorate_metrics::{reports::NodeReports, volume_usage};
 use quorate_objects::pod::sysctl::SysctlPattern;
 use quorate_operations::{
     calls::{VolumeCalls, service::CallService},
@@ -17,9 +24,14 @@ use quorate_operations::{
 use quorate_peer::{PeerTransport, Upstream};
 use quorate_proto::{clock::Clock, ids::NodeId, random::Random, rpc::cluster_status::MemberState};
 use quorate_raft::Store;
+use quorate_recovery::upgrade_backup;
 use quorate_runtime::{Runtime, host::volume::volumes_dir};
+use quorate_state::{
+    cluster_config::ClusterSettings, data_dir, faults::NodeFaults, local_node::LocalNode, snapshots::Snapshots,
+};
 use quorate_task::{Runner, TaskRegistry};
 use quorate_upgrade::{UpgradeSettings, installer::Installer, service::UpgradeService};
+use quorate_worker_sync::hub::WorkerHub;
 use thiserror::Error;
 use tokio::sync::{OnceCell, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -34,19 +46,10 @@ use crate::{
         problem_cache::ProblemCache,
         volumes::NodeVolumeBackend,
     },
-    cache::{self, ObjectCache, SnapshotPublisher, Snapshots, local_overlay::LocalOverlay},
-    cluster_config::ClusterSettings,
-    data_dir,
+    cache::{self, ObjectCache, SnapshotPublisher, local_overlay::LocalOverlay},
     freshness::{FreshnessCheck, StateSource},
-    keys::{sealer::SecretSealer, token_key::ClusterTokenKey},
-    leader::{
-        LeaderTasks, heartbeats::NodeHeartbeats, notifications::quorum_loss, pending_reasons::PendingReasons,
-        volumes::VolumeDeps, voters::VoterPlanner,
-    },
     local::{
-        LocalNode,
         docker_writers::DockerWriters,
-        faults::NodeFaults,
         heartbeat::{self, HeartbeatSender},
         network::NetworkSetup,
         node_status, revocation,
@@ -54,16 +57,10 @@ use crate::{
         store_gate::StoreGate,
         volume_writes::VolumeWrites,
     },
-    membership::member_state,
-    metrics::reports::NodeReports,
     problems::HEARTBEAT_TASK,
     projects::{self, OperationHost},
-    recovery::upgrade_backup,
     server::{Services, pod_streams::PodStreams, request_limits::WatchLimiter},
     sources,
-    trigger::Trigger,
-    volume_usage,
-    worker_sync::hub::WorkerHub,
 };
 
 /// The dependencies that only members and witnesses have.
@@ -137,7 +134,7 @@ pub struct NodeDeps {
 pub enum StartError {
     /// The store's contents cannot be loaded.
     #[error("failed to load this node's store")]
-    Replica(#[from] cache::CacheError),
+    Replica(#[from] quorate_state::snapshots::CacheError),
     /// The proxy cannot listen.
     #[error("failed to start the service proxy")]
     Proxy(#[source] io::Error),
@@ -191,7 +188,7 @@ impl Node {
             Arc::clone(clock),
             Arc::clone(random),
         );
-        let (trigger, timing_source) = (Trigger::new(), store.clone());
+        let (trigger, timing_source) = (Trigger::default(), store.clone());
         let heartbeats =
             Arc::new(NodeHeartbeats::new(move || heartbeat::lost_after(timing_source.timing()), trigger.clone()));
         let host = PodHost::new(&deps, snapshots.clone(), upstream.clone(), Arc::new(objects.clone()), runner);
@@ -298,7 +295,7 @@ impl Node {
             previous_leader,
             trigger,
             metrics: host.metrics.clone(),
-            images: Arc::new(images.clone()),
+            images: images.clone(),
             reasons,
             token_key,
             sealer,

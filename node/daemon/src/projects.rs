@@ -26,11 +26,12 @@ use quorate_proto::{
     random::Random,
     rpc::project::{ProjectOperation, Stage},
 };
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::run::{ChildProcess, OperationHost};
-use crate::{backstop, cache::Snapshots, server::Services};
+use crate::server::Services;
 
 /// The time between passes while an operation has not ended.
 const PASS_INTERVAL: Duration = Duration::from_millis(250);
@@ -92,7 +93,8 @@ impl Task for Controller {
     async fn run_once(&mut self, _: &Pass) -> PassResult {
         let snapshot = Arc::clone(&self.snapshots.borrow());
         self.read_records(&snapshot);
-        let is_leading = self.services.store.status().borrow().leading && !backstop::is_paused(Component::Controllers);
+        let is_leading =
+            self.services.store.status().borrow().leading && !quorate_backstop::is_paused(Component::Controllers);
         let mut unfinished: BTreeMap<Key, ProjectRecord> = BTreeMap::new();
         let mut removal = None;
         let now = self.services.clock.wall().as_second();

@@ -7,7 +7,6 @@
 //! one, and is closed. It never affects another stream.
 
 pub(crate) mod api_service;
-pub(crate) mod audit_log;
 mod bearer;
 pub mod delegated;
 pub(crate) mod fenced;
@@ -33,7 +32,11 @@ use std::{
 use futures_util::{StreamExt as _, future::BoxFuture};
 use quorate_agent::TokenSource;
 use quorate_apiserver::{Api, Caller, Credential, Tenant};
+use quorate_distribution::ImageService;
+use quorate_leader::heartbeats::NodeHeartbeats;
+use quorate_membership::registration;
 use quorate_mesh::Subject;
+use quorate_metrics::reports::NodeReports;
 use quorate_network::proxy::Proxy;
 use quorate_operations::{VolumeHost, calls::service::CallService, standby::Leases, transfer};
 use quorate_peer::{self as peer, ConnectionClass, LinkError, PeerTransport, Reader, StreamHeader, Writer};
@@ -46,7 +49,10 @@ use quorate_proto::{
 };
 use quorate_raft::Store;
 use quorate_routing::network_settings::NetworkSettings;
+use quorate_self_test::SelfTest;
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_upgrade::service::UpgradeService;
+use quorate_worker_sync::hub::WorkerHub;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     sync::{OnceCell, SetOnce},
@@ -58,18 +64,9 @@ use self::{
     request_limits::{RequestPermits, WatchLimiter},
 };
 use crate::{
-    backend::{images::ImageService, kv::frame_cache::FrameCache, objects::RaftObjectStore},
-    cache::Snapshots,
-    leader::heartbeats::NodeHeartbeats,
-    local::{
-        endpoint_drain::{self, RouteProgress},
-        faults::NodeFaults,
-        self_test::SelfTest,
-    },
-    membership::registration,
-    metrics::reports::NodeReports,
+    backend::{kv::frame_cache::FrameCache, objects::RaftObjectStore},
+    local::endpoint_drain::{self, RouteProgress},
     peer::raft_transport,
-    worker_sync::hub::WorkerHub,
 };
 
 /// Limits on reading the request of a client whose credential or share is refused.

@@ -20,10 +20,11 @@ use quorate_objects::{
 };
 use quorate_policy::source_schedule::{LastRun, is_run_due};
 use quorate_proto::{clock::Instant, error::ApiError, kv::txn::Txn, random::Random, rpc::Delegation};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{backstop, cache::Snapshots, server::Services};
+use crate::server::Services;
 
 /// The time between passes while the cluster has a source.
 const PASS_INTERVAL: Duration = Duration::from_millis(500);
@@ -86,7 +87,7 @@ impl Task for SourceRunner {
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
         let is_leading = self.services.store.status().borrow().leading;
-        if !is_leading || backstop::is_paused(Component::Controllers) {
+        if !is_leading || quorate_backstop::is_paused(Component::Controllers) {
             self.runs.clear();
             return Ok(Next::OnWork);
         }

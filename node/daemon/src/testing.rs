@@ -5,34 +5,30 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_keys::{sealer::SecretSealer, testing::CLUSTER};
 use quorate_mesh::{ClusterKey, Handler, Handlers, Identity, LinkClass, Mesh, join::JoinAdmission};
 use quorate_objects::object::Object;
 use quorate_options::voters::MAX_VOTERS;
 use quorate_peer::{ConnectionClass, LinkError, PeerTransport, Reader, StreamPriority, Writer};
 use quorate_proto::{
     clock::Clock,
-    ids::{ClusterId, NodeId},
+    ids::NodeId,
     kv::{query::ReadConsistency, txn::Txn},
     random::Random,
     rpc::{OutputFormat, Request, Selection, handshake::Epoch},
 };
 use quorate_raft::{Config, MemoryEngine, Storage, Store, Timing};
 use quorate_runtime::simulated::{Config as RuntimeConfig, Simulated};
+use quorate_state::{cluster_config::ClusterSettings, faults::NodeFaults, local_node::LocalNode};
 use quorate_task::TaskRegistry;
 use serde_json::{Value, json};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    cluster_config::ClusterSettings,
-    keys::sealer::SecretSealer,
-    local::{LocalNode, faults::NodeFaults},
     node::{Node, NodeDeps, Replica},
     peer::raft_transport::RaftNetwork,
     server::quic::StreamAcceptor,
 };
-
-/// The test cluster's ID.
-pub(crate) const CLUSTER: ClusterId = ClusterId(1);
 
 struct NoPeers;
 

@@ -11,6 +11,8 @@ mod view_store;
 use std::sync::Arc;
 
 use quorate_agent::Agent;
+use quorate_membership::member_state;
+use quorate_metrics::{reports::NodeReports, volume_usage};
 use quorate_operations::calls::VolumeCalls;
 use quorate_peer::Upstream;
 use quorate_proto::{
@@ -18,6 +20,7 @@ use quorate_proto::{
     kv::{key::Key, txn::Document},
     rpc::cluster_status::MemberState,
 };
+use quorate_state::snapshots::Snapshots;
 use quorate_task::Runner;
 use quorate_upgrade::{installer::Installer, service::UpgradeService};
 use tokio::sync::{OnceCell, watch};
@@ -26,13 +29,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub use self::local_copy::LocalStorage;
 use self::{local_copy::LocalCopy, member_client::MemberClient, subscription::Subscription, view_store::ViewStore};
 use crate::{
-    cache::{Snapshots, local_overlay::LocalOverlay},
+    cache::local_overlay::LocalOverlay,
     freshness::{FreshnessCheck, StateSource},
-    membership::member_state,
-    metrics::reports::NodeReports,
     node::{NodeDeps, StartError, pod_host::PodHost},
     server::worker_services::WorkerServices,
-    volume_usage,
 };
 
 /// The dependencies of a [`Worker`] beyond those of every node.

@@ -4,27 +4,27 @@ use std::collections::BTreeSet;
 
 use quorate_repo::sources::{assert_no_violations, files, non_test_lines, strip_comment};
 
-const LEADER: &str = "node/daemon/src/leader";
+const LEADER: &str = "node/cluster/leader/src/";
 
 /// The calls that write to the store without admission.
 const DIRECT_WRITES: [&str; 3] = [".propose(", ".commit(", ".apply_decision("];
 
 /// The files that may make those calls, by their path after [`LEADER`], each with the reason.
 const EXEMPT: [(&str, &str); 14] = [
-    (".rs", "it defines these calls, and creates the built-in classes"),
-    ("/api_services.rs", "APIServices are cluster-scoped"),
-    ("/certificate_signer.rs", "CertificateSigningRequests are cluster-scoped"),
-    ("/controllers.rs", "the controller manager has admitted its decisions"),
-    ("/ingress_certificates.rs", "it records events and removes an annotation"),
-    ("/ingress_certificates/failure.rs", "it records events and a bounded annotation"),
-    ("/keys.rs", "it encrypts the same data again"),
-    ("/notifications/state.rs", "the Secret is the cluster's own"),
-    ("/pod_admission.rs", "the controller manager has admitted the pods, and their review does so again"),
-    ("/rebalance.rs", "it only evicts pods"),
-    ("/scheduling.rs", "the scheduler has admitted its decisions"),
-    ("/tenant_writes.rs", "it calls admission"),
-    ("/upgrade.rs", "the state of an upgrade is cluster-scoped"),
-    ("/voters.rs", "Nodes are cluster-scoped"),
+    ("lib.rs", "it defines these calls, and creates the built-in classes"),
+    ("api_services.rs", "APIServices are cluster-scoped"),
+    ("certificate_signer.rs", "CertificateSigningRequests are cluster-scoped"),
+    ("controllers.rs", "the controller manager has admitted its decisions"),
+    ("ingress_certificates.rs", "it records events and removes an annotation"),
+    ("ingress_certificates/failure.rs", "it records events and a bounded annotation"),
+    ("keys.rs", "it encrypts the same data again"),
+    ("notifications/state.rs", "the Secret is the cluster's own"),
+    ("pod_admission.rs", "the controller manager has admitted the pods, and their review does so again"),
+    ("rebalance.rs", "it only evicts pods"),
+    ("scheduling.rs", "the scheduler has admitted its decisions"),
+    ("tenant_writes.rs", "it calls admission"),
+    ("upgrade.rs", "the state of an upgrade is cluster-scoped"),
+    ("voters.rs", "Nodes are cluster-scoped"),
 ];
 
 #[test]

@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use quorate_node::cluster_config::ClusterSettings;
 use quorate_proto::{
     clock::{Clock, Instant, Timestamp},
     random::Random,
 };
+use quorate_state::cluster_config::ClusterSettings;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use super::{

@@ -7,8 +7,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quorate_keys::sealer::SecretSealer;
+use quorate_membership::roles;
 use quorate_mesh::{ClusterKey, fingerprint};
-use quorate_node::{cluster_config::CLUSTER, keys::sealer::SecretSealer, membership::roles};
 use quorate_objects::{
     kinds::{CLUSTERS, NODES},
     node_role::{self, ISSUER, NodeRole},
@@ -17,6 +18,7 @@ use quorate_objects::{
 };
 use quorate_proto::{ids::NodeId, random::Random};
 use quorate_raft::Store;
+use quorate_state::cluster_config::CLUSTER;
 use tokio::{sync::watch, time::sleep};
 
 /// Minimum interval between passes.

@@ -4,10 +4,9 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use ipnet::Ipv4Net;
+use quorate_keys::sealer::SecretSealer;
 use quorate_mesh::ClusterKey;
 use quorate_node::{
-    keys::sealer::SecretSealer,
-    local::{LocalNode, faults::NodeFaults},
     node::{Node, NodeDeps, Replica},
     peer::raft_transport::RaftNetwork,
     server::Services,
@@ -21,6 +20,7 @@ use quorate_runtime::{
     Container, Role, RunState, Runtime as _,
     simulated::{Behaviour, Config as RuntimeConfig, Simulated},
 };
+use quorate_state::{faults::NodeFaults, local_node::LocalNode};
 use quorate_task::TaskRegistry;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};

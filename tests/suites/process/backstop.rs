@@ -101,7 +101,7 @@ fn object_is_skipped_until_it_changes(target: Target, fault: &str, cause: &str, 
 #[test]
 fn object_that_causes_a_panic_is_skipped() {
     for target in [AGENT, CONTROLLERS, SCHEDULER, DNS_ZONE, SERVICES] {
-        object_is_skipped_until_it_changes(target, "panic", "a panic at node/daemon/src/backstop/injection.rs", 2);
+        object_is_skipped_until_it_changes(target, "panic", "a panic at node/health/backstop/src/injection.rs", 2);
     }
 }
 
@@ -151,7 +151,7 @@ fn safe_mode_is_explained_while_it_pauses_the_search_for_problems() {
     node.cluster.set_environment(vec![("INJECT_QUORATE_FAULTS".to_owned(), "Problems".to_owned())]);
     node.cluster.start("n1", None);
     let problems = node.wait_for("problems -o json", "", |problems| problems.contains("SafeMode"));
-    for fact in ["ObjectsUnchecked", "a panic at node/daemon/src/backstop/injection.rs", AGENT.name] {
+    for fact in ["ObjectsUnchecked", "a panic at node/health/backstop/src/injection.rs", AGENT.name] {
         assert!(problems.contains(fact), "{problems}");
     }
 }

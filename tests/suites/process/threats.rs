@@ -5,11 +5,8 @@
 use std::{fs, path::Path, process::Command, sync::Arc};
 
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_keys::sealer::{SecretError, SecretSealer};
 use quorate_mesh::{ANY_NODE, Client, ClusterKey, Identity, UserIdentity, join};
-use quorate_node::{
-    cluster_config::CLUSTER,
-    keys::sealer::{SecretError, SecretSealer},
-};
 use quorate_objects::{kinds::CLUSTERS, object::Object, snapshot::Snapshot};
 use quorate_proto::{
     codec::cap,
@@ -22,6 +19,7 @@ use quorate_proto::{
     },
     rpc::{Reference, Request, Response, cluster::ClusterRequest},
 };
+use quorate_state::cluster_config::CLUSTER;
 use quorate_tests::{
     e2e::{
         output::CommandOutput,

@@ -23,13 +23,7 @@ use quorate_client::{
     session::Session,
 };
 use quorate_host::clock::{SystemClock, SystemRandom};
-use quorate_node::{
-    daemon::setup,
-    recovery::{
-        backup::{self, RestoreTarget, SiteSource},
-        site_plan,
-    },
-};
+use quorate_node::daemon::setup;
 use quorate_operations::site::{
     catalog::SiteBackup,
     offline::{DownloadedSite, SiteTarget},
@@ -39,6 +33,10 @@ use quorate_proto::{
     clock::Clock as _,
     error::{ApiError, Reason},
     random::Random,
+};
+use quorate_recovery::{
+    backup::{self, RestoreTarget, SiteSource},
+    site_plan,
 };
 use quorate_remote::commands::backup::print_summary;
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use quorate_apiserver::ObjectStore as _;
+use quorate_keys::rotation;
+use quorate_membership::{join_tokens, registration, roles};
 use quorate_objects::{kinds::JOINTOKENS, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -18,10 +20,6 @@ use quorate_proto::{
 };
 
 use super::cluster::NodeClusterBackend;
-use crate::{
-    keys::rotation,
-    membership::{join_tokens, registration, roles},
-};
 
 /// Maximum attempts of a change that conflicts with concurrent writes.
 const MAX_ATTEMPTS: usize = 16;

@@ -14,7 +14,12 @@ use futures_util::{
 };
 use quorate_agent::Agent;
 use quorate_apiserver::{ClusterBackend, Connection, Destination, NodeReport, ObjectStore as _, VolumeBackend};
+use quorate_distribution::ImageService;
 use quorate_http::{Url, proxy_environment::ProxyEnvironment};
+use quorate_keys::{rotation, sealer::SecretSealer, token_key::ClusterTokenKey};
+use quorate_leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner};
+use quorate_membership::{join_tokens, registration};
+use quorate_metrics::{MetricsReader, reports::NodeReports};
 use quorate_objects::{identity::token::TokenKey, node_fault::NodeFault, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, StreamHeader};
 use quorate_proto::{
@@ -37,6 +42,8 @@ use quorate_proto::{
     },
 };
 use quorate_raft::{Status, Store};
+use quorate_recovery::{backup_stream, scheduled_backup};
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_task::TaskRegistry;
 use quorate_upgrade::service::UpgradeService;
 use tokio::sync::{OnceCell, watch};
@@ -44,21 +51,13 @@ use tokio::sync::{OnceCell, watch};
 use crate::{
     backend::{
         cluster_status::{self, LeaderViewError},
-        images::ImageService,
         node_loss::LossPredictor,
         objects::RaftObjectStore,
         problem_cache::ProblemCache,
         task_status,
         volumes::NodeVolumeBackend,
     },
-    cache::Snapshots,
-    keys::{rotation, sealer::SecretSealer, token_key::ClusterTokenKey},
-    leader::{heartbeats::NodeHeartbeats, pending_reasons::PendingReasons, voters::VoterPlanner},
-    local::faults::NodeFaults,
-    membership::{join_tokens, registration},
-    metrics::{MetricsReader, reports::NodeReports},
     problems,
-    recovery::{backup_stream, scheduled_backup},
 };
 
 /// Time that the pod's node or the leader has to start its response.
@@ -449,15 +448,14 @@ impl ClusterBackend for NodeClusterBackend {
 mod tests {
     use quorate_apiserver::Caller;
     use quorate_host::clock::{SystemClock, SystemRandom};
+    use quorate_keys::testing::CLUSTER;
     use quorate_mesh::{ClusterAuthority, ClusterKey, PrivateKey, UserIdentity};
     use quorate_objects::kinds::{CLUSTERS, JOINTOKENS};
+    use quorate_state::cluster_config;
     use serde_json::json;
 
     use super::*;
-    use crate::{
-        cluster_config,
-        testing::{CLUSTER, SingleNode, within},
-    };
+    use crate::testing::{SingleNode, within};
 
     #[tokio::test]
     async fn any_node_issues_user_certificate_for_existing_key() {

@@ -6,6 +6,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quorate_apiserver::pipeline::node_leave;
+use quorate_leader::voters;
+use quorate_membership::registration;
 use quorate_objects::{
     meta::ZONE_LABEL,
     node_fault::NodeFault,
@@ -13,7 +15,10 @@ use quorate_objects::{
     snapshot::{Flag, Snapshot, Stored},
     upgrade::Upgrade,
 };
-use quorate_peer::PeerTransport;
+use quorate_peer::{
+    PeerTransport,
+    api_call::{self, CallError},
+};
 use quorate_policy::workload::disruption_budget;
 use quorate_proto::{
     clock::rfc3339,
@@ -32,12 +37,7 @@ use quorate_raft::{
 use quorate_storage::single_writer;
 use thiserror::Error;
 
-use crate::{
-    leader::voters,
-    membership::registration,
-    peer::api_call::{self, CallError},
-    problems::{TWO_HISTORIES, UNSUPPORTED_RELEASE},
-};
+use crate::problems::{TWO_HISTORIES, UNSUPPORTED_RELEASE};
 
 /// Timeout for the leader's response.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -18,10 +18,10 @@ use quorate_mesh::{Credentials, connect_outbound};
 use quorate_objects::identity::FRONT_PROXY_NAME;
 use quorate_proto::address_scope::{LoopbackAccess, check_destination};
 use quorate_routing::addresses;
+use quorate_state::cluster_config::ClusterSettings;
 use tokio::net::TcpStream;
 
 use super::cluster::NodeClusterBackend;
-use crate::cluster_config::ClusterSettings;
 
 impl NodeClusterBackend {
     /// Connects to a destination, and completes the TLS handshake if it requires one.
@@ -86,10 +86,10 @@ fn is_in_cluster_network(host: &str, settings: &ClusterSettings) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_keys::testing::CLUSTER;
     use quorate_objects::dual_stack::Ipv6Ranges;
 
     use super::*;
-    use crate::testing::CLUSTER;
 
     #[tokio::test]
     async fn only_an_administrators_destination_may_be_on_loopback() {

@@ -10,6 +10,11 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, stream};
 use quorate_apiserver::{ChangeStream, ObjectStore};
+use quorate_keys::{
+    envelope,
+    sealer::{SecretError, SecretSealer},
+};
+use quorate_membership::registration;
 use quorate_objects::{kinds::SECRETS, snapshot::Snapshot};
 use quorate_proto::{
     error::{ApiError, Reason, chain},
@@ -21,16 +26,10 @@ use quorate_proto::{
     },
 };
 use quorate_raft::{ProposeError, RESERVE, ReadError, Store, WatchError};
+use quorate_state::snapshots::Snapshots;
 use tokio::sync::watch;
 
-use crate::{
-    cache::{Snapshots, watch_router::WatchRouter},
-    keys::{
-        envelope,
-        sealer::{SecretError, SecretSealer},
-    },
-    membership::registration,
-};
+use crate::cache::watch_router::WatchRouter;
 
 /// Time that the snapshot may take to catch up with the store.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);

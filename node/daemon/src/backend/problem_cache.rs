@@ -12,9 +12,10 @@ use quorate_proto::{
     kv::txn::Document,
     rpc::{cluster_status::ClusterHealth, problem::Problem},
 };
+use quorate_state::snapshots::Snapshots;
 use tokio::sync::Mutex;
 
-use crate::{cache::Snapshots, problems};
+use crate::problems;
 
 /// Minimum time for which a list is reused.
 const MIN_LIFETIME: Duration = Duration::from_secs(2);

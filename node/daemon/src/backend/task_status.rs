@@ -6,15 +6,13 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_peer::PeerTransport;
+use quorate_peer::{PeerTransport, api_call};
 use quorate_proto::{
     error::chain,
     ids::NodeId,
     rpc::cluster_status::{ClusterHealth, TaskStatus},
 };
 use quorate_task::TaskRegistry;
-
-use crate::peer::api_call;
 
 /// Timeout for a member's response. It is below that for the leader's view, which runs concurrently.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);

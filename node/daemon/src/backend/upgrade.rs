@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_apiserver::ObjectStore as _;
+use quorate_keys::state::KeyState;
 use quorate_objects::{feature_gate::ClusterRelease, snapshot::Snapshot, upgrade::Upgrade};
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -22,7 +23,6 @@ use quorate_upgrade::{
 };
 
 use super::cluster::NodeClusterBackend;
-use crate::keys::state::KeyState;
 
 /// Time that the status waits for a quorum, before it shows this member's own record.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use quorate_apiserver::{SiteObjects, VolumeBackend};
+use quorate_metrics::{reports::NodeReports, volume_usage};
 use quorate_objects::snapshot::Snapshot;
 use quorate_operations::{
     file_systems,
@@ -19,9 +20,8 @@ use quorate_proto::{
     random::Random,
     rpc::volume::{BackupPath, BackupSnapshot, StandbyStatus, TargetCredentials, VolumeList},
 };
+use quorate_recovery::backup;
 use quorate_storage::backup_target::{BackupTarget, location::Location, repository::BackupRepository};
-
-use crate::{metrics::reports::NodeReports, recovery::backup, volume_usage};
 
 const NOT_SET: &str = "failed to set the backup target";
 

@@ -6,17 +6,16 @@
 //! cluster's pods.
 //!
 //! Invariant: pods are hidden only for a confirmed removal (see
-//! `node/daemon/src/membership/member_state.rs`), never because an object is missing from this node's
+//! `node/cluster/membership/src/member_state.rs`), never because an object is missing from this node's
 //! copy.
 
 use std::sync::Arc;
 
 use quorate_objects::snapshot::Snapshot;
 use quorate_proto::{kv::txn::Change, rpc::cluster_status::MemberState};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task, either_changed};
 use tokio::sync::watch;
-
-use crate::cache::Snapshots;
 
 /// Returns the snapshot that the agent of node `own` sees.
 fn agent_view(own: &str, snapshot: &Arc<Snapshot>, member_state: MemberState) -> Arc<Snapshot> {

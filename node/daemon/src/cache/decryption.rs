@@ -5,13 +5,12 @@
 
 use std::borrow::Cow;
 
+use quorate_keys::{envelope, sealer::SecretSealer, state::KeyState};
 use quorate_objects::{kinds::CLUSTERS, object::Object};
 use quorate_proto::kv::{
     key::Key,
     txn::{Change, Versioned},
 };
-
-use crate::keys::{envelope, sealer::SecretSealer, state::KeyState};
 
 pub(super) struct Decryptor {
     sealer: SecretSealer,

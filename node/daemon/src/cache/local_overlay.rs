@@ -17,10 +17,9 @@ use quorate_objects::{
 };
 use quorate_proto::kv::key::Key;
 use quorate_routing::network_settings;
+use quorate_state::snapshots::Snapshots;
 use serde_json::{Value, json};
 use tokio::sync::watch;
-
-use crate::cache::Snapshots;
 
 /// Combines the latest snapshot with the agent's view of this node's pods.
 #[derive(Debug, Clone)]

@@ -11,6 +11,7 @@ use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use quorate_host::clock::SystemClock;
+use quorate_membership::mdns;
 use quorate_mesh::{ClusterKey, Identity, join};
 use quorate_peer as peer;
 use quorate_proto::{
@@ -23,6 +24,7 @@ use quorate_proto::{
         cluster::{ClusterRequest, NodeRole, Passphrase},
     },
 };
+use quorate_state::data_dir::{self, DataDir, DataDirError, NodeRecord, Seal, SealError, SealedKeys};
 use tokio::{
     net::{UnixListener, UnixStream},
     time::{sleep, timeout},
@@ -30,10 +32,6 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{Daemon, NOT_STARTED, Settings, contains_node, setup::stored_role, start::bind, startup_error};
-use crate::{
-    data_dir::{self, DataDir, DataDirError, NodeRecord, Seal, SealError, SealedKeys},
-    peer::mdns,
-};
 
 /// The summary line of errors from unsealing the keys.
 pub const UNLOCK_FAILED: &str = "failed to unlock the node";

@@ -10,10 +10,16 @@ use std::{error::Error, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use quorate_apiserver::ObjectStore;
+use quorate_keys::{
+    sealer::SecretSealer,
+    state::{self, KeyState},
+};
+use quorate_membership::{join_approval::JoinSettings, roles};
 use quorate_mesh::{
     Identity, Mesh, RegisteredAt, fingerprint,
     join::{self, JoinGrant},
 };
+use quorate_metrics::credentials::{RENEWAL_TASK, record_node_certificate};
 use quorate_objects::{
     node_role::{self, ISSUER, NodeRole},
     snapshot::{Snapshot, Stored},
@@ -29,20 +35,11 @@ use quorate_proto::{
     random::Random,
     rpc::handshake::Epoch,
 };
+use quorate_state::{data_dir::DataDir, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::sealed_files::SealedFiles;
-use crate::{
-    cache::Snapshots,
-    data_dir::DataDir,
-    keys::{
-        sealer::SecretSealer,
-        state::{self, KeyState},
-    },
-    membership::{join_approval::JoinSettings, roles},
-    metrics::credentials::{RENEWAL_TASK, record_node_certificate},
-};
 
 /// Validity of a new certificate.
 pub(super) const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -303,11 +300,11 @@ pub(super) fn is_due(not_after: Timestamp, wall: Timestamp) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_host::clock::SystemRandom;
+    use quorate_keys::testing::{CLUSTER, at};
     use quorate_mesh::ClusterAuthority;
     use quorate_proto::ids::NodeId;
 
     use super::*;
-    use crate::{keys::testing::at, testing::CLUSTER};
 
     #[test]
     fn certificate_without_a_registration_is_not_replaced_by_a_shorter_one() {

@@ -3,13 +3,13 @@
 
 use std::{error::Error, sync::Arc, time::Duration};
 
+use quorate_keys::state;
 use quorate_objects::snapshot::Snapshot;
 use quorate_offload::offload;
 use quorate_proto::{error::chain, kv::txn::Revision, limits::backoff::Backoff};
 use quorate_raft::Store;
+use quorate_state::{data_dir::DataDir, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
-
-use crate::{cache::Snapshots, data_dir::DataDir, keys::state};
 
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 

@@ -7,24 +7,24 @@
 
 use std::time::Duration;
 
+use quorate_keys::sealer::SecretSealer;
+use quorate_membership::registration::{self, CreationContext};
 use quorate_proto::{
     error::ApiError,
     ids::NodeId,
     kv::{query::ReadConsistency, txn::Outcome},
 };
 use quorate_raft::Store;
+use quorate_recovery::{
+    member_cleanup::{self, SuccessorNode},
+    replica_records, site_plan,
+};
+use quorate_state::{
+    data_dir::{NodeRecord, RecoveryKind},
+    snapshots,
+};
 
 use super::{Daemon, NOT_STARTED, fatal_error, startup_error};
-use crate::{
-    cache,
-    data_dir::{NodeRecord, RecoveryKind},
-    keys::sealer::SecretSealer,
-    membership::registration::{self, CreationContext},
-    recovery::{
-        member_cleanup::{self, SuccessorNode},
-        replica_records, site_plan,
-    },
-};
 
 /// Time for a restored or recovered store to become leader, which is many election timeouts.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ pub(super) async fn clean_up_former_members(
     let successor = SuccessorNode { settings: &record.cluster, node, name: &record.name, kind };
     loop {
         store.read(ReadConsistency::Linearizable).await.map_err(|error| startup_error(&error))?;
-        let snapshot = cache::load(store).map_err(|error| startup_error(&error))?;
+        let snapshot = snapshots::load(store).map_err(|error| startup_error(&error))?;
         let context = CreationContext { wall: daemon.clock.wall(), random: &*daemon.random };
         let Some(txn) = member_cleanup::next_txn(&snapshot, &successor, &context)? else { break };
         // A stale transaction is recomputed in the next iteration.

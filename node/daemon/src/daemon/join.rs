@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use quorate_membership::{join_approval::JoinSettings, local_addresses, registration};
 use quorate_mesh::{
     Identity,
     join::{self, Joiner},
@@ -18,14 +19,10 @@ use quorate_proto::{
     join_token::Token,
     rpc::cluster::NodeRole,
 };
+use quorate_state::data_dir::{DataDirError, NodeRecord};
 use tokio_util::sync::CancellationToken;
 
 use super::{Daemon, NOT_STARTED};
-use crate::{
-    data_dir::{DataDirError, NodeRecord},
-    membership::{join_approval::JoinSettings, registration},
-    peer::local_addresses,
-};
 
 impl Daemon {
     /// Loads the record if this machine is already a node. Returns `None` if it must join, or must

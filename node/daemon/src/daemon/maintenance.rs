@@ -16,6 +16,7 @@ use quorate_docker::maintenance;
 pub use quorate_docker::maintenance::EngineSettings;
 use quorate_fs::{if_exists, list_paths};
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_membership::local_addresses;
 use quorate_mesh::Identity;
 pub use quorate_network::host::{Blocker, ForeignRules, Requirement, Traffic, Violation};
 use quorate_network::{
@@ -28,17 +29,14 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     rpc::cluster::NodeRole,
 };
+use quorate_state::data_dir::{self, DataDir, ORIGINAL_SYSCTLS, pods_dir};
 
 use super::{
     BRIDGE, Engine, Settings, contains_node, kubelet_dir, network,
     runtime::{RuntimeFactory, RuntimeSettings},
     setup,
 };
-use crate::{
-    data_dir::{self, DataDir, ORIGINAL_SYSCTLS, pods_dir},
-    local::ingress,
-    peer::local_addresses,
-};
+use crate::local::ingress;
 
 /// The summary line of reset errors.
 pub const RESET_FAILED: &str = "failed to reset this machine";
@@ -264,8 +262,10 @@ fn remove_remaining_files(data: &Path) -> Result<(), ApiError> {
         match path.file_name().and_then(|name| name.to_str()) {
             Some("joining.pem") => ignore_missing(&path, fs::remove_file(&path))?,
             Some(name)
-                if matches!(name, "restoring" | "audit" | crate::backstop::DIRECTORY | quorate_launcher::DIRECTORY)
-                    || name.starts_with("damaged-") =>
+                if matches!(
+                    name,
+                    "restoring" | "audit" | quorate_backstop::DIRECTORY | quorate_launcher::DIRECTORY
+                ) || name.starts_with("damaged-") =>
             {
                 ignore_missing(&path, fs::remove_dir_all(&path))?;
             }

@@ -18,11 +18,11 @@ use quorate_proto::{
     kv::txn::Revision,
     limits::backoff::Backoff,
 };
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use thiserror::Error;
 
 use super::serving_certificate::api_service_names;
-use crate::cache::Snapshots;
 
 /// Interval between checks of the expiry.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);

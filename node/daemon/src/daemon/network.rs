@@ -17,6 +17,7 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::NodeId,
 };
+use quorate_state::data_dir::{NodeRecord, ORIGINAL_SYSCTLS};
 use tokio::{
     net::TcpListener,
     sync::{SetOnce, watch},
@@ -24,7 +25,6 @@ use tokio::{
 
 use super::{BRIDGE, Daemon, NOT_STARTED};
 use crate::{
-    data_dir::{NodeRecord, ORIGINAL_SYSCTLS},
     local::network::{KernelSetup, NetworkSetup, RelayReason},
     server::https,
 };

@@ -8,14 +8,13 @@ use std::{sync::Arc, time::Duration};
 use quorate_agent::Agent;
 use quorate_objects::{kinds::NODES, snapshot::Snapshot};
 use quorate_operations::{replicated::MachineShutdown, standby::Leases};
+use quorate_state::snapshots::Snapshots;
 use tokio::{
     signal::unix::Signal,
     sync::{OnceCell, watch},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
-
-use crate::cache::Snapshots;
 
 /// Time to wait for the final status to be committed. There may be no quorum, because the other
 /// nodes may be shutting down too.

@@ -15,6 +15,11 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
+use quorate_backstop::Guarded;
+use quorate_membership::{
+    join_approval::{self, JoinSettings},
+    local_addresses,
+};
 use quorate_mesh::{
     Identity, NewerIncarnation,
     join::{self, JoinGrant},
@@ -28,6 +33,10 @@ use quorate_proto::{
     rpc::cluster_status::MemberState,
 };
 use quorate_raft::{FLOOR, Fault, Store, check_free_space};
+use quorate_state::{
+    data_dir::{DataDirError, FenceRecord, NodeRecord},
+    snapshots::Snapshots,
+};
 use quorate_task::{Runner, TaskRegistry, either_changed};
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -47,15 +56,7 @@ use super::{
     start::{LaunchError, StartedNode, bind, clean_up_network, start},
     startup_error,
 };
-use crate::{
-    backstop::{self, Guarded},
-    cache::Snapshots,
-    data_dir::{DataDirError, FenceRecord, NodeRecord},
-    local::ingress,
-    membership::join_approval::{self, JoinSettings},
-    peer::local_addresses,
-    server::unix_socket,
-};
+use crate::{local::ingress, server::unix_socket};
 
 /// Time for which a node that has left still serves local requests.
 const LEAVE_GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -82,7 +83,7 @@ enum ExitReason {
 pub(super) async fn run(daemon: Daemon, record: NodeRecord, shutdown: CancellationToken) -> Result<(), ApiError> {
     let signal = signal(SignalKind::user_defined1()).map_err(|error| startup_error(&error))?;
     let data_dir = Arc::clone(&daemon.data_dir);
-    let _clean_exit = daemon.settings.owns_process.then(|| backstop::install(Guarded::Daemon, data_dir.path()));
+    let _clean_exit = daemon.settings.owns_process.then(|| quorate_backstop::install(Guarded::Daemon, data_dir.path()));
     let machine_shutdown = CancellationToken::new();
     let node_shutdown =
         node_shutdown::on_signal(signal, daemon.shutdown_target.subscribe(), &machine_shutdown, &shutdown);
@@ -340,7 +341,7 @@ async fn wait_for_exit(
         Box::pin(disk_rollback::reclaim_node(daemon, identity, store, members, member_state.clone()))
     }));
     let disk_monitor = disk_failure::monitor(&daemon.data_dir, &faults);
-    let retry = backstop::retry_is_due(snapshots.clone());
+    let retry = quorate_backstop::retry_is_due(snapshots.clone());
     tokio::pin!(retry, disk_monitor, moved, superseded_epoch, failed, promoted);
     snapshots.mark_changed();
     let fault = loop {

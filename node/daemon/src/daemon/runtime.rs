@@ -28,15 +28,13 @@ use quorate_runtime::{
     host::blocking,
     simulated::{self, Simulated},
 };
+use quorate_state::data_dir::{self, DataDirError, NodeRecord, RuntimeRecord};
 use tokio_util::sync::CancellationToken;
 
 use self::{lazy::LazyNative, oci_runtime::OciRuntimes, requirements::Unmet};
 use super::{BRIDGE, Daemon, Engine, NOT_STARTED};
-pub use crate::data_dir::RuntimeKind;
-use crate::{
-    data_dir::{self, DataDirError, NodeRecord, RuntimeRecord},
-    local::{docker_writers::DockerWriters, network::NetworkSetup, probe_tls::ProbeTls},
-};
+use crate::local::{docker_writers::DockerWriters, network::NetworkSetup, probe_tls::ProbeTls};
+pub use quorate_state::data_dir::RuntimeKind;
 
 mod cgroup_parent;
 mod cleanup;

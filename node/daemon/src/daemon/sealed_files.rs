@@ -6,8 +6,9 @@ use parking_lot::Mutex;
 use quorate_fs::{atomic_file, if_exists};
 use quorate_mesh::ClusterKey;
 use quorate_proto::random::Random;
+use quorate_state::data_dir::DataDir;
 
-use crate::{data_dir::DataDir, worker::LocalStorage};
+use crate::worker::LocalStorage;
 
 /// The directory `view/`.
 pub(super) struct SealedFiles {

@@ -5,6 +5,11 @@
 
 use std::{error::Error, sync::Arc, time::Duration};
 
+use quorate_keys::{
+    sealer::SecretSealer,
+    state::{self, KeyState},
+};
+use quorate_membership::local_addresses;
 use quorate_mesh::Https;
 use quorate_objects::{
     identity::{self, API_SERVICE},
@@ -18,20 +23,12 @@ use quorate_proto::{
     random::Random,
 };
 use quorate_routing::network_settings::NetworkSettings;
+use quorate_state::{data_dir::NodeRecord, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 
 use super::{
     Daemon,
     credentials::{LIFETIME, is_due},
-};
-use crate::{
-    cache::Snapshots,
-    data_dir::NodeRecord,
-    keys::{
-        sealer::SecretSealer,
-        state::{self, KeyState},
-    },
-    peer::local_addresses,
 };
 
 /// Interval between checks of the addresses and the expiry.

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use futures_util::future::LocalBoxFuture;
 use ipnet::Ipv4Net;
+use quorate_membership::bootstrap::OnBootstrap;
 use quorate_mesh::Identity;
 use quorate_objects::dual_stack::Ipv6Ranges;
 use quorate_proto::{
@@ -16,14 +17,11 @@ use quorate_proto::{
     ids::ClusterId,
     rpc::cluster::NodeRole,
 };
+use quorate_state::data_dir::{self, DataDir, DataDirError};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
 use super::{Daemon, NOT_STARTED, Settings, check_same_cluster, contains_node, parse_token, run, runtime::Selection};
-use crate::{
-    data_dir::{self, DataDir, DataDirError},
-    membership::bootstrap::OnBootstrap,
-};
 
 /// A summary of the node in a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,9 +179,10 @@ fn no_node_error(data: &Path) -> ApiError {
 mod tests {
     use std::cell::Cell;
 
+    use quorate_membership::bootstrap::BootstrapCredentials;
+
     use super::*;
     use crate::daemon::tests::{settings, stopped};
-    use crate::membership::bootstrap::BootstrapCredentials;
 
     #[tokio::test]
     async fn resume_never_creates_a_cluster() {

@@ -15,11 +15,18 @@ use std::{
 use futures_util::future::BoxFuture;
 use quorate_agent::Agent;
 use quorate_apiserver::rest::Frontend;
+use quorate_cluster_time::{ClockSources, ClockSync};
 use quorate_dns::{Responder, Settings as DnsSettings};
 use quorate_host::version::version;
 use quorate_ingress::process::Instance;
 use quorate_launcher::Installation;
+use quorate_membership::{
+    join_approval::{DeferredJoinApprover, JoinApprover},
+    mdns::MdnsDiscovery,
+    roster::{OwnRegistration, Roster},
+};
 use quorate_mesh::{Handlers, Identity, LinkClass, Mesh, NewerIncarnation, PacketSink, WeakMesh, join::JoinGrant};
+use quorate_metrics::reports::{HistorySampler, NodeReports};
 use quorate_network::host::{Extent, release};
 use quorate_objects::{identity::api_service_address, node_role::NodeRole};
 use quorate_operations::replicated::{HostMachine, MachineShutdown};
@@ -29,6 +36,7 @@ use quorate_proto::{
     rpc::{cluster_status::MemberState, nodes::NodeMarker},
 };
 use quorate_raft::Store;
+use quorate_state::{data_dir::NodeRecord, faults::NodeFaults, local_node::LocalNode, snapshots::Snapshots};
 use quorate_task::Runner;
 use quorate_upgrade::UpgradeSettings;
 use tokio::{
@@ -50,24 +58,11 @@ use super::{
     startup_error,
 };
 use crate::{
-    backstop,
-    cache::Snapshots,
-    cluster_time::{ClockSources, ClockSync},
-    data_dir::NodeRecord,
     local::{
-        LocalNode, backstop_faults, faults::NodeFaults, ingress, kubelet_port::KubeletPortManager, resolv_conf,
-        set_aside_stores::SetAsideStores,
+        backstop_faults, ingress, kubelet_port::KubeletPortManager, resolv_conf, set_aside_stores::SetAsideStores,
     },
-    membership::{
-        join_approval::{DeferredJoinApprover, JoinApprover},
-        roster::{OwnRegistration, Roster},
-    },
-    metrics::reports::{HistorySampler, NodeReports},
     node::NodeDeps,
-    peer::{
-        mdns::MdnsDiscovery,
-        mesh::{self, MeshTransport},
-    },
+    peer::mesh::{self, MeshTransport},
     projects::ChildProcess,
     server::{
         api_service,
@@ -241,7 +236,7 @@ pub(super) async fn start(
         }));
     }
     runner.spawn("set_aside_stores", SetAsideStores { data_dir: Arc::clone(&daemon.data_dir), faults: faults.clone() });
-    if backstop::has_notices() {
+    if quorate_backstop::has_notices() {
         runner.spawn(
             "backstop",
             backstop_faults::NoticePublisher { faults: faults.clone(), snapshots: snapshots.clone() },
@@ -499,7 +494,7 @@ pub(super) async fn clean_up_network(daemon: &Daemon, record: &NodeRecord) {
     if daemon.settings.engine == Engine::Simulated {
         return;
     }
-    let originals = daemon.data_dir.path().join(crate::data_dir::ORIGINAL_SYSCTLS);
+    let originals = daemon.data_dir.path().join(quorate_state::data_dir::ORIGINAL_SYSCTLS);
     let pod_network = network::pod_network(record);
     if let Err(error) = release(&pod_network, &originals, Extent::Node).await {
         tracing::warn!(error = %chain(&error), "failed to remove the rules and routes of the pod network");

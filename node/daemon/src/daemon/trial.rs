@@ -12,13 +12,13 @@ pub use quorate_network::NetworkError;
 use quorate_network::{Mode, PodNetwork, trial::TrialNetwork};
 use quorate_objects::dual_stack::DualStack;
 use quorate_runtime::RuntimeError;
+use quorate_self_test::trial::connect_through_service;
 use tokio::{runtime::Builder, sync::oneshot};
 
 use super::{
     BRIDGE, maintenance,
     runtime::{RuntimeKind, RuntimeSettings},
 };
-use crate::local::self_test::trial::connect_through_service;
 
 // The namespace is empty, so any ranges will do.
 const SERVICES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 213, 0, 0), 16);

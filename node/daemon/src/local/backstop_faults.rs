@@ -6,10 +6,8 @@ use quorate_objects::{
     backstop::{self, Notices},
     node_fault::NodeFault,
 };
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_task::{Next, Pass, PassResult, Task};
-
-use super::faults::NodeFaults;
-use crate::cache::Snapshots;
 
 /// Interval at which the notices are compared with the objects.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

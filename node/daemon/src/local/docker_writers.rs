@@ -24,10 +24,8 @@ use quorate_objects::{
 };
 use quorate_proto::limits::backoff::Backoff;
 use quorate_runtime::{RuntimeError, host::blocking};
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_task::{Next, Pass, PassResult, Task, TaskError};
-
-use super::faults::NodeFaults;
-use crate::cache::Snapshots;
 
 /// Interval between two checks of all pods.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);

@@ -17,13 +17,13 @@ use quorate_network::proxy::Proxy;
 use quorate_objects::live_nodes::live_members;
 use quorate_peer::{self as peer, LinkError, PeerTransport, StreamHeader};
 use quorate_proto::{codec::cap, ids::NodeId, kv::txn::Revision};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
+use quorate_worker_sync::hub::WorkerHub;
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
 };
-
-use crate::{cache::Snapshots, worker_sync::hub::WorkerHub};
 
 /// Maximum time to wait for a node.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -183,7 +183,7 @@ mod tests {
         for (node, ready) in nodes {
             let name = format!("n{node}");
             let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
-                "spec": {"providerID": crate::membership::registration::provider_id(ClusterId(7), NodeId::from(*node))},
+                "spec": {"providerID": quorate_membership::registration::provider_id(ClusterId(7), NodeId::from(*node))},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
             let object = Object::from_value(object).unwrap();
             snapshot.commit(&Txn::new().create(NODES.key(None, &name).unwrap(), object.to_document())).unwrap();

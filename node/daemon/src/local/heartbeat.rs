@@ -6,7 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quorate_peer::PeerTransport;
+use quorate_peer::{
+    PeerTransport,
+    api_call::{self, CallError},
+};
 use quorate_proto::{
     clock::{Clock, Instant},
     error::chain,
@@ -14,11 +17,9 @@ use quorate_proto::{
     rpc::Request,
 };
 use quorate_raft::{Status, Timing};
+use quorate_state::local_node::LocalNode;
 use quorate_task::{Next, Pass, PassResult, Task};
 use tokio::sync::watch;
-
-use super::LocalNode;
-use crate::peer::api_call::{self, CallError};
 
 /// Interval between heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);

@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use quorate_backstop::resumed;
 use quorate_fs::if_exists;
 use quorate_ingress::process::{Connection, Directory, Greeting, Instance, ProxyStatus};
 use quorate_objects::{
@@ -34,12 +35,13 @@ use quorate_proto::{
     limits::duty_cycle::DutyCycle,
 };
 use quorate_routing::{ingress::is_builtin, network_settings::NetworkSettings};
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
+use quorate_worker_sync::proxy_view::ProxyView;
 use thiserror::Error;
 use tokio::{sync::watch, time::sleep};
 
 use self::launch::ProxyProcess;
-use crate::{backstop::resumed, cache::Snapshots, local::faults::NodeFaults, worker_sync::proxy_view::ProxyView};
 
 /// The proxy's directory in the data directory.
 const DIRECTORY: &str = "ingress";
@@ -186,7 +188,7 @@ impl Supervisor {
 
     async fn feed(&mut self, connection: Connection, directory: &Directory, pass: &Pass) -> io::Result<()> {
         let mut feed = connection.into_feed(self.instance.clone()).await?;
-        let mut view = ProxyView::new();
+        let mut view = ProxyView::default();
         let mut duty = DutyCycle::default();
         let mut next_poll = self.clock.now();
         // An adopted proxy still has the nodes that the previous daemon has named.

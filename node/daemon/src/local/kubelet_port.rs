@@ -8,12 +8,10 @@ use std::{
 
 use quorate_objects::{kinds::CONFIGMAPS, node_fault::NodeFault, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_routing::network_settings::{NAME, NetworkSettings};
+use quorate_state::{faults::NodeFaults, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, wait_until};
 use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
-
-use super::faults::NodeFaults;
-use crate::cache::Snapshots;
 
 /// Interval between attempts to listen.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

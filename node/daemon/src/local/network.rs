@@ -1,7 +1,7 @@
 //! Starts this node's data plane, and connects it to the node's status and to the agent.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     io,
     net::{Ipv4Addr, SocketAddr, SocketAddrV4},
     path::PathBuf,
@@ -11,40 +11,29 @@ use std::{
 
 use async_trait::async_trait;
 use quorate_agent::NetworkGate;
+use quorate_membership::node_info::gateway_address;
 use quorate_network::{
-    DaemonListeners, DataPlane, KernelBackend, Mode, NetworkError, NodeInfo, PodNetwork, ServiceConfig, Tunnel,
+    DaemonListeners, DataPlane, KernelBackend, Mode, NetworkError, PodNetwork, ServiceConfig, Tunnel,
     host::{HostConfig, HostReconciler},
     proxy::{self, Proxy},
 };
 use quorate_objects::{
     identity::api_service_address,
     kinds::{NETWORKPOLICIES, PERSISTENTVOLUMECLAIMS, PODS},
-    node_role::{self, NodeRole},
     object::Object,
 };
 use quorate_operations::{replicated::ReplicationNetwork, standby::Fences};
 use quorate_proto::{error::chain, kv::txn::Revision, random::Random};
-use quorate_routing::{
-    address_conflict::AddressUses,
-    dns_client::DnsClient,
-    endpoints::{ServiceEndpoints, is_excluded_from_load_balancers},
-    network_policy::selecting_policies,
-};
+use quorate_routing::{address_conflict::AddressUses, dns_client::DnsClient, network_policy::selecting_policies};
 use quorate_runtime::{PodRef, RuntimeError};
+use quorate_state::{enforced::Enforced, faults::NodeFaults, local_node::LocalNode, snapshots::Snapshots};
 use quorate_task::Runner;
 use quorate_volume::layout::{Layout, disk_identity::Purpose};
 use thiserror::Error;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
 
-use super::{LocalNode, docker_writers::DockerWriters, faults::NodeFaults};
-use crate::{
-    cache::Snapshots,
-    membership::registration,
-    peer::{local_addresses::first_of_each_family, proxy_tunnel::LinkTunnel},
-};
-
-/// The node condition that publishes a node's [`Mode`]. It is false if the kernel forwards.
-pub(crate) const POD_NETWORK_RELAYED: &str = "PodNetworkRelayed";
+use super::docker_writers::DockerWriters;
+use crate::peer::proxy_tunnel::LinkTunnel;
 
 /// Time that a container waits for its pod's policies or DNS settings, before the agent reports it and retries.
 const POLICY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,7 +142,7 @@ impl NetworkSetup {
     }
 }
 
-/// The fields of the condition [`POD_NETWORK_RELAYED`].
+/// The fields of the condition `PodNetworkRelayed`.
 pub(crate) struct ModeCondition {
     pub(crate) status: &'static str,
     pub(crate) reason: &'static str,
@@ -168,46 +157,6 @@ pub(crate) fn describe_mode(mode: &Result<Mode, RelayReason>) -> ModeCondition {
         Ok(_) => routed("Tunnel", "the kernel routes pod traffic through an encrypted tunnel"),
         Err(because) => ModeCondition { status: "True", reason: "Relay", message: because.to_string() },
     }
-}
-
-/// Converts a Node for the data plane.
-pub(crate) fn node_info(node: &Object) -> Option<NodeInfo> {
-    let condition = node.condition(POD_NETWORK_RELAYED);
-    let mode = match condition.and_then(|condition| condition["reason"].as_str()) {
-        Some("Tunnel") => Mode::Tunnel,
-        Some("Direct") => Mode::Direct,
-        _ => Mode::Relay,
-    };
-    Some(NodeInfo {
-        id: node.as_node().id().filter(|_| !node_role::is_witness(node))?,
-        name: node.name().to_owned(),
-        pod_range: registration::pod_range(node)?,
-        addresses: first_of_each_family(&registration::addresses(node)),
-        mode,
-        zone: node.label("topology.kubernetes.io/zone").map(str::to_owned),
-        announces: !is_excluded_from_load_balancers(node),
-        is_worker: node_role::role(node) == NodeRole::Worker,
-        serves_ingress: node_role::serves_ingress(node),
-    })
-}
-
-/// Returns a node's own address in its pod CIDR, on which it replicates volumes.
-pub(crate) fn gateway_address(node: &Object) -> Option<Ipv4Addr> {
-    registration::pod_range(node).map(quorate_network::gateway)
-}
-
-/// The state whose network policies the kernel enforces, and the pods whose DNS settings apply.
-#[derive(Debug, Default)]
-pub(crate) struct Enforced {
-    pub(crate) revision: Revision,
-    /// The address of each local pod, by UID.
-    pub(crate) pods: BTreeMap<String, Ipv4Addr>,
-    /// The nodes to which the ports of replicated volumes are open. While it has one, they are closed to all else.
-    pub(crate) replication_peers: BTreeSet<String>,
-    /// The address of each [`DnsClient`] in the published zone, by UID. It does not depend on the kernel.
-    pub(crate) dns_clients: BTreeMap<String, Ipv4Addr>,
-    /// The Services of the last pass, whether or not the kernel has accepted them. `None` before the first.
-    pub(crate) services: Option<Arc<[Arc<ServiceEndpoints>]>>,
 }
 
 /// The pod network as replicated volumes use it. It has no rules on a simulated node.

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 
 use quorate_agent::{Allocatable, DeviceReport, NodePressure, StoredImage};
+use quorate_membership::{node_info::POD_NETWORK_RELAYED, registration};
 use quorate_network::Mode;
 use quorate_objects::{
     daemon_ports::{self, DaemonPorts},
@@ -17,13 +18,10 @@ use quorate_objects::{
 use quorate_proto::clock::{Timestamp, rfc3339};
 use quorate_routing::address_conflict;
 use quorate_runtime::RuntimeInfo;
+use quorate_state::{faults::FaultMessages, local_node::LocalNode};
 use serde_json::{Value, json};
 
-use super::{
-    faults::FaultMessages,
-    network::{POD_NETWORK_RELAYED, RelayReason, describe_mode},
-};
-use crate::membership::registration;
+use super::network::{RelayReason, describe_mode};
 
 /// Maximum number of pods per node, as in Kubernetes.
 /// Manual: limits/pods
@@ -165,7 +163,7 @@ fn features_condition(node: &Object, info: &RuntimeInfo, wall: Timestamp) -> Opt
 /// Like [`patch`] for a witness, which has no capacity.
 pub(crate) fn witness_patch(
     node: &Object,
-    own: &super::LocalNode,
+    own: &LocalNode,
     faults: &FaultMessages,
     kubelet_port: Option<u16>,
     wall: Timestamp,
@@ -182,7 +180,7 @@ pub(crate) fn witness_patch(
 /// Like [`patch`] for a node whose agent waits. What the agent has reported before stays.
 pub(crate) fn safe_mode_patch(
     node: &Object,
-    own: &super::LocalNode,
+    own: &LocalNode,
     faults: &FaultMessages,
     kubelet_port: Option<u16>,
     wall: Timestamp,

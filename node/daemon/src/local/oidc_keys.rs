@@ -7,9 +7,8 @@ use quorate_apiserver::Api;
 use quorate_objects::{kinds::CONFIGMAPS, settings::NAMESPACE, snapshot::Snapshot};
 use quorate_policy::security_settings::NAME;
 use quorate_proto::{kv::txn::Revision, limits::backoff::Backoff};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError, wait_until};
-
-use crate::cache::Snapshots;
 
 /// Interval between fetches. A key that the provider withdraws stays valid for up to this long.
 const INTERVAL: Duration = Duration::from_secs(5 * 60);

@@ -5,17 +5,16 @@
 use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quorate_membership::node_info::node_info;
 use quorate_network::NodeInfo;
 use quorate_objects::{
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
 use quorate_peer::{ConnectionClass, PeerTransport, StreamPriority, Upstream};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::{sync::watch, time::timeout};
-
-use super::network::node_info;
-use crate::cache::Snapshots;
 
 /// Interval between two attempts. A node counts after the second, so that an election changes no route.
 const INTERVAL: Duration = Duration::from_secs(2);

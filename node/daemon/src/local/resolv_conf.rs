@@ -16,13 +16,12 @@ use std::{
 
 use quorate_dns::{Responder, UpstreamMonitor};
 use quorate_fs::if_exists;
+use quorate_membership::local_addresses;
 use quorate_objects::node_fault::NodeFault;
 use quorate_proto::{error::chain, limits::backoff::Backoff};
+use quorate_state::faults::NodeFaults;
 use quorate_task::{Next, Pass, PassResult, Task};
 use thiserror::Error;
-
-use super::faults::NodeFaults;
-use crate::peer::local_addresses;
 
 /// Path of resolv.conf(5).
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";

@@ -3,9 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_apiserver::AccessControl;
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
-
-use crate::cache::Snapshots;
 
 /// Minimum interval between checks, which bounds their cost under a high write rate.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);

@@ -13,7 +13,9 @@ use std::{
 };
 
 use futures_util::future::{BoxFuture, OptionFuture};
+use quorate_backstop::resumed;
 use quorate_dns::{PodAddresses, Responder, Settings, Sources, Zone};
+use quorate_membership::{local_addresses, node_info::node_info};
 use quorate_network::{DataPlane, Desired, ListenAddr, NodeInfo};
 use quorate_objects::{
     backstop::{self, Component},
@@ -36,16 +38,13 @@ use quorate_routing::{
     network_policy::PolicyTable,
     network_settings::NetworkSettings,
 };
+use quorate_self_test::SelfTest;
+use quorate_state::{enforced::Enforced, faults::NodeFaults};
 use quorate_storage::replicated_volume::ReplicatedVolume;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::{sync::watch, time::sleep};
 
-use super::{
-    faults::NodeFaults,
-    network::{Enforced, node_info},
-    self_test::SelfTest,
-};
-use crate::{backstop::resumed, cache::local_overlay::LocalOverlay, peer::local_addresses};
+use crate::cache::local_overlay::LocalOverlay;
 
 /// Interval between checks of the host's addresses and listeners. It is short because
 /// clients wait for an address that a tool such as `keepalived` moves here.
@@ -424,6 +423,7 @@ impl DerivedState {
 
 #[cfg(test)]
 mod tests {
+    use quorate_membership::{node_info::POD_NETWORK_RELAYED, registration::provider_id};
     use quorate_network::Mode;
     use quorate_objects::object::Object;
     use quorate_proto::{
@@ -437,7 +437,6 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::{local::network::POD_NETWORK_RELAYED, membership::registration::provider_id};
 
     #[test]
     fn replication_peers_are_those_of_this_nodes_copies() {

@@ -3,10 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_objects::node_fault::NodeFault;
+use quorate_state::{data_dir::DataDir, faults::NodeFaults};
 use quorate_task::{Next, Pass, PassResult, Task, TaskError};
-
-use super::faults::NodeFaults;
-use crate::data_dir::DataDir;
 
 /// Interval between checks while a store is set aside.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -24,20 +24,16 @@ use quorate_proto::{
 };
 use quorate_routing::{address_conflict, address_conflict::AddressUses};
 use quorate_runtime::RuntimeInfo;
+use quorate_state::{faults::FaultMessages, local_node::LocalNode, snapshots::Snapshots};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, either_changed};
 use serde_json::Value;
 use tokio::sync::watch::{self};
 
 use super::network::RelayReason;
-use crate::{
-    cache::Snapshots,
-    local::{
-        LocalNode,
-        faults::FaultMessages,
-        network::NetworkStatus,
-        node_status::{self, LocalStatus},
-        resend_backoff::ResendBackoff,
-    },
+use crate::local::{
+    network::NetworkStatus,
+    node_status::{self, LocalStatus},
+    resend_backoff::ResendBackoff,
 };
 
 /// Delay before retrying a failed node status report.

@@ -2,9 +2,8 @@
 
 use quorate_objects::{capability::Capability, feature_gate};
 use quorate_raft::Store;
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
-
-use crate::cache::Snapshots;
 
 /// Waits for the gate to open.
 pub(crate) struct StoreGate {

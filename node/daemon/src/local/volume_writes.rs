@@ -19,13 +19,12 @@ use quorate_fs::if_exists;
 use quorate_offload::blocking;
 use quorate_proto::{error::chain, kv::txn::Txn, random::Random};
 use quorate_raft::Store;
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use tokio::{
     net::unix::pipe,
     time::{Instant, sleep_until},
 };
-
-use crate::cache::Snapshots;
 
 /// A volume that is written all the time causes one entry per interval, after a burst of this many.
 const ENTRY_INTERVAL: Duration = Duration::from_mins(10);

@@ -12,6 +12,9 @@ use std::{
 
 use quorate_agent::{Agent, EndpointDrain, ImagePeers, LocalEndpoint, NetworkGate, Reporter, TokenSource};
 use quorate_apiserver::ObjectStore;
+use quorate_distribution::{ImageService, ImageServiceDeps};
+use quorate_membership::{local_addresses::first_of_each_family, registration};
+use quorate_metrics::MetricsReader;
 use quorate_objects::{backstop::Component, snapshot::Snapshot};
 use quorate_operations::{
     VolumeHost,
@@ -23,31 +26,25 @@ use quorate_operations::{
 use quorate_peer::Upstream;
 use quorate_proto::{ids::NodeId, kv::txn::Revision, rpc::cluster_status::MemberState};
 use quorate_runtime::{ReplicatedMounts, host::volume::volumes_dir};
+use quorate_self_test::{SelfTest, Subject, host_path_space};
+use quorate_state::{data_dir, enforced::Enforced, snapshots::Snapshots};
 use quorate_task::Runner;
+use quorate_worker_sync::hub::WorkerHub;
 use tokio::sync::{OnceCell, watch};
 
 use super::{NodeDeps, StartError};
 use crate::{
-    backend::images::{ImageService, ImageServiceDeps},
-    backstop,
-    cache::{Snapshots, agent_view::AgentView, local_overlay::LocalOverlay},
-    data_dir,
+    cache::{agent_view::AgentView, local_overlay::LocalOverlay},
     local::{
         docker_writers::ConflictMonitor,
         endpoint_drain::{DrainCoordinator, RouteProgress},
-        host_path_space,
-        network::{Enforced, NetworkStatus, PolicyGate, VolumeNetwork},
+        network::{NetworkStatus, PolicyGate, VolumeNetwork},
         node_status,
         reachability::Reachability,
-        self_test::{SelfTest, Subject},
         service_sync::ServiceSync,
         status_reporter::{AgentStatus, AgentlessStatus, StatusSender},
     },
-    membership::registration,
-    metrics::MetricsReader,
-    peer::local_addresses::first_of_each_family,
     peer::proxy_tunnel::LinkTunnel,
-    worker_sync::hub::WorkerHub,
 };
 
 /// The handles that other subsystems need before the agent can start.
@@ -313,12 +310,12 @@ impl AgentLaunch {
             return;
         }
         let runner = &self.runner;
-        if backstop::is_paused(Component::Agent) {
+        if quorate_backstop::is_paused(Component::Agent) {
             let reporter = Arc::clone(&self.reporter);
             let status =
                 AgentlessStatus::new(deps.status_sender(snapshots.clone(), reporter), node_status::safe_mode_patch);
             tokio::select! {
-                () = backstop::resumed(Component::Agent) => {}
+                () = quorate_backstop::resumed(Component::Agent) => {}
                 () = runner.run("node_status", status) => return,
             }
         }

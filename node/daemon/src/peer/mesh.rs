@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use quorate_membership::{join_approval, registration};
 use quorate_mesh::{Alpn, Mesh, Peers, WeakMesh};
 use quorate_objects::{
     kinds::NODES,
@@ -19,16 +20,11 @@ use quorate_peer::{
     Upstream, Writer,
 };
 use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, release::StepTooLong};
-use quorate_raft::Store;
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::{
     sync::{SetOnce, watch},
     time::timeout,
-};
-
-use crate::{
-    cache::Snapshots,
-    membership::{join_approval, registration},
 };
 
 /// Interval between address lookups while there is no leader.

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use quorate_membership::registration;
 use quorate_network::proxy::{Receiver, Sender, Tunnel, TunnelError};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, StreamHeader};
-
-use crate::{cache::Snapshots, membership::registration};
+use quorate_state::snapshots::Snapshots;
 
 /// Opens data streams over mesh links.
 pub(crate) struct LinkTunnel {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_keys::state::KeyState;
+use quorate_leader::certificate_secret::AUTHORITY_SECRET;
 use quorate_mesh::WebCertificateInfo;
 use quorate_objects::{
     diagnosis::Finding, kinds::SECRETS, secret::secret_value, settings::NAMESPACE, snapshot::Snapshot,
 };
 use quorate_proto::clock::{Timestamp, time_between};
-
-use crate::{certificate_secret::AUTHORITY_SECRET, keys::state::KeyState};
 
 const NOTICE: Duration = Duration::from_hours(180 * 24);
 
@@ -57,12 +57,12 @@ fn check_ingress_ca(snapshot: &Snapshot, now: Timestamp) -> Option<Finding> {
 mod tests {
     use data_encoding::BASE64;
     use quorate_host::clock::SystemRandom;
+    use quorate_keys::testing::{KeyedCluster, at};
     use quorate_mesh::WebCertificate;
     use quorate_objects::kinds::CLUSTERS;
     use serde_json::json;
 
     use super::*;
-    use crate::keys::testing::{KeyedCluster, at};
 
     const DAY: i64 = 86_400;
 

@@ -5,6 +5,7 @@ use quorate_ingress::{
     acme::{DnsSettings, ExternalAccount},
     certificates::requests,
 };
+use quorate_leader::certificate_secret::SecretChecker;
 use quorate_mesh::ClientAuthorities;
 use quorate_objects::{
     diagnosis::Finding,
@@ -24,8 +25,6 @@ use quorate_routing::{
     issuance_failure::REFUSAL_REASON,
     network_settings::{self, NetworkSettings},
 };
-
-use crate::certificate_secret::SecretChecker;
 
 /// Returns the problems, in no particular order.
 pub(super) fn find(snapshot: &Snapshot, now: Timestamp) -> Vec<Problem> {

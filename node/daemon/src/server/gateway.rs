@@ -14,11 +14,13 @@ use std::{
 
 use async_trait::async_trait;
 use ipnet::Ipv4Net;
+use quorate_membership::registration;
 use quorate_mesh::{Handler, Stream, WeakMesh};
 use quorate_objects::{live_nodes::live_members, snapshot::Snapshot};
 use quorate_peer::{self as peer, ConnectionClass, PeerTransport, Reader, StreamHeader, Upstream, Writer};
 use quorate_proto::{error::chain, ids::NodeId, limits::connection_pool::ConnectionPool};
 use quorate_routing::network_settings::NetworkSettings;
+use quorate_state::snapshots::Snapshots;
 use quorate_task::Runner;
 use tokio::{
     io::{AsyncRead, AsyncWrite, copy_bidirectional, join},
@@ -32,7 +34,6 @@ use super::{
     https::{self, HttpsServer},
     worker_certificates::WorkerCertificates,
 };
-use crate::{cache::Snapshots, membership::registration};
 
 /// Maximum number of connections that are passed through.
 const MAX_CONNECTIONS: usize = 4096;

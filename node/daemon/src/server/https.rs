@@ -27,6 +27,7 @@ use quorate_apiserver::{
     rest::{Backend, Client, Frontend},
 };
 use quorate_mesh::{Https, HttpsUser};
+use quorate_metrics::credentials;
 use quorate_proto::{
     clock::Clock,
     error::{ApiError, chain},
@@ -49,10 +50,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    metrics::credentials,
-    server::{credential, pod_streams::PodStreams},
-};
+use crate::server::{credential, pod_streams::PodStreams};
 
 /// Maximum number of concurrent handshakes per address.
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 128;

@@ -4,8 +4,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quorate_membership::registration;
 use quorate_objects::kinds::{NODES, Registry};
-use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, Upstream, Writer};
+use quorate_peer::{self as peer, LinkError, PeerTransport, Reader, Upstream, Writer, api_call};
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason, chain},
@@ -17,17 +18,13 @@ use quorate_proto::{
     },
 };
 use quorate_raft::Status;
+use quorate_self_test::SelfTest;
+use quorate_state::{local_node::LocalNode, snapshots::Snapshots};
 use quorate_task::TaskRegistry;
 use tokio::sync::watch;
 
 use super::{respond, unix_socket::LocalService};
-use crate::{
-    backend::{cluster_status, task_status},
-    cache::Snapshots,
-    local::{LocalNode, self_test::SelfTest},
-    membership::registration,
-    peer::api_call,
-};
+use crate::backend::{cluster_status, task_status};
 
 /// Timeout for a member's description of the cluster.
 const OVERVIEW_TIMEOUT: Duration = Duration::from_millis(2500);

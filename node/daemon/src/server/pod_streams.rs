@@ -12,18 +12,18 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use quorate_agent::{Agent, InputStream, client_disconnected};
 use quorate_apiserver::{Api, BudgetExceeded, BudgetPermit, Caller, Resource, Tenant};
+use quorate_membership::registration;
 use quorate_peer::{self as peer, ConnectionClass, LinkError, PeerTransport, Reader, Writer};
 use quorate_proto::{
     codec::cap,
     error::{ApiError, Reason, chain},
     rpc::{Request, Response, streaming::Connect},
 };
+use quorate_state::snapshots::Snapshots;
 use tokio::{
     io::AsyncWriteExt as _,
     sync::{OnceCell, mpsc},
 };
-
-use crate::{cache::Snapshots, membership::registration};
 
 /// Timeout for reaching the node that runs a pod.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

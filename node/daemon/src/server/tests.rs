@@ -2,6 +2,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_keys::testing::CLUSTER;
 use quorate_mesh::{Client, ClusterAuthority, Handler, Identity, Mesh, Stream, UserIdentity};
 use quorate_proto::rpc::cluster::NodeRole;
 use serde_json::json;
@@ -10,7 +11,7 @@ use tokio::sync::SetOnce;
 use super::{quic::NodeServices, *};
 use crate::{
     server::{quic::StreamAcceptor, request_limits::MAX_WATCHES},
-    testing::{CLUSTER, SingleNode, namespace, start_mesh, wait_until, watch, within},
+    testing::{SingleNode, namespace, start_mesh, wait_until, watch, within},
 };
 
 /// Counts the streams that are being served.

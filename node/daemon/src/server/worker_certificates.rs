@@ -7,6 +7,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use quorate_keys::{
+    sealer::{SecretError, SecretSealer},
+    state::{self, KeyState},
+};
 use quorate_mesh::{Https, IdentityError, check_serving_name};
 use quorate_objects::{object::Object, snapshot::Snapshot};
 use quorate_proto::{
@@ -15,11 +19,6 @@ use quorate_proto::{
     random::Random,
 };
 use thiserror::Error;
-
-use crate::keys::{
-    sealer::{SecretError, SecretSealer},
-    state::{self, KeyState},
-};
 
 /// Time for which a certificate is used. It is far shorter than the validity, and bounds the effect of
 /// a clock that was wrong.

@@ -7,12 +7,12 @@ use quorate_objects::node_fault::NodeFault;
 use quorate_peer::{self as peer, LinkError, Reader, Upstream, Writer};
 use quorate_proto::{codec::cap, ids::NodeId, kv::query::ReadConsistency};
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
-
-use super::{Services, respond};
-use crate::worker_sync::{
+use quorate_worker_sync::{
     protocol::{MemberMessage, TokenRequest},
     tokens,
 };
+
+use super::{Services, respond};
 
 /// Forwards one batch of heartbeats in each pass.
 struct HeartbeatForwarder {

@@ -10,6 +10,8 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use quorate_agent::Agent;
+use quorate_distribution::ImageService;
+use quorate_metrics::{MetricsReader, reports::NodeReports};
 use quorate_network::proxy::Proxy;
 use quorate_objects::node_role::{self, NodeRole};
 use quorate_operations::{VolumeHost, standby::Leases};
@@ -26,10 +28,6 @@ use quorate_upgrade::service::UpgradeService;
 use tokio::{io::AsyncWriteExt as _, sync::OnceCell};
 
 use super::{limited_api::LimitedApi, pod_streams, send_error, serve_transfer, until_cancelled};
-use crate::{
-    backend::images::ImageService,
-    metrics::{MetricsReader, reports::NodeReports},
-};
 
 /// Maximum number of log bytes per frame.
 const LOG_FRAME: usize = 64 << 10;

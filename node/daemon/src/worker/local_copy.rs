@@ -27,11 +27,9 @@ use quorate_proto::{
         txn::{Change, Revision, Versioned},
     },
 };
+use quorate_worker_sync::protocol::{Digest, Entry, MAX_FRAME, Update};
 
-use crate::{
-    cache::sweeper::Sweeper,
-    worker_sync::protocol::{Digest, Entry, MAX_FRAME, Update},
-};
+use crate::cache::sweeper::Sweeper;
 
 const PRIVATE_FILE: &str = "private";
 const SHARED_FILE: &str = "shared";
@@ -200,8 +198,9 @@ fn retires_node(before: &Snapshot, after: &Snapshot) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use quorate_keys::testing::KeyedCluster;
+
     use super::*;
-    use crate::keys::testing::KeyedCluster;
 
     #[test]
     fn only_a_lost_id_or_role_retires_a_node() {

@@ -15,11 +15,12 @@ use quorate_proto::{
     ids::RequestId,
     rpc::{Request, Response, StatusUpdate},
 };
+use quorate_state::snapshots::Snapshots;
+use quorate_worker_sync::protocol::TokenRequest;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use super::local_copy::LocalStorage;
-use crate::{cache::Snapshots, worker_sync::protocol::TokenRequest};
 
 const TOKENS_FILE: &str = "tokens";
 

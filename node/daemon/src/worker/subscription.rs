@@ -20,6 +20,7 @@ use quorate_proto::{
     limits::backoff::Backoff,
 };
 use quorate_task::{Next, Pass, PassResult, Task};
+use quorate_worker_sync::protocol::{Entry, MAX_FRAME, MemberMessage, Update, WorkerMessage};
 use thiserror::Error;
 use tokio::{
     sync::watch,
@@ -27,11 +28,7 @@ use tokio::{
 };
 
 use super::{ViewFilter, local_copy::LocalCopy};
-use crate::{
-    cache::sweeper::Sweeper,
-    local::endpoint_drain::RouteProgress,
-    worker_sync::protocol::{Entry, MAX_FRAME, MemberMessage, Update, WorkerMessage},
-};
+use crate::{cache::sweeper::Sweeper, local::endpoint_drain::RouteProgress};
 
 /// Time that a member has to answer a heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);

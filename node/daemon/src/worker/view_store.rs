@@ -15,8 +15,7 @@ use quorate_proto::{
         txn::{Outcome, Revision, Txn, Versioned},
     },
 };
-
-use crate::cache::Snapshots;
+use quorate_state::snapshots::Snapshots;
 
 pub(super) struct ViewStore(pub Snapshots);
 

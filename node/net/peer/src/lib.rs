@@ -6,6 +6,7 @@
 //!
 //! Invariant: callers identify peers by node ID, never by address.
 
+pub mod api_call;
 mod transport;
 
 pub use transport::{

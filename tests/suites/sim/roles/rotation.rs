@@ -2,13 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_node::cluster_config::CLUSTER;
 use quorate_objects::{
     kinds::{CLUSTERS, NODES, SECRETS},
     node_role::{ISSUER, NodeRole},
     object::Object,
 };
 use quorate_proto::rpc::{Request, cluster::ClusterRequest};
+use quorate_state::cluster_config::CLUSTER;
 use quorate_tests::sim::Sim;
 use rand::RngExt as _;
 use serde_json::Value;

@@ -4,12 +4,12 @@ use std::io;
 
 use quorate_client::output::{self, Console, short_backup_id};
 use quorate_commands::volume::format;
-use quorate_node::recovery::backup::RestoreTarget;
 use quorate_operations::site::{
     catalog::SiteBackup,
     plan::{NewerBackup, SitePlan},
 };
 use quorate_proto::clock::Timestamp;
+use quorate_recovery::backup::RestoreTarget;
 
 /// Names the selected backup.
 pub(super) fn print_choice(selected: &SiteBackup, now: Timestamp, console: &mut Console<'_>) -> io::Result<()> {

@@ -11,18 +11,18 @@
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
+use quorate_membership::mdns;
 use quorate_mesh::{
     Identity,
     join::{self, DiskCopy},
 };
 use quorate_proto::{clock::rfc3339, error::ApiError, rpc::cluster::NodeRole};
 use quorate_raft::Fault;
+use quorate_state::data_dir::{DataDirError, FenceRecord, NodeRecord};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     daemon::{Daemon, NOT_STARTED, startup_error},
-    data_dir::{DataDirError, FenceRecord, NodeRecord},
-    peer::mdns,
     server::fenced::{NO_REPLICA_HINT, rejection},
 };
 

@@ -13,9 +13,8 @@ use nix::errno::Errno;
 use quorate_objects::node_fault::NodeFault;
 use quorate_offload::blocking;
 use quorate_raft::Fault;
+use quorate_state::{data_dir::DataDir, faults::NodeFaults};
 use tokio::time::sleep;
-
-use crate::{data_dir::DataDir, local::faults::NodeFaults};
 
 /// Interval between checks of the disk.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,7 +3,7 @@
 //!
 //! An older copy that starts first retires the ID that both share, so the newer copy finds itself
 //! removed. It cannot tell that from a deletion, so every removed member asks, and the cluster decides
-//! (`node/daemon/src/membership/id_replacement.rs`).
+//! (`node/cluster/membership/src/id_replacement.rs`).
 //!
 //! Invariant: neither side deletes a volume.
 
@@ -19,12 +19,10 @@ use quorate_proto::{
     rpc::cluster_status::MemberState,
 };
 use quorate_raft::Store;
+use quorate_state::data_dir::{FenceRecord, NodeRecord};
 use tokio::sync::watch;
 
-use crate::{
-    daemon::{Daemon, NOT_STARTED},
-    data_dir::{FenceRecord, NodeRecord},
-};
+use crate::daemon::{Daemon, NOT_STARTED};
 
 /// Delay between requests that no member has decided.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

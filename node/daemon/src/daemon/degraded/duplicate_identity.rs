@@ -13,12 +13,10 @@ use std::net::SocketAddr;
 
 use quorate_mesh::{Identity, find_duplicate};
 use quorate_proto::error::{ApiError, Reason};
+use quorate_state::data_dir::NodeRecord;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    daemon::{Daemon, start::reject_local_requests},
-    data_dir::NodeRecord,
-};
+use crate::daemon::{Daemon, start::reject_local_requests};
 
 /// Returns the address of the original, if a node with this identity responds at a former address
 /// that this machine no longer has.

@@ -28,10 +28,11 @@ use quorate_proto::{
     random::Random,
 };
 use quorate_raft::{Fault, Store};
+use quorate_state::data_dir::FenceRecord;
 use serde_json::json;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{backend::objects::RaftObjectStore, daemon::Daemon, data_dir::FenceRecord};
+use crate::{backend::objects::RaftObjectStore, daemon::Daemon};
 
 /// Annotation on a node that was recovered alone although the others had a quorum. The value is its
 /// epoch.
@@ -146,18 +147,19 @@ pub(crate) fn stale_epoch_error(fenced: &FenceRecord) -> ApiError {
 #[cfg(test)]
 mod tests {
     use quorate_host::clock::SystemRandom;
+    use quorate_keys::testing::CLUSTER;
     use quorate_mesh::PeerState;
     use quorate_proto::ids::RequestId;
     use serde_json::Value;
 
     use super::*;
-    use crate::testing::{CLUSTER, SingleNode, within};
+    use crate::testing::{SingleNode, within};
 
     const SURVIVOR: NodeId = NodeId(3);
 
     fn survivor(ready: &str) -> Value {
         json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"},
-            "spec": {"providerID": crate::membership::registration::provider_id(CLUSTER, SURVIVOR)},
+            "spec": {"providerID": quorate_membership::registration::provider_id(CLUSTER, SURVIVOR)},
             "status": {"conditions": [{"type": "Ready", "status": ready}]}})
     }
 

@@ -4,27 +4,26 @@ use std::{fs, path::Path, time::Duration};
 
 use quorate_apiserver::ObjectStore as _;
 use quorate_host::clock::{SystemClock, SystemRandom};
+use quorate_keys::{sealer::SecretSealer, testing::CLUSTER};
+use quorate_membership::{
+    join_approval::JoinApprover,
+    join_tokens,
+    registration::{CreationContext, bootstrap},
+};
 use quorate_mesh::{ClusterAuthority, ClusterKey, Identity, Mesh, PrivateKey, join::is_pending};
 use quorate_objects::kinds::NODES;
 use quorate_options::voters::MAX_VOTERS;
 use quorate_proto::{clock::Clock, ids::NodeId, kv::query::ReadConsistency, random::Random, rpc::handshake::Epoch};
+use quorate_state::{cluster_config::ClusterSettings, data_dir::DataDir};
 
 use super::*;
 use crate::{
-    cluster_config::ClusterSettings,
     daemon::{
         Settings,
         tests::{existing_node, settings, stopped},
         up,
     },
-    data_dir::DataDir,
-    keys::sealer::SecretSealer,
-    membership::{
-        join_approval::JoinApprover,
-        join_tokens,
-        registration::{CreationContext, bootstrap},
-    },
-    testing::{CLUSTER, SingleNode, pending_handler, start_mesh},
+    testing::{SingleNode, pending_handler, start_mesh},
 };
 
 /// A single-node cluster, n1, and a single-use join token.

@@ -5,9 +5,9 @@ use std::path::Path;
 use quorate_options::paths::DEFAULT_RUN_DIR;
 use quorate_proto::error::ApiError;
 use quorate_runtime::RuntimeError;
+use quorate_state::data_dir;
 
 use super::{RuntimeFactory, RuntimeKind, blocking, cgroup_parent, systemd};
-use crate::data_dir;
 
 impl RuntimeFactory {
     /// Removes both runtimes, as far as there is a sign of them. `is_data_dir` tells whether a node has

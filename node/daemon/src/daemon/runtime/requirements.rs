@@ -13,13 +13,13 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use quorate_host::clock::{SystemClock, SystemRandom};
 use quorate_native::{PullConfig, maintenance};
 pub use quorate_runtime::RuntimeFeatures;
+use quorate_state::data_dir;
 use thiserror::Error;
 
 use super::{
     RuntimeFactory, RuntimeSettings,
     oci_runtime::{self, OciRuntimes},
 };
-use crate::data_dir;
 
 /// The first kernel with both `openat2` and volatile overlays.
 const MIN_KERNEL: Version = Version::new(5, 10);

@@ -15,12 +15,10 @@ use quorate_proto::{
     rpc::cluster::NodeRole,
 };
 use quorate_runtime::{Role, RunState, Runtime, RuntimeError};
+use quorate_state::data_dir::{self, NodeRecord, RuntimeRecord};
 
 use super::{Basis, DEFAULT_DOCKER_SOCKET, RuntimeFactory, RuntimeKind, Selection, blocking, stored_record, systemd};
-use crate::{
-    daemon::{Daemon, NOT_STARTED, setup::stored_role, start::reject_local_requests},
-    data_dir::{self, NodeRecord, RuntimeRecord},
-};
+use crate::daemon::{Daemon, NOT_STARTED, setup::stored_role, start::reject_local_requests};
 
 const SWITCH_FAILED: &str = "failed to switch the container runtime";
 

@@ -2,12 +2,12 @@
 
 use std::net::SocketAddr;
 
+use quorate_state::data_dir::NodeRecord;
 use quorate_task::Runner;
 
 use super::Clients;
 use crate::{
     daemon::shutdown::ShutdownHandles,
-    data_dir::NodeRecord,
     local::kubelet_port::Listen,
     server::{
         gateway::Gateway,

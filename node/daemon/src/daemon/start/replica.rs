@@ -2,13 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quorate_audit_log::AuditLog;
 use quorate_fs::if_exists;
+use quorate_keys::sealer::SecretSealer;
+use quorate_membership::join_approval::JoinApprover;
 use quorate_mesh::Mesh;
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     rpc::cluster::NodeRole,
 };
 use quorate_raft::{BALLAST, Config as StoreConfig, Fault, OpenError, Storage, Store, Timing};
+use quorate_recovery::{scheduled_backup, volume_adoption};
+use quorate_state::data_dir::NodeRecord;
 use quorate_task::Runner;
 use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
@@ -26,16 +31,12 @@ use crate::{
         shutdown::ShutdownHandles,
         startup_error,
     },
-    data_dir::NodeRecord,
-    keys::sealer::SecretSealer,
     local::oidc_keys,
-    membership::join_approval::JoinApprover,
     node::{Node, NodeDeps, Replica},
     peer::raft_transport::RaftNetwork,
-    recovery::{scheduled_backup, volume_adoption},
     server::{
-        audit_log::AuditLog, gateway::TunnelServer, https::HttpsServer, limited_api::LimitedApi, quic::NodeServices,
-        unix_socket, worker_certificates::WorkerCertificates,
+        gateway::TunnelServer, https::HttpsServer, limited_api::LimitedApi, quic::NodeServices, unix_socket,
+        worker_certificates::WorkerCertificates,
     },
 };
 
@@ -198,7 +199,7 @@ fn start_member_tasks(
     runner.spawn("volume_adoption", adoption);
     let audit_log =
         AuditLog::new(data_dir.path().join("audit"), snapshots.clone(), Arc::clone(clock), Arc::clone(random));
-    audit_log.start(runner, objects.clone());
+    audit_log.start(runner, Arc::new(objects.clone()));
     services.api.access().enable_audit(audit_log);
     runner.spawn(
         // The task fails if a member cannot fetch the keys of the [identity provider](security.md#outages).

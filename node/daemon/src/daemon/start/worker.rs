@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use quorate_proto::error::ApiError;
+use quorate_state::data_dir::{DataDirError, NodeRecord};
 
 use super::{Clients, Running};
 use crate::{
     daemon::{
         Daemon, NOT_STARTED, credentials::Keys, sealed_files::SealedFiles, shutdown::ShutdownHandles, startup_error,
     },
-    data_dir::{DataDirError, NodeRecord},
     node::NodeDeps,
     server::quic::NodeServices,
     worker::{Worker, WorkerDeps},

@@ -16,12 +16,12 @@ use nix::{
     },
     unistd::dup2_stdin,
 };
+use quorate_backstop::Guarded;
 use quorate_host::clock::{SystemClock, SystemRandom};
 use quorate_ingress::{Config, process::DaemonClock};
 use quorate_mesh::IngressTls;
 
 use super::tls::MeshTls;
-use crate::backstop::{self, Guarded};
 
 /// Maximum number of client connections, and of requests in progress. If the limit on open files divided by
 /// {FILES_PER_CONNECTION} is less, that applies.
@@ -43,7 +43,7 @@ pub fn run(directory: PathBuf) -> io::Result<()> {
     // With a second descriptor, the daemon would not notice the end of the connection.
     dup2_stdin(File::open("/dev/null")?)?;
 
-    let _clean_exit = backstop::install(Guarded::IngressProxy, &directory);
+    let _clean_exit = quorate_backstop::install(Guarded::IngressProxy, &directory);
     let (open_files, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let clock = Arc::new(DaemonClock::new(Arc::new(SystemClock::start())));
     let config = Config {

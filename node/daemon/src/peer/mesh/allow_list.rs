@@ -15,6 +15,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::join_all};
+use quorate_membership::roster::OwnRegistration;
 use quorate_mesh::{Mesh, RegisteredAt};
 use quorate_objects::{
     capability::Capability,
@@ -22,7 +23,7 @@ use quorate_objects::{
     node_role::{self, NodeRole},
     snapshot::Snapshot,
 };
-use quorate_peer::PeerTransport;
+use quorate_peer::{PeerTransport, api_call};
 use quorate_proto::{
     clock::Instant,
     ids::NodeId,
@@ -30,11 +31,11 @@ use quorate_proto::{
     rpc::{ClusterStatus, Request, Response},
 };
 use quorate_raft::{Status, Store};
+use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task};
 use tokio::{sync::watch, time::sleep};
 
 use super::lost_join;
-use crate::{cache::Snapshots, membership::roster::OwnRegistration, peer::api_call};
 
 /// Time without a leader before an isolated node admits unknown nodes. It exceeds an election even
 /// with the `edge` timing profile.
@@ -284,11 +285,12 @@ async fn query_status(links: &dyn PeerTransport, member: NodeId) -> Option<Clust
 
 #[cfg(test)]
 mod tests {
+    use quorate_keys::testing::{CLUSTER, KeyedCluster};
+    use quorate_membership::registration::provider_id;
     use quorate_proto::rpc::Member;
     use serde_json::json;
 
     use super::*;
-    use crate::{keys::testing::KeyedCluster, membership::registration::provider_id, testing::CLUSTER};
 
     const N1: NodeId = NodeId(1);
     const N3: NodeId = NodeId(3);

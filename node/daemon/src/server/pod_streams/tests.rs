@@ -1,5 +1,6 @@
 use async_trait::async_trait;
 use bytes::Bytes;
+use quorate_keys::testing::CLUSTER;
 use quorate_peer::StreamPriority;
 use quorate_proto::{
     ids::NodeId,
@@ -11,7 +12,7 @@ use tokio::io::DuplexStream;
 use super::*;
 use crate::{
     server::Services,
-    testing::{CLUSTER, SingleNode, namespace, within},
+    testing::{SingleNode, namespace, within},
 };
 
 /// A transport that connects another node to the single test node.
