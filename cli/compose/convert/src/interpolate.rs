@@ -42,8 +42,7 @@ impl Interpolator<'_> {
 
     /// Returns the variables in a text that have a value.
     fn set_variables(&mut self, text: &str) -> Result<Variables> {
-        let unescaped = text.split("$$").flat_map(|part| part.split('$').skip(1));
-        let names: BTreeSet<&str> = unescaped.map(|rest| split_name(rest.trim_start_matches('{')).0).collect();
+        let names: BTreeSet<&str> = referenced_names(text).collect();
         let mut variables = Variables::new();
         for name in names {
             let Some(value) = self.lookup(name).filter(|value| !value.is_empty()) else { continue };
@@ -124,6 +123,12 @@ impl Interpolator<'_> {
 
 fn invalid() -> Diagnostic {
     Diagnostic::new("`${` must start a variable such as `${NAME}` or `${NAME:-default}`").hint(ESCAPE_HINT)
+}
+
+/// Iterates over the variables that a text substitutes.
+pub(crate) fn referenced_names(text: &str) -> impl Iterator<Item = &str> {
+    let unescaped = text.split("$$").flat_map(|part| part.split('$').skip(1));
+    unescaped.map(|rest| split_name(rest.trim_start_matches('{')).0)
 }
 
 /// Splits off the variable name at the start of `text`, which is empty if there is none.

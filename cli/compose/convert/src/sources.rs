@@ -27,7 +27,7 @@ pub struct Sources {
     pub local_node: Option<String>,
     /// The Compose files and the env files, which a user may want to edit.
     pub definitions: BTreeSet<PathBuf>,
-    /// The variables of the process that these files mention.
+    /// The variables of the process whose values these files take.
     pub environment: BTreeMap<String, String>,
     /// Every file that was read or looked at.
     pub recorded: RecordedFiles,

@@ -213,3 +213,17 @@ fn syntax_error_points_out_a_no_break_space() {
     assert_eq!(hint("name:\u{a0}shop\nservices: {}").as_deref(), Some(expected));
     assert_eq!(hint("name shop\nservices: {}"), None);
 }
+
+#[test]
+fn only_the_shell_variables_that_a_file_takes_are_stored() {
+    let names = ["BARE", "DERIVED", "ESCAPED", "LISTED", "LITERAL", "NOTED", "NULL", "SECRET", "USED", "WORD"];
+    let mut options = options();
+    options.environment = names.iter().map(|name| ((*name).to_owned(), "x".to_owned())).collect();
+    let text = "# CI logs in with $NOTED\n\
+        services:\n  a: {image: i, command: 'trap exit WORD $$ESCAPED ${UNSET:-$USED}', environment: [LISTED]}\n  \
+        b: {image: i, environment: {LITERAL: test, 'NULL': }, env_file: b.env, secrets: [s]}\n\
+        secrets: {s: {environment: SECRET}}\n";
+    let files = [("compose.yaml", text), ("b.env", "# $NOTED\nA=$DERIVED\nBARE\n")];
+    let stored = convert_files(&options, &files).unwrap().sources.environment;
+    assert_eq!(Vec::from_iter(stored.keys()), ["BARE", "DERIVED", "LISTED", "NULL", "SECRET", "USED"]);
+}
