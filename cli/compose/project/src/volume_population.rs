@@ -38,6 +38,7 @@ use quorate_commands::{
 };
 use quorate_compose::{Location, PROJECT_LABEL, Project, ProjectId, Resource, Service, dns_label};
 use quorate_objects::{
+    json_list::items,
     kinds::{PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
 };
@@ -46,7 +47,7 @@ use quorate_proto::{
     kv::query::ReadConsistency,
     rpc::Propagation,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::{
@@ -249,6 +250,25 @@ pub(crate) fn copy_pod(project: &ProjectId, model: PodModel<'_>, claims: &[&str]
     copier
 }
 
+/// Returns the pod spec of a service, with the constraints of all services that mount one of `claims`. The first pod
+/// decides the node of a new volume.
+fn spec_for_claims(service: &Service, services: &[Service], claims: &[&str]) -> Value {
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    let spec_of = |service: &Service| service.workload.object["spec"]["template"]["spec"].clone();
+    let is_user = |other: &&Service| other.claims.iter().any(|mount| claims.contains(&mount.claim.as_str()));
+    let mut expressions = Vec::new();
+    for user in services.iter().filter(is_user).map(spec_of) {
+        // The conversion writes a single term.
+        let term = &user["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"][0];
+        expressions.extend_from_slice(items(&term["matchExpressions"]));
+    }
+    let mut spec = spec_of(service);
+    if !expressions.is_empty() {
+        spec["affinity"]["nodeAffinity"][REQUIRED] = json!({"nodeSelectorTerms": [{"matchExpressions": expressions}]});
+    }
+    spec
+}
+
 /// The executor of a [`Plan`].
 struct Populator<'a> {
     project: &'a Project,
@@ -355,8 +375,8 @@ impl Populator<'_> {
     /// Builds the pod that populates `claims`, which `container` of `service` mounts. `is_running` tells
     /// whether the service's own pods already reserve its resources.
     fn copy_pod(&self, service: &Service, container: &str, claims: &[&str], is_running: bool) -> CopyPod {
-        let model = PodModel { spec: &service.workload.object["spec"]["template"]["spec"], container, is_running };
-        copy_pod(&self.project.id, model, claims)
+        let spec = spec_for_claims(service, &self.project.services, claims);
+        copy_pod(&self.project.id, PodModel { spec: &spec, container, is_running }, claims)
     }
 
     /// Copies the newly mounted paths of a service that their claims lack.
@@ -586,5 +606,27 @@ impl Populator<'_> {
             Ok(claim)
         };
         session.edit(&PERSISTENTVOLUMECLAIMS, name, false, edit).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_pod_obeys_the_constraints_of_every_service_with_its_volume() {
+        let file = "{name: shop, volumes: {data: {}, other: {}}, services: {backup: {image: i, volumes: ['data:/a', 'other:/b']}, \
+            db: {image: i, volumes: ['data:/a'], deploy: {placement: {constraints: ['node.hostname == n1']}}}}}";
+        let directory = tempfile::tempdir().unwrap();
+        let options = quorate_compose::Options {
+            files: vec!["-".into()],
+            stdin: file.into(),
+            working_directory: directory.path().to_owned(),
+            ..Default::default()
+        };
+        let services = quorate_compose::convert(&options, &compose::LocalFiles).unwrap().services;
+        let backup = services.iter().find(|service| service.name == "backup").unwrap();
+        let is_on_n1 = |claim| spec_for_claims(backup, &services, &[claim])["affinity"].to_string().contains("n1");
+        assert_eq!(["data", "other"].map(is_on_n1), [true, false]);
     }
 }
