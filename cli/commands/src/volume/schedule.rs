@@ -140,7 +140,9 @@ fn with_flags(base: Schedule, flags: &ScheduleFlags) -> Schedule {
 fn daily_backups(current: Option<Schedule>, flags: &ScheduleFlags) -> Option<u32> {
     let covered = || {
         let (current, every) = current.zip(flags.every).filter(|_| flags.keep.is_none())?;
-        Some(current.daily_backups_for(every.as_secs()).min(MAX_KEEP)).filter(|days| *days != current.keep_daily)
+        // Days that were only inherited are set too, because the inheritance depends on the interval.
+        let is_shorter = every.as_secs() < current.every_seconds;
+        Some(current.daily_backups_for(every.as_secs()).min(MAX_KEEP)).filter(|days| is_shorter && *days > 0)
     };
     flags.keep_daily.or_else(covered)
 }
@@ -276,6 +278,13 @@ mod tests {
     use quorate_args::{Verb, volume::VolumeCommand};
 
     use super::*;
+
+    #[test]
+    fn shorter_interval_keeps_the_inherited_days() {
+        let current = Schedule { keep_daily: 30, ..Schedule::new(24 * 3600, 30) };
+        let every = |hours| ScheduleFlags { every: Some(std::time::Duration::from_hours(hours)), ..Default::default() };
+        assert_eq!([1, 48].map(|hours| daily_backups(Some(current), &every(hours))), [Some(30), None]);
+    }
 
     #[test]
     fn flags_change_only_the_annotations_that_they_name() {

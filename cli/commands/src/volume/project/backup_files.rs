@@ -92,10 +92,7 @@ pub(super) async fn run(session: &mut Session<'_>, name: &str, command: &BackupF
         }
         BackupFiles::Get { path, destination, snapshot } => {
             let found = find(session, &project, &listed, path, snapshot.as_deref()).await?;
-            // The root of a volume has no name in the backup.
-            let named =
-                if found.wanted.path.is_empty() { path.rsplit(':').next().unwrap_or(path) } else { &found.wanted.path };
-            let name = Path::new(named).file_name().unwrap_or(found.wanted.claim.as_ref());
+            let name = Path::new(place::split_service(path).1).file_name().unwrap_or(found.wanted.claim.as_ref());
             let destination = if destination.is_dir() { destination.join(name) } else { destination.clone() };
             let skipped = Box::pin(fetch(session, found, &destination)).await?;
             session.warn(&skipped)?;

@@ -40,17 +40,17 @@ impl ClaimPath {
 impl Layout<'_> {
     /// Resolves `VOLUME/PATH`, `./PATH`, `../PATH`, `/PATH` or `SERVICE:/PATH`.
     pub(super) fn resolve(&self, given: &str) -> Option<ClaimPath> {
-        match given.split_once(':').filter(|(name, _)| !name.contains('/')) {
-            Some((name, path)) => {
+        match split_service(given) {
+            (Some(name), path) => {
                 let service = dns_label(name);
                 let mounted = self.workloads.iter().find_map(|it| self.in_service(it, &service, Path::new(path)));
                 mounted.or_else(|| in_files(&format!("{name}/{path}"), self.claims))
             }
-            None if given.starts_with(['.', '/']) => {
+            (None, _) if given.starts_with(['.', '/']) => {
                 let on_node = normalize(&Path::new(self.directory.unwrap_or_default()).join(given));
                 self.in_place(&on_node).or_else(|| in_files(given, self.claims))
             }
-            None => in_files(given, self.claims),
+            (None, _) => in_files(given, self.claims),
         }
     }
 
@@ -100,6 +100,14 @@ impl Layout<'_> {
     }
 }
 
+/// Splits `SERVICE:/PATH`. Any later colon belongs to the path.
+pub(super) fn split_service(given: &str) -> (Option<&str>, &str) {
+    given
+        .split_once(':')
+        .filter(|(name, _)| !name.contains('/'))
+        .map_or((None, given), |(name, path)| (Some(name), path))
+}
+
 /// Resolves `.` and `..` without the file system, which is that of another machine.
 fn normalize(path: &Path) -> PathBuf {
     let mut normal = PathBuf::new();
@@ -121,7 +129,8 @@ fn in_files(given: &str, claims: &[&str]) -> Option<ClaimPath> {
         return ClaimPath::new(claim, Path::new(rest));
     }
     let path = Path::new(given.strip_prefix("./").unwrap_or(given));
-    for mounted in path.ancestors().filter(|mounted| mounted.file_name().is_some() || path.is_relative()) {
+    let is_in_project = path.is_relative() && !path.starts_with("..");
+    for mounted in path.ancestors().filter(|mounted| mounted.file_name().is_some() || is_in_project) {
         if let Some(claim) = find(&dns_label(&format!("bind-{}", mounted.display()))) {
             return ClaimPath::new(claim, path.strip_prefix(mounted).ok()?);
         }
@@ -158,6 +167,7 @@ mod tests {
             ("my_web:/etc/passwd", None),
             ("db_data/../x", None),
             ("typo/a", None),
+            ("..", None),
         ] {
             let layout = Layout { workloads: &workloads, claims: &claims, places: Vec::new(), directory: None };
             let found = layout.resolve(given).map(|ClaimPath { claim, path }| format!("{claim} {path}"));
