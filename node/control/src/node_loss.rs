@@ -11,6 +11,7 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
+    compose::is_scheduled_run,
     kinds::{
         CRONJOBS, DAEMONSETS, EVENTS, JOBS, MUTATINGWEBHOOKCONFIGURATIONS, PODS, REPLICASETS,
         VALIDATINGADMISSIONPOLICYBINDINGS, VALIDATINGWEBHOOKCONFIGURATIONS,
@@ -276,7 +277,9 @@ fn has_admission_rules(objects: &Snapshot) -> bool {
 
 /// Returns whether a pod is meant to run, and has no replacement yet.
 fn is_in_service(pod: &Object) -> bool {
-    pod.as_pod().is_active() && !pod.as_pod().is_displaced() && !run_state::is_stopped(pod)
+    // The next run of a scheduled service starts wherever it can.
+    let is_wanted = !run_state::is_stopped(pod) && !is_scheduled_run(pod);
+    pod.as_pod().is_active() && !pod.as_pod().is_displaced() && is_wanted
 }
 
 /// Returns whether a pod's controller has a ready pod on another node than `lost`.

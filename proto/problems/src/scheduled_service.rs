@@ -29,7 +29,9 @@ pub(crate) fn check(inspector: Inspector<'_>, warnings: &Warnings, workload: &Ob
     let compose = format!("quorate compose -p {project} -n {namespace}");
 
     let mut findings = Vec::new();
-    if let Some(failed) = finished.last().filter(|run| run.as_pod().status().phase() == Some("Failed")) {
+    // A run that a stop or an operation has ended says nothing about the job.
+    let last = finished.iter().rfind(|run| !scheduled_service::is_ended_early(run));
+    if let Some(failed) = last.filter(|run| run.as_pod().status().phase() == Some("Failed")) {
         let finding = Finding::error("JobFailed", format!("its last run has failed: {}", pod::failure(failed)));
         let hint = format!("`{compose} logs {name}` has its output; the problem ends when a scheduled run succeeds");
         findings.push(finding.hint(hint).since(failed.creation_time(), 0));

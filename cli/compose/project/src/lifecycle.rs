@@ -165,12 +165,14 @@ pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, proje
 
 /// Waits for the scheduled runs of a project, which the cluster ends when an operation other than a release begins.
 pub(crate) async fn await_end_of_runs(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
-    let pods = inventory::list(session, project, &[&PODS]).await?;
-    for run in pods.iter().filter(|pod| is_scheduled_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost())
-    {
-        // The run may finish before the cluster has deleted it.
-        inventory::delete(session, run, Propagation::Background).await?;
-        inventory::wait_until_gone(session, run, Instant::now() + STOP_MARGIN).await?;
+    let is_active = |pod: &Object| is_scheduled_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost();
+    let (pace, started) = (Pace::start(), Instant::now());
+    while let Some(run) = inventory::list(session, project, &[&PODS]).await?.into_iter().find(is_active) {
+        if started.elapsed() >= STOP_MARGIN {
+            inventory::delete(session, &run, Propagation::Background).await?;
+            inventory::wait_until_gone(session, &run, Instant::now() + STOP_MARGIN).await?;
+        }
+        pace.pause().await;
     }
     Ok(())
 }

@@ -56,8 +56,17 @@ pub(crate) fn reconcile(
         is_resting || operation.is_some_and(|kind| !matches!(kind, OperationKind::Release | OperationKind::Creation));
     let pods: Vec<&Stored> = state.objects.list_in(&PODS, namespace).map(AsRef::as_ref).collect();
     let is_superseded = |run: &Object| run.annotation(REVISION) != workload.annotation(REVISION) && cannot_start(run);
-    let obsolete = obsolete_runs(service, &pods, |run| must_end || is_superseded(run));
-    decision.propose_each(obsolete.into_iter().map(|run| delete_pod(Txn::new(), run, context.wall)));
+    for run in obsolete_runs(service, &pods, |run| must_end || is_superseded(run)) {
+        let pod = run.object.as_pod();
+        let has_output = pod.status().phase() == Some("Running") && !pod.is_lost();
+        if !has_output {
+            decision.propose(delete_pod(Txn::new(), run, context.wall));
+        } else if !scheduled_service::is_ended_early(&run.object) {
+            let mut ended = run.object.clone();
+            ended.merge(&scheduled_service::end_patch());
+            decision.propose(update(Txn::new(), run, &ended));
+        }
+    }
 
     if !context.is_wall_confirmed {
         return decision.wait_for_confirmed_time(&stored.key, context);
@@ -219,6 +228,8 @@ mod tests {
             assert_eq!(runs(&cluster, false).len(), 1);
             cluster.patch(stopped, &json!({"metadata": {"annotations": {STOPPED: "10"}}}));
             cluster.advance(HOUR);
+            assert!(scheduled_service::is_ended_early(&cluster.get(&runs(&cluster, false)[0]).object));
+            finish(&mut cluster);
             cluster.patch(stopped, &json!({"metadata": {"annotations": {STOPPED: null}}}));
             cluster.run();
             assert_eq!(runs(&cluster, false).len(), 0);

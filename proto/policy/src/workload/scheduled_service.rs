@@ -10,6 +10,7 @@ use quorate_objects::{
     object::Object,
     pod::run_state,
 };
+use serde_json::{Value, json};
 
 use super::cron_schedule::{Schedule, ScheduleError};
 
@@ -92,6 +93,18 @@ impl<'a> ScheduledService<'a> {
         let has_ended = pod.as_pod().is_finished() || is_given_up;
         is_of_project && pod.label(ONE_OFF_LABEL) == Some(self.workload.name()) && !has_ended
     }
+}
+
+/// Returns the patch that ends a run. Unlike a deletion, it keeps the run's record and its log.
+#[must_use]
+pub fn end_patch() -> Value {
+    json!({"spec": {"activeDeadlineSeconds": 1}})
+}
+
+/// Returns whether a run has been told to end with [`end_patch`].
+#[must_use]
+pub fn is_ended_early(run: &Object) -> bool {
+    run.at(&["spec", "activeDeadlineSeconds"]).is_some()
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use serde::Serialize;
 
 pub(super) const HEADINGS: [&str; 4] = ["JOB", "SCHEDULE", "LAST RUN", "NEXT RUN"];
 
+const ENDED_EARLY: &str = "ended early";
+
 /// What `ps` shows of a scheduled service.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -36,6 +38,7 @@ impl Job {
             next_run: schedule.and_then(|schedule| Some(schedule.format_time(schedule.next_after(now)?))),
             last_result: match last.and_then(|run| run.as_pod().status().phase()) {
                 Some("Succeeded") => "succeeded",
+                Some("Failed") if last.is_some_and(scheduled_service::is_ended_early) => ENDED_EARLY,
                 Some("Failed") => "failed",
                 _ if last.is_some_and(|run| run.as_pod().is_lost()) => "its node is lost",
                 Some("Running") => "running",
@@ -48,8 +51,10 @@ impl Job {
     pub(super) fn to_row(&self, service: &str, now: Timestamp) -> Vec<String> {
         let last = match (&self.last_run, self.last_exit_code) {
             (None, _) => "never".to_owned(),
-            (Some(time), None | Some(0)) => format!("{} ago, {}", age::since(time.as_str(), now), self.last_result),
-            (Some(time), Some(code)) => format!("{} ago, failed with code {code}", age::since(time.as_str(), now)),
+            (Some(time), Some(code @ 1..)) if self.last_result != ENDED_EARLY => {
+                format!("{} ago, failed with code {code}", age::since(time.as_str(), now))
+            }
+            (Some(time), _) => format!("{} ago, {}", age::since(time.as_str(), now), self.last_result),
         };
         let next = self.next_run.as_deref().unwrap_or("none while stopped");
         vec![service.to_owned(), self.schedule.clone(), last, next.to_owned()]
