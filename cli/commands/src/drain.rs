@@ -159,7 +159,9 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
     let mut reported = BTreeSet::new();
     if arguments.move_volumes {
         // A move deletes pods, so they must pass the filter first.
-        pods_to_evict(session, node, arguments, &mut reported).await?;
+        let pods = pods_to_evict(session, node, arguments, &mut reported).await?;
+        let is_of_project = |pod: &Object| pod.label(SERVICE_LABEL).is_some() || !pinned_data::has_claims(pod);
+        session.console.out.set_for_compose(pods.iter().any(pinned_data::has_claims) && pods.iter().all(is_of_project));
         Box::pin(evacuate::move_volumes(session, Evacuation { node, force: arguments.force, deadline })).await?;
     }
     // Keyed by UID, because a new pod on this node may reuse a name.
@@ -186,7 +188,10 @@ async fn drain(session: &mut Session<'_>, node: &str, arguments: &Drain) -> Resu
         for pod in &pods {
             if !pod.is_terminating() {
                 match evict(session, pod, arguments).await {
-                    Ok(()) => writeln!(session.console.err, "evicting pod {}", namespaced_name(pod))?,
+                    Ok(()) => {
+                        let name = service_name(pod).unwrap_or_else(|| format!("pod {}", namespaced_name(pod)));
+                        writeln!(session.console.err, "evicting {name}")?;
+                    }
                     Err(error) if error.reason == Reason::NotFound => continue,
                     Err(error) if error.reason == Reason::TooManyRequests => {
                         let line = format!("cannot evict pod {} yet: {}", namespaced_name(pod), error.because);

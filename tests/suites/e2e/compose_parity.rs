@@ -160,13 +160,13 @@ fn check_dry_run(cluster: &DevCluster, shop: &ProjectDirectory<'_>) {
     shop.write("compose.yaml", &format!("{BASE}{}", SHOP.replace("LEVEL: info", "LEVEL: debug")));
     assert_eq!(
         shop.compose_ok("--dry-run up"),
-        "the data of store would be copied first\ndeployment.apps/worker would be updated\n"
+        "the data of store would be copied first\nservice worker would be updated\n"
     );
     shop.write("compose.yaml", &format!("{BASE}{SHOP}"));
 
     assert_eq!(shop.compose_ok("--dry-run stop queue"), "queue would be stopped\n");
     let deletions = shop.compose_ok("--dry-run down -v");
-    for object in ["deployment.apps/queue", "deployment.apps/worker", "persistentvolumeclaim/store"] {
+    for object in ["service queue", "service worker", "volume store"] {
         assert!(deletions.contains(&format!("{object} would be deleted\n")), "{deletions}");
     }
     assert_eq!(objects(), before);

@@ -1,12 +1,12 @@
 //! `quorate compose --dry-run`: print what a command would change.
 
 use quorate_args::compose::ComposeCommand;
-use quorate_client::{error::CliError, output::object_name, session::Session};
+use quorate_client::{error::CliError, session::Session};
 use quorate_commands::resource::compose;
 use quorate_compose::{Options, ServiceOutline};
 use quorate_objects::object::Object;
 
-use crate::{deployed::DeployedProject, down, rollback, settings::UpSettings, up};
+use crate::{deployed::DeployedProject, down, plan, rollback, settings::UpSettings, up};
 
 /// Returns whether a command changes anything.
 pub(crate) const fn applies_to(command: &ComposeCommand) -> bool {
@@ -91,7 +91,7 @@ fn print_lines(session: &mut Session<'_>, lines: &[String]) -> Result<(), CliErr
 
 fn print_deletions<'a>(session: &mut Session<'_>, objects: impl Iterator<Item = &'a Object>) -> Result<(), CliError> {
     for object in objects.filter(|object| !object.is_owned()) {
-        writeln!(session.console.out, "{} would be deleted", object_name(object))?;
+        writeln!(session.console.out, "{} would be deleted", plan::step_subject(object))?;
     }
     Ok(())
 }

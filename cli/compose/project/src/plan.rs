@@ -17,7 +17,7 @@ use quorate_commands::{
 use quorate_compose::{ONE_OFF_LABEL, Project, Resource, Service};
 use quorate_manifest::manifest::ManifestObject;
 use quorate_objects::{
-    kinds::{Kind, SECRETS},
+    kinds::{Kind, PERSISTENTVOLUMECLAIMS, SECRETS},
     object::Object,
 };
 use quorate_proto::error::ApiError;
@@ -26,7 +26,7 @@ use serde_json::Value;
 
 use crate::{
     handover::Handover,
-    prepare, readiness,
+    prepare, ps, readiness,
     release::{
         Contents,
         copy::{CopyPlan, Occasion, Transition},
@@ -184,10 +184,10 @@ impl Plan {
 
     /// Describes the plan, with one step on each line.
     pub(crate) fn describe(&self) -> Vec<String> {
-        let deletion = |object: &Object| format!("{} would be deleted", object_name(object));
+        let deletion = |object: &Object| format!("{} would be deleted", step_subject(object));
         let write = |change: &Change| match change.effect {
-            Effect::Create => Some(format!("{} would be created", object_name(&change.manifest.object))),
-            Effect::Update => Some(format!("{} would be updated", object_name(&change.manifest.object))),
+            Effect::Create => Some(format!("{} would be created", step_subject(&change.manifest.object))),
+            Effect::Update => Some(format!("{} would be updated", step_subject(&change.manifest.object))),
             Effect::Repair | Effect::None => None,
         };
         let mut lines = Vec::from_iter(self.copy.iter().filter_map(CopyPlan::describe));
@@ -198,6 +198,15 @@ impl Plan {
         lines.extend(self.services.iter().flat_map(|service| &service.handover).flat_map(Handover::describe));
         lines.extend(self.leftovers.iter().map(deletion));
         lines
+    }
+}
+
+/// Names the object of a step. A workload and a claim get the words of the Compose file.
+pub(crate) fn step_subject(object: &Object) -> String {
+    match object.kind() {
+        kind if kind == PERSISTENTVOLUMECLAIMS.kind => format!("volume {}", object.name()),
+        _ if ps::is_workload(object) => format!("service {}", object.name()),
+        _ => object_name(object),
     }
 }
 

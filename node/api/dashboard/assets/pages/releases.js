@@ -108,7 +108,9 @@ export function rollBack(project, target, releases) {
 function imageLine(service, image, retained) {
   const [name] = image.split("@");
   const repository = name.replace(/:[^:/]*$/, "");
-  const exact = image.includes("@") ? image : retained.find((alias) => `/${alias}`.includes(`/${repository}@`));
+  const aliases = retained.filter((alias) => `/${alias}`.includes(`/${repository}@`));
+  // An alias has no tag, so it is ambiguous if the release has two images of one repository.
+  const exact = image.includes("@") ? image : aliases.length === 1 && aliases[0];
   const digest = exact && `(${exact.slice(exact.lastIndexOf(":") + 1).slice(0, 12)})`;
   return h("div.path", { title: image }, `${service}: `, imageName(name), " ", h("span.whole", null, digest));
 }
