@@ -41,7 +41,7 @@ const MAX_PORTS_PER_NAMESPACE: usize = 128;
 const MAX_UNLISTED_PORTS: usize = 8;
 
 /// This many consecutive ports are a range, such as that of an FTP server, of which most are closed at any time.
-const RANGE_LENGTH: u16 = 5;
+const RANGE_LENGTH: u16 = 3;
 
 const PARALLEL_HANDSHAKES: usize = 16;
 
@@ -135,10 +135,6 @@ impl PodHistory {
 }
 
 impl ListedPorts {
-    fn has_neighbour(&self, port: u16) -> bool {
-        [port.wrapping_sub(1), port.wrapping_add(1)].iter().any(|neighbour| self.ports.contains_key(neighbour))
-    }
-
     /// Returns the ports to observe. `of_interest` are those that have served or are failing.
     fn select(&self, seen: &Handshakes, of_interest: &BTreeSet<u16>) -> Vec<(u16, Exposure)> {
         let starts_range =
@@ -205,22 +201,24 @@ impl Tester {
         let pods = listed_ports(&self.snapshot(), &services, &self.node.own.name);
         drop(services);
         let mut counts = BTreeMap::<&str, usize>::new();
-        let no_clients = Handshakes::default();
         let mut pending = Vec::new();
         for (pod, listed) in &pods {
             let count = counts.entry(&pod.namespace).or_default();
             let selected = listed.select(seen, &history.ports.ports_of_interest(pod));
             for (port, exposure) in selected.into_iter().take(MAX_PORTS_PER_NAMESPACE.saturating_sub(*count)) {
                 *count += 1;
-                // An FTP server opens each port of a small range for one client only, so its clients prove nothing.
-                let seen = if listed.has_neighbour(port) { &no_clients } else { seen };
                 pending.push(observe(pod.clone(), SocketAddrV4::new(listed.address, port), exposure, seen));
             }
         }
         let observed: Vec<Option<Observation>> = stream::iter(pending).buffered(PARALLEL_HANDSHAKES).collect().await;
         let mut observed: Vec<Observation> = observed.into_iter().flatten().collect();
         if self.has_network_fault() {
-            observed.retain(|observation| observation.symptom.is_none_or(|symptom| symptom == Symptom::Refused));
+            // The node's fault explains new silence. It does not end a failure that has begun before.
+            let is_silent =
+                |observation: &Observation| observation.symptom.is_some_and(|symptom| symptom != Symptom::Refused);
+            observed.retain(|observation| {
+                !is_silent(observation) || history.ports.is_failing(&observation.pod, observation.port)
+            });
         }
         let now = self.node.clock.wall();
         let mut failing = history.routes.record(self.sample_routes().await, now);

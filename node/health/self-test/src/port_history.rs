@@ -92,6 +92,11 @@ impl PortHistory {
         workload.outages.insert(port, since);
     }
 
+    /// Returns whether a port of a pod's workload has been reported.
+    pub(super) fn is_failing(&self, pod: &PodName, port: u16) -> bool {
+        self.workloads.get(&pod.workload_key()).is_some_and(|workload| workload.outages.contains_key(&port))
+    }
+
     /// Returns the ports that a pod's workload has served, or that are failing in it.
     pub(super) fn ports_of_interest(&self, pod: &PodName) -> BTreeSet<u16> {
         let failing = self.streaks.range((pod.clone(), 0)..=(pod.clone(), u16::MAX)).map(|((_, port), _)| *port);

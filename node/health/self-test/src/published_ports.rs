@@ -42,8 +42,10 @@ const MAX_NAMED_PORTS: usize = 4;
 enum Server {
     /// The connection ends on this machine.
     Ingress,
-    /// The connection is forwarded to a pod.
-    LoadBalancer,
+    /// The connection is forwarded to a pod of this node.
+    LocalPod,
+    /// It may be forwarded to a pod of another node.
+    AnyPod,
 }
 
 type Ports = BTreeMap<SocketAddrV4, Server>;
@@ -86,7 +88,7 @@ fn ports_in_use(
             && mapping.endpoint.endpoint.ready
             && admits_testers(&mapping.namespace, &mapping.endpoint)
         {
-            ports.insert(SocketAddrV4::new(address, mapping.port), Server::LoadBalancer);
+            ports.insert(SocketAddrV4::new(address, mapping.port), Server::LocalPod);
         }
     }
     for service in services {
@@ -110,7 +112,12 @@ fn ports_in_use(
                 && ready.any(|endpoint| !service.routing.external_local || endpoint.node == own.name)
                 && !is_restricted()
             {
-                ports.insert(SocketAddrV4::new(address, port.port), Server::LoadBalancer);
+                let is_local =
+                    service.routing.external_local || port.endpoints.iter().all(|end| end.endpoint.node == own.name);
+                ports.insert(
+                    SocketAddrV4::new(address, port.port),
+                    if is_local { Server::LocalPod } else { Server::AnyPod },
+                );
             }
         }
     }
@@ -246,9 +253,10 @@ impl Tester {
         let mut traffic = Vec::new();
         for (port, answer) in failed {
             let is_ingress = ports.get(port) == Some(&Server::Ingress);
-            traffic.push(match is_ingress {
-                true => Traffic::Port(Protocol::Tcp, port.port()),
-                false => Traffic::Published(&self.node.network, port.port()),
+            traffic.push(match ports.get(port) {
+                Some(Server::Ingress) => Traffic::Port(Protocol::Tcp, port.port()),
+                Some(Server::LocalPod) => Traffic::Published(&self.node.network, port.port()),
+                Some(Server::AnyPod) | None => Traffic::PublishedElsewhere(&self.node.network),
             });
             let server = if is_ingress { "the Ingress proxy" } else { "a published port" };
             named.push(format!("{server} at {port} ({answer})"));

@@ -43,6 +43,8 @@ pub enum Traffic<'a> {
     Outbound(&'a PodNetwork),
     /// From other machines to a TCP port of this one that leads to pods.
     Published(&'a PodNetwork, u16),
+    /// The same, if a pod is on another node. The firewall of that node may be meant to keep some clients out.
+    PublishedElsewhere(&'a PodNetwork),
 }
 
 impl Traffic<'_> {
@@ -50,7 +52,7 @@ impl Traffic<'_> {
     const fn hook(self) -> &'static str {
         match self {
             Self::Port(..) | Self::Services(_) => "input",
-            Self::BetweenPods(_) | Self::Outbound(_) | Self::Published(..) => "forward",
+            Self::BetweenPods(_) | Self::Outbound(_) | Self::Published(..) | Self::PublishedElsewhere(_) => "forward",
         }
     }
 }
@@ -96,6 +98,7 @@ impl Blocker {
             Traffic::Services(network)
             | Traffic::BetweenPods(network)
             | Traffic::Outbound(network)
+            | Traffic::PublishedElsewhere(network)
             | Traffic::Published(network, _) => {
                 ["--zone=trusted", &format!("--add-source={}", network.range)].join(" ")
             }
@@ -144,7 +147,7 @@ impl ForeignRules {
     /// Returns the firewalls that may drop some traffic, the most likely first.
     #[must_use]
     pub fn blockers(&self, traffic: Traffic<'_>) -> Vec<Blocker> {
-        let is_decided = self.has_decided(traffic);
+        let is_decided = self.has_decided(traffic) || matches!(traffic, Traffic::PublishedElsewhere(_));
         let mut blockers = Vec::from_iter(self.iptables_blocker(traffic, is_decided));
         for chain in nftables_chains(&self.nftables) {
             // iptables keeps its rules in such chains, and cannot list a table that `nft` has changed.
@@ -190,7 +193,7 @@ impl ForeignRules {
                 Traffic::Outbound(_) => admits_chosen,
                 // An outside client that enters at another node arrives from that node's address in the pod range.
                 Traffic::BetweenPods(_) => names_clients(rule) || names_port(rule),
-                Traffic::Services(_) => false,
+                Traffic::Services(_) | Traffic::PublishedElsewhere(_) => false,
             }
         };
         self.rules(traffic.hook()).into_iter().any(decides)
@@ -274,6 +277,8 @@ impl Chain<'_> {
             Traffic::Outbound(PodNetwork { range, .. }) => {
                 vec![format!("ip saddr {range}"), format!("ip daddr {range} ct state established,related")]
             }
+            // The rules of the other node are unknown, so it has got the review above.
+            Traffic::PublishedElsewhere(_) => return None,
             Traffic::Published(_, port) => {
                 vec![format!("meta l4proto tcp ct status dnat ct original proto-dst {port}")]
             }
@@ -459,6 +464,7 @@ mod tests {
             (forward("drop", "ip saddr 10.214.0.0/16 ip daddr 192.0.2.7 accept\n"), Traffic::Outbound(&network)),
             (forward("drop", "ip saddr 192.0.2.7 ct original proto-dst 5432 accept\n"), Traffic::BetweenPods(&network)),
             (forward("drop", "ip saddr 192.0.2.7 drop\n"), Traffic::BetweenPods(&network)),
+            (forward("drop", ""), Traffic::PublishedElsewhere(&network)),
             (input("tcp dport 80 drop\n"), HTTP),
             (input("ip saddr 192.0.2.0/24 accept\n"), HTTP),
         ] {
