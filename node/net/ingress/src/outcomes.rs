@@ -20,7 +20,7 @@ use std::{
 use futures_util::future::join_all;
 use hyper::{
     Method, Request, Response, StatusCode, Uri,
-    header::{HOST, HeaderValue, RETRY_AFTER, USER_AGENT},
+    header::{AUTHORIZATION, COOKIE, HOST, HeaderMap, HeaderValue, RETRY_AFTER, USER_AGENT},
 };
 use parking_lot::Mutex;
 use quorate_proto::clock::{Clock, Instant, Timestamp};
@@ -92,6 +92,7 @@ pub(crate) struct Attempt<'a> {
     host: &'a HeaderValue,
     /// `None` if the request may change something, so that the proxy must not repeat it.
     uri: Option<Uri>,
+    is_anonymous: bool,
     has_ended: bool,
 }
 
@@ -111,14 +112,18 @@ impl HostOutcomes {
     pub(crate) fn attempt<'a>(
         &'a self,
         method: &Method,
+        headers: &HeaderMap,
         host: &'a HeaderValue,
         uri: &Uri,
         backend: &'a Arc<Backend>,
         clock: &'a dyn Clock,
     ) -> Attempt<'a> {
         // A query may hold a token, or ask for an action.
-        let uri = (matches!(*method, Method::GET | Method::HEAD) && uri.query().is_none()).then(|| uri.clone());
-        Attempt { outcomes: self, backend, clock, started: clock.now(), host, uri, has_ended: false }
+        let is_repeatable = matches!(*method, Method::GET | Method::HEAD) && uri.query().is_none();
+        // A page that has worked only after a login may fail for the probe.
+        let is_anonymous = !headers.contains_key(COOKIE) && !headers.contains_key(AUTHORIZATION);
+        let uri = is_repeatable.then(|| uri.clone());
+        Attempt { outcomes: self, backend, clock, started: clock.now(), host, uri, is_anonymous, has_ended: false }
     }
 
     /// Returns the slot of a URL, and its fingerprint.
@@ -201,13 +206,17 @@ impl Probe {
     async fn fails(&self, dialer: &Dialer) -> bool {
         let Some(backend) = self.backend.upgrade() else { return false };
         let pods = backend.affinity_keys();
-        let requests = pods.iter().take(MAX_PROBED_PODS).map(|pod| self.fails_at(&backend, pod, dialer));
+        // The start page is always tried, because only its delay counts.
+        let start_page = Uri::default();
+        let pages = [&start_page].into_iter().chain(Some(&self.uri).filter(|page| page.path() != "/"));
+        let targets = pages.flat_map(|page| pods.iter().take(MAX_PROBED_PODS).map(move |pod| (page, pod)));
+        let requests: Vec<_> = targets.map(|(page, pod)| self.fails_at(&backend, pod, page, dialer)).collect();
         join_all(requests).await.contains(&true)
     }
 
-    async fn fails_at(&self, backend: &Backend, affinity_key: &str, dialer: &Dialer) -> bool {
+    async fn fails_at(&self, backend: &Backend, affinity_key: &str, page: &Uri, dialer: &Dialer) -> bool {
         let mut request = Request::new(RequestBody::default());
-        *request.uri_mut() = self.uri.clone();
+        *request.uri_mut() = page.clone();
         request.headers_mut().insert(HOST, self.host.clone());
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("quorate-probe"));
         if backend.protocol.http2 && convert_to_http2(&mut request, backend.protocol.tls).is_none() {
@@ -218,7 +227,7 @@ impl Probe {
             Ok(Err(UpstreamError::NoEndpoints)) => false,
             Ok(Err(_)) => true,
             // Any other page may be a long poll.
-            Err(_) => self.uri.path() == "/",
+            Err(_) => page.path() == "/",
         }
     }
 }
@@ -239,7 +248,7 @@ impl Attempt<'_> {
             return self.count_failure(page.unwrap_or_default());
         }
         self.outcomes.served.fetch_add(1, Relaxed);
-        if let Some(uri) = self.uri.as_ref().filter(|_| response.status().as_u16() < 400) {
+        if let Some(uri) = self.uri.as_ref().filter(|_| self.is_anonymous && response.status().as_u16() < 400) {
             let (slot, fingerprint) = self.outcomes.slot(uri);
             // Reading first keeps the cache lines shared between the threads.
             if slot.load(Relaxed) != fingerprint {
@@ -300,7 +309,8 @@ mod tests {
         for second in 0..400 {
             if let Some((path, status)) = request_at(second) {
                 let clock = FakeClock::new(Timestamp::UNIX_EPOCH);
-                let attempt = outcomes.attempt(&Method::GET, &host, &Uri::from_static(path), &backend, &clock);
+                let attempt =
+                    outcomes.attempt(&Method::GET, &HeaderMap::new(), &host, &Uri::from_static(path), &backend, &clock);
                 match status {
                     HANGS => clock.advance(Duration::from_secs(10)),
                     _ => attempt.respond(&Response::builder().status(status).body(()).unwrap()),
@@ -334,6 +344,18 @@ mod tests {
     fn page_that_has_worked_counts_only_while_visitors_want_it() {
         let visits = |second| (second <= 120).then_some(("/cart", if second > 20 { 500 } else { 200 }));
         assert_eq!(run(visits, |_, path| path == "/cart"), Some((80, 139)));
+    }
+
+    #[test]
+    fn page_behind_a_login_is_never_probed() {
+        let (outcomes, host) = (HostOutcomes::default(), HeaderValue::from_static("shop.test"));
+        let (backend, clock) =
+            (Arc::new(Backend::new(BackendProtocol::default(), None)), FakeClock::new(Timestamp::UNIX_EPOCH));
+        let (page, login) = (Uri::from_static("/account"), HeaderMap::from_iter([(COOKIE, host.clone())]));
+        for (headers, has_worked) in [(login, false), (HeaderMap::new(), true)] {
+            outcomes.attempt(&Method::GET, &headers, &host, &page, &backend, &clock).respond(&Response::new(()));
+            assert_eq!(outcomes.has_worked(&page), has_worked);
+        }
     }
 
     #[test]

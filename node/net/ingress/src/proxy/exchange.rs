@@ -56,6 +56,7 @@ impl Proxy {
         let downstream = request_upgrade(context, protocol);
         let attempt = route.outcomes.attempt(
             context.facts.method,
+            &context.headers,
             context.host_header,
             &uri,
             selected.backend,
