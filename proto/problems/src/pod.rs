@@ -102,10 +102,10 @@ fn node_unavailable(inspector: Inspector<'_>, pod: &Object, node: &Object) -> Fi
     let remedy = match (standby, pod.label(PROJECT_LABEL)) {
         (Some(standby), _) => format!("`{}` starts it on its standby", standby.failover_command()),
         (None, Some(project)) => format!(
-            "`quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back from its backup"
+            "`quorate compose -p {project} -n {namespace} restore --node NODE` brings the project back if it has a backup"
         ),
         (None, None) => format!(
-            "`quorate delete node {}` and `quorate restore claim {} -n {namespace}` bring the data back from its backup",
+            "`quorate delete node {}` and `quorate restore claim {} -n {namespace}` bring the data back if it has a backup",
             node.name(),
             claim.name()
         ),

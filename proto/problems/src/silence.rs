@@ -5,9 +5,12 @@
 //! Invariant: a silence follows its problem through pods, reasons and releases, but covers neither another port, nor
 //! a more severe fault, nor a later outage with another reason.
 
+use std::collections::BTreeSet;
+
 use quorate_objects::{
     accessors::Container,
-    kinds::{CONFIGMAPS, PODS},
+    kinds::{CONFIGMAPS, PODS, SERVICES},
+    meta::selector::Selector,
     object::Object,
     settings::NAMESPACE,
     snapshot::Snapshot,
@@ -106,8 +109,18 @@ impl Entry {
         if self.terms.severity.is_some() || self.reason != "PortNotListening" {
             return false;
         }
-        let pod = snapshot.find(&PODS, self.object.namespace.as_deref(), &self.object.name);
-        pod.is_some_and(|pod| pod.object.unparsed().as_pod().spec().containers().flat_map(Container::ports).count() > 1)
+        let namespace = self.object.namespace.as_deref().unwrap_or_default();
+        let Some(stored) = snapshot.find(&PODS, Some(namespace), &self.object.name) else { return false };
+        let pod = stored.object.unparsed();
+        let declared = pod.as_pod().spec().containers().flat_map(Container::ports).count();
+        let mut targets = BTreeSet::new();
+        for service in snapshot.list_in(&SERVICES, namespace).map(|stored| stored.object.unparsed()) {
+            let selector = Selector::from_labels(service.as_service().selector());
+            if !selector.is_empty() && selector.selects(&pod) {
+                targets.extend(service.as_service().ports().iter().map(|port| port["targetPort"].to_string()));
+            }
+        }
+        declared.max(targets.len()) > 1
     }
 
     /// Returns whether this silence applies to a problem.

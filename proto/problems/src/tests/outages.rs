@@ -95,4 +95,8 @@ fn silence_of_version_0_5_hides_no_port_of_a_pod_with_several() {
     assert_eq!(count(ready_pod("a")), 1);
     let container = json!({"name": "app", "ports": [{"containerPort": 8080}, {"containerPort": 8443}]});
     assert_eq!(count(with(ready_pod("a"), &json!({"spec": {"containers": [container]}}))), 0);
+
+    let ports = json!([{"port": 80, "targetPort": 8080}, {"port": 443, "targetPort": 8443}]);
+    let published = object("service", "web", &json!({"spec": {"selector": {"app": "web"}, "ports": ports}}));
+    assert_eq!(silence::current(&snapshot(&[stored, ready_pod("a"), published]), time(0)).len(), 0);
 }
