@@ -13,8 +13,8 @@ pub mod join_token;
 pub mod kv;
 pub mod limits;
 pub mod random;
-pub mod release;
 pub mod rpc;
 pub mod task_health;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod version;

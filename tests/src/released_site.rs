@@ -1,6 +1,6 @@
 //! The backup file of the site that `make test-upgrade` lets each release write.
 
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 
 use crate::{file_search::SECRET, loopback::LoopbackCluster};
 
@@ -26,7 +26,7 @@ pub fn restore(arguments: &str) -> LoopbackCluster {
 ///
 /// # Panics
 /// If something is missing.
-pub fn assert_complete(cluster: &LoopbackCluster, release: Release) {
+pub fn assert_complete(cluster: &LoopbackCluster, release: Version) {
     let mut expected = vec![
         (format!("get secret {} -o yaml", SECRET.name), SECRET.base64),
         ("get configmap settings -o yaml".to_owned(), "debug"),
@@ -36,11 +36,11 @@ pub fn assert_complete(cluster: &LoopbackCluster, release: Release) {
         // The file has no images, so the pods get only as far as their node.
         ("get pods -l app=web -o wide".to_owned(), NODE),
     ];
-    if release >= Release::new(0, 2, 0) {
+    if release >= Version::new(0, 2, 0) {
         expected.push(("compose ls --all".to_owned(), "shop"));
         expected.push(("get pvc orders -n shop -o yaml".to_owned(), "volumeName"));
     }
-    if release >= Release::new(0, 5, 0) {
+    if release >= Version::new(0, 5, 0) {
         expected.push(("compose -p shop history".to_owned(), "shop/hello:1"));
     }
     for (line, text) in expected {

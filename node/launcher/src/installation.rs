@@ -27,7 +27,7 @@ use std::{
 
 use quorate_fs::{atomic_file, if_exists};
 use quorate_process::ProgramError;
-use quorate_proto::release::StepTooLong;
+use quorate_proto::version::StepTooLong;
 use thiserror::Error;
 
 pub use self::state::{AfterExit, Launch};

@@ -7,8 +7,8 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::ClusterId,
     kv::txn::Txn,
-    release::Release,
     rpc::upgrade::{MAX_BATCH_SIZE, MAX_READY_TIMEOUT_SECONDS, NodeState, PackageInfo, Phase, StartUpgrade},
+    version::Version,
 };
 
 use super::{
@@ -138,9 +138,9 @@ pub fn finalize(context: &Context<'_>) -> Result<Upgrade, ApiError> {
             .hint("resume with the same `quorate upgrade` command, or run `quorate upgrade rollback`"));
     }
     // Once the cluster has stored its release, the log may hold commands that such a node cannot apply.
-    let new_release = upgrade.release().map(Release::without_patch);
+    let new_release = upgrade.release().map(Version::without_patch);
     for node in context.nodes.iter().filter(|node| node.is_replica()) {
-        if let Some(release) = Release::parse(&node.version()).filter(|release| Some(*release) < new_release) {
+        if let Some(release) = Version::parse(&node.version()).filter(|release| Some(*release) < new_release) {
             let name = &node.name;
             return Err(refuse(format!("node {name} still has release {release}")).hint(format!(
                 "repair it so that it follows, or install the new release on it by hand; if it is gone for good, run \
@@ -179,7 +179,7 @@ fn check_no_rotation(context: &Context<'_>, what: &str) -> Result<(), ApiError> 
 }
 
 /// Checks a request on its own, and returns the release of its packages.
-fn check_request(request: &StartUpgrade) -> Result<Release, ApiError> {
+fn check_request(request: &StartUpgrade) -> Result<Version, ApiError> {
     let invalid = |because: String| ApiError::new(Reason::Invalid, START_FAILED, because);
     if !(1..=MAX_BATCH_SIZE).contains(&request.batch_size) {
         return Err(invalid(format!("the batch size must be between 1 and {MAX_BATCH_SIZE}")));
@@ -193,7 +193,7 @@ fn check_request(request: &StartUpgrade) -> Result<Release, ApiError> {
         if package.version.len() > MAX_NAME_LEN || package.architecture.len() > MAX_NAME_LEN {
             return Err(invalid(format!("a version or an architecture exceeds the limit of {MAX_NAME_LEN} bytes")));
         }
-        let release = Release::parse(&package.version)
+        let release = Version::parse(&package.version)
             .ok_or_else(|| invalid(format!("`{}` is not a version", package.version)))?;
         let first = *common.get_or_insert(release);
         if release != first {
@@ -213,14 +213,14 @@ fn check_request(request: &StartUpgrade) -> Result<Release, ApiError> {
 /// Checks that the packages suit the nodes, and returns the oldest release of a member.
 ///
 /// A worker with a newer release is skipped, and so cannot forbid an upgrade.
-fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Release) -> Result<Release, ApiError> {
+fn check_nodes(nodes: &[NodeFacts], request: &StartUpgrade, release: Version) -> Result<Version, ApiError> {
     let refuse = |because: String| ApiError::new(Reason::Conflict, START_FAILED, because);
     if let Some((node, step)) = progress::stranded_by(nodes, release) {
         return Err(refuse(format!("node {} runs {}: {step}", node.name, step.older)).hint(step.remedy()));
     }
     let mut oldest = release;
     for node in nodes.iter().filter(|node| node.is_replica()) {
-        let Some(running) = Release::parse(&node.version()) else { continue };
+        let Some(running) = Version::parse(&node.version()) else { continue };
         if running > release {
             let because = format!("node {} runs release {running}, so {release} would be a downgrade", node.name);
             return Err(refuse(because).hint(

@@ -17,8 +17,8 @@ use quorate_peer::Upstream;
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::{ClusterId, NodeId},
-    release::Release,
     rpc::{self_test::SettledOutcomes, upgrade::PackageInfo},
+    version::Version,
 };
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, wait_until};
 use tokio::{
@@ -150,7 +150,7 @@ impl Installer {
             // The last release starts an upgrade whatever the other nodes run. Without them there may be no
             // quorum to ask.
             Step::Confirm(id) => {
-                if let Some((node, step)) = progress::stranded_by(&NodeFacts::list(snapshot), Release::CURRENT) {
+                if let Some((node, step)) = progress::stranded_by(&NodeFacts::list(snapshot), Version::CURRENT) {
                     let name = &node.name;
                     let reason = format!("node {name} runs {}: {step}. To go on: {}", step.older, step.remedy());
                     return self.revert(id, reason).await.map(|()| STEP_DELAY);

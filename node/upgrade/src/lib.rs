@@ -6,7 +6,7 @@
 //!
 //! Invariant: a node runs only a package whose digest is in the record. No peer can tell it to.
 
-pub mod cluster_release;
+pub mod cluster_version;
 pub mod commands;
 pub mod installer;
 mod local_step;

@@ -7,8 +7,8 @@ use quorate_objects::{
 };
 use quorate_proto::{
     ids::NodeId,
-    release::{Release, StepTooLong},
     rpc::upgrade::{NodeProgress, NodeState, PackageInfo, UpgradeStatus},
+    version::{StepTooLong, Version},
 };
 
 use super::report::{Need, NodeReport, Stage};
@@ -81,9 +81,9 @@ impl NodeFacts {
     }
 
     /// Returns the step to `release`, if the node is too old to take it.
-    pub(super) fn step_to(&self, release: Release) -> Option<StepTooLong> {
-        let running = Release::parse(&self.version()).filter(|running| *running < release)?;
-        StepTooLong::between_releases(running, release)
+    pub(super) fn step_to(&self, release: Version) -> Option<StepTooLong> {
+        let running = Version::parse(&self.version()).filter(|running| *running < release)?;
+        StepTooLong::between_versions(running, release)
     }
 
     /// Returns whether the node can be expected to answer a request for its report.
@@ -95,7 +95,7 @@ impl NodeFacts {
     /// were upgraded or rolled back.
     pub fn may_lag_behind(&self, upgrade: &Upgrade) -> bool {
         let runs_new_version = upgrade.is_new_version(&self.recorded_version);
-        let is_newer = Release::parse(&self.recorded_version) > upgrade.release();
+        let is_newer = Version::parse(&self.recorded_version) > upgrade.release();
         let is_behind = if upgrade.is_rollback() { runs_new_version } else { !runs_new_version && !is_newer };
         let is_cut_off = upgrade.release().and_then(|release| self.step_to(release)).is_some();
         is_behind && !is_cut_off && self.can_report()
@@ -172,7 +172,7 @@ fn assess_installation(upgrade: &Upgrade, report: &NodeReport) -> (NodeState, Op
 
 /// Returns a node that an upgrade to `release` would cut off. One that is offline cannot hold the others back,
 /// and is reported when it returns.
-pub(super) fn stranded_by(nodes: &[NodeFacts], release: Release) -> Option<(&NodeFacts, StepTooLong)> {
+pub(super) fn stranded_by(nodes: &[NodeFacts], release: Version) -> Option<(&NodeFacts, StepTooLong)> {
     let mut online = nodes.iter().filter(|node| node.readiness != Readiness::Lost);
     online.find_map(|node| Some((node, node.step_to(release)?)))
 }

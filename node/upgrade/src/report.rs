@@ -4,8 +4,8 @@
 
 use quorate_objects::upgrade::Upgrade;
 use quorate_proto::{
-    release::Release,
     rpc::upgrade::{PackageFormat, PackageInfo},
+    version::Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +101,7 @@ impl NodeReport {
         if upgrade.is_new_version(&self.version) {
             return Need::Nothing;
         }
-        let release = Release::parse(&self.version);
+        let release = Version::parse(&self.version);
         if release > upgrade.release() {
             return Need::Skip("it runs a newer release".to_owned());
         }

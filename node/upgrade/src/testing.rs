@@ -4,8 +4,8 @@ use quorate_objects::{kinds::CLUSTERS, node_role::NodeRole, object::Object, snap
 use quorate_proto::{
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
-    release::Release,
     rpc::upgrade::{PackageFormat, PackageInfo, Phase},
+    version::Version,
 };
 use serde_json::json;
 
@@ -36,7 +36,7 @@ pub(super) fn upgrade(phase: Phase) -> Upgrade {
         previous_versions: vec![OLD.to_owned()],
         ready_timeout_seconds: 300,
         batch_size: 2,
-        ..Upgrade::new("u".to_owned(), ClusterId(1), Release::new(0, 3, 0))
+        ..Upgrade::new("u".to_owned(), ClusterId(1), Version::new(0, 3, 0))
     }
 }
 

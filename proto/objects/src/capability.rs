@@ -5,7 +5,7 @@
 //! Invariant: only the table in this file compares a feature with a release. A repository test fails if
 //! other production code names one, or if the last release has passed an entry.
 
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 
 /// Something that the nodes of the last release cannot do, or stored state that they cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,15 +28,15 @@ pub enum Capability {
 
 impl Capability {
     /// Returns the release that introduced the capability.
-    pub(crate) const fn first_release(self) -> Release {
+    pub(crate) const fn first_version(self) -> Version {
         match self {
-            Self::StoreRecords => Release::new(0, 6, 0),
-            Self::NestedKeys => Release::new(0, 6, 0),
-            Self::ConfiningOptions => Release::new(0, 6, 0),
-            Self::PodSecurityExceptions => Release::new(0, 6, 0),
-            Self::SeparateVolumes => Release::new(0, 6, 0),
-            Self::ProjectOperations => Release::new(0, 6, 0),
-            Self::Standbys => Release::new(0, 6, 0),
+            Self::StoreRecords => Version::new(0, 6, 0),
+            Self::NestedKeys => Version::new(0, 6, 0),
+            Self::ConfiningOptions => Version::new(0, 6, 0),
+            Self::PodSecurityExceptions => Version::new(0, 6, 0),
+            Self::SeparateVolumes => Version::new(0, 6, 0),
+            Self::ProjectOperations => Version::new(0, 6, 0),
+            Self::Standbys => Version::new(0, 6, 0),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! Invariant: nothing that a release cannot read is stored while a member or a witness runs that
 //! release, or can be rolled back to it.
 
-use quorate_proto::{ids::ClusterId, release::Release};
+use quorate_proto::{ids::ClusterId, version::Version};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -18,14 +18,14 @@ use crate::{
 
 /// The release that all members and witnesses have for good. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterRelease {
+pub struct ClusterVersion {
     /// The cluster that has stored it. An older release may restore a backup that contains the record.
     pub cluster: ClusterId,
     /// A minor release.
-    pub release: Release,
+    pub release: Version,
 }
 
-impl RecordType for ClusterRelease {
+impl RecordType for ClusterVersion {
     const KIND: &'static Kind = &CLUSTERS;
     const FIELD: &'static str = "release";
     const IS_BOUND_TO_CLUSTER: bool = true;
@@ -39,21 +39,21 @@ impl RecordType for ClusterRelease {
     }
 }
 
-impl ClusterRelease {
+impl ClusterVersion {
     /// The name of the object that holds the record.
     pub const NAME: &str = "release";
 
     /// Returns the record of a cluster that has this program's release.
     #[must_use]
     pub const fn current(cluster: ClusterId) -> Self {
-        Self { cluster, release: Release::CURRENT.without_patch() }
+        Self { cluster, release: Version::CURRENT.without_patch() }
     }
 
     /// Reads the stored release. A cluster has none until its first upgrade to a release that stores it.
     ///
     /// # Errors
     /// Fails if the record is unreadable.
-    pub fn read(snapshot: &Snapshot) -> Result<Option<Release>, RecordError> {
+    pub fn read(snapshot: &Snapshot) -> Result<Option<Version>, RecordError> {
         Ok(Record::<Self>::read(snapshot, Self::NAME)?.map(|(_, stored)| stored.release))
     }
 }
@@ -63,5 +63,5 @@ impl ClusterRelease {
 /// # Errors
 /// Fails if the stored release is unreadable.
 pub fn is_open(snapshot: &Snapshot, capability: Capability) -> Result<bool, RecordError> {
-    Ok(ClusterRelease::read(snapshot)?.is_some_and(|stored| stored >= capability.first_release()))
+    Ok(ClusterVersion::read(snapshot)?.is_some_and(|stored| stored >= capability.first_version()))
 }

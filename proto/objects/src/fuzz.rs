@@ -3,17 +3,17 @@
 //! `make fuzz` runs libFuzzer on these targets. The unit tests run each one on its seeds, on
 //! mutations of them and on the regression corpus. A target panics only on a bug.
 
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 
 use crate::{disk::Portal, pod::container_options::PodOptions};
 
 /// Reads the release of a version. It must round-trip, whatever build follows it.
 pub fn read_version(bytes: &[u8]) {
     let version = String::from_utf8_lossy(bytes);
-    let release = Release::parse(&version);
-    assert_eq!(Release::parse(&format!("{version}+ab")), release, "a build must not change the release");
+    let release = Version::parse(&version);
+    assert_eq!(Version::parse(&format!("{version}+ab")), release, "a build must not change the release");
     if let Some(release) = release {
-        assert_eq!(Release::parse(&release.to_string()), Some(release));
+        assert_eq!(Version::parse(&release.to_string()), Some(release));
     }
 }
 

@@ -155,7 +155,7 @@ pub fn cluster_id(snapshot: &Snapshot) -> Option<ClusterId> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_proto::release::Release;
+    use quorate_proto::version::Version;
 
     use super::*;
     use crate::{kinds::CLUSTERS, object::Object, upgrade::Upgrade};
@@ -171,7 +171,7 @@ mod tests {
     fn write_stores_the_object_and_fails_after_another_write() {
         let mut snapshot = Snapshot::default();
         put(&mut snapshot, "cluster", &json!({"clusterId": ClusterId(7)}));
-        let upgrade = Upgrade::new("a".to_owned(), ClusterId(7), Release::new(0, 3, 0));
+        let upgrade = Upgrade::new("a".to_owned(), ClusterId(7), Version::new(0, 3, 0));
         let metadata = json!({"name": "upgrade", "uid": format!("upgrade-{}", ClusterId(7))});
         let object = json!({
             "apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": metadata, "spec": {"upgrade": upgrade},

@@ -10,8 +10,8 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
-    release::Release,
     rpc::upgrade::{PackageFormat, PackageInfo, Phase},
+    version::Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +44,7 @@ pub struct Upgrade {
     /// The only packages that nodes may run. All have the same release.
     pub packages: Vec<PackageInfo>,
     /// The oldest release of a member at the start.
-    pub previous_release: Release,
+    pub previous_release: Version,
     /// The versions that the nodes ran at the start.
     pub previous_versions: Vec<String>,
     /// The time in which the new version of a node must become Ready.
@@ -74,7 +74,7 @@ impl RecordType for Upgrade {
 impl Upgrade {
     /// Creates an upgrade without packages.
     #[must_use]
-    pub const fn new(id: String, cluster: ClusterId, previous_release: Release) -> Self {
+    pub const fn new(id: String, cluster: ClusterId, previous_release: Version) -> Self {
         Self {
             id,
             cluster,
@@ -189,8 +189,8 @@ impl Upgrade {
 
     /// Returns the release of the packages.
     #[must_use]
-    pub fn release(&self) -> Option<Release> {
-        Release::parse(&self.packages.first()?.version)
+    pub fn release(&self) -> Option<Version> {
+        Version::parse(&self.packages.first()?.version)
     }
 
     /// Returns the version of the packages, or their release if they have several builds.

@@ -6,7 +6,7 @@ use quorate_repo::sources::{assert_no_violations, files, non_test_lines, strip_c
 const TABLE: &str = "proto/objects/src/capability.rs";
 
 /// The module that defines a release.
-const DEFINITION: &str = "proto/src/release.rs";
+const DEFINITION: &str = "proto/src/version.rs";
 
 const CONSTRUCTOR: &str = "Release::new(";
 
@@ -29,7 +29,7 @@ fn no_gate_has_been_passed_by_the_last_release() {
 
 #[test]
 fn gate_is_passed_once_the_version_has_moved_on() {
-    let gate = "Self::Standby => Release::new(0, 6, 0),";
+    let gate = "Self::Standby => Version::new(0, 6, 0),";
     assert!(!names_another_release(gate, "0", "6"));
     assert!(names_another_release(gate, "0", "7"));
 }

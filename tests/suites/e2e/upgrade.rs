@@ -129,7 +129,7 @@ fn assert_join_is_refused(cluster: &mut DevCluster, binary: &Path, causes: &[&st
 fn wait_for_stored_release(cluster: &DevCluster) {
     wait_for("the cluster to store its release", WAIT_TIMEOUT, || {
         let status = cluster.json("upgrade status")?;
-        let release = quorate_proto::release::Release::CURRENT.without_patch().to_string();
+        let release = quorate_proto::version::Version::CURRENT.without_patch().to_string();
         ensure(status["clusterRelease"] == release, status.to_string())
     });
 }

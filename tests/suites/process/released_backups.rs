@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 use quorate_tests::released_site;
 
 #[test]
@@ -17,6 +17,6 @@ fn backup_of_every_release_restores() {
         fs::write(&file, unpacked.stdout).unwrap();
 
         let restored = released_site::restore(&file.path().display().to_string());
-        released_site::assert_complete(&restored, Release::new(0, minor, 0));
+        released_site::assert_complete(&restored, Version::new(0, minor, 0));
     }
 }

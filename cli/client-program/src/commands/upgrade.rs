@@ -25,12 +25,12 @@ use quorate_objects::{kinds::NODES, node_role};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::query::ReadConsistency,
-    release::{Release, StepTooLong},
     rpc::{
         Request, Response,
         cluster::{ClusterRequest, NodeRole},
         upgrade::{NodeState, Phase, StartUpgrade, UpgradeRequest, UpgradeStatus},
     },
+    version::{StepTooLong, Version},
 };
 use serde_json::json;
 
@@ -138,9 +138,9 @@ async fn check_replicas(session: &Session<'_>) -> Result<(), ApiError> {
     if status.phase != Some(Phase::Upgraded) {
         return Ok(());
     }
-    let new_release = status.version.as_deref().and_then(Release::parse).map(Release::without_patch);
+    let new_release = status.version.as_deref().and_then(Version::parse).map(Version::without_patch);
     for node in &status.nodes {
-        let Some(release) = Release::parse(&node.version).filter(|release| Some(*release) < new_release) else {
+        let Some(release) = Version::parse(&node.version).filter(|release| Some(*release) < new_release) else {
             continue;
         };
         let object = session.get(&NODES, &node.name, ReadConsistency::Linearizable).await?;

@@ -15,12 +15,12 @@ use quorate_proto::{
     error::{ApiError, Reason, chain},
     ids::NodeId,
     limits::backoff::Backoff,
-    release::Release,
     rpc::upgrade::NodeState,
+    version::Version,
 };
 use quorate_task::{Next, Pass, PassResult, Task};
 use quorate_upgrade::{
-    cluster_release,
+    cluster_version,
     plan::{self, Observations, Plan},
     progress::NodeFacts,
 };
@@ -79,27 +79,27 @@ impl Task for UpgradePlanner {
     }
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
-        Box::pin(check_release(&self.leader, &mut self.timers)).await?;
+        Box::pin(check_version(&self.leader, &mut self.timers)).await?;
         Box::pin(reconcile(&self.leader, &mut self.timers)).await?;
         Ok(Next::After(POLL_INTERVAL))
     }
 }
 
 /// Asks the members and witnesses from time to time, until the cluster has stored this program's release.
-async fn check_release(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiError> {
+async fn check_version(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiError> {
     let now = leader.clock.now();
     if now < timers.next_release_check {
         return Ok(());
     }
     timers.next_release_check = now + SEARCH_INTERVAL;
-    let Some(replicas) = cluster_release::nodes_to_ask(&leader.objects.latest())? else { return Ok(()) };
-    store_release(leader, &leader.upgrades.survey(replicas).await).await
+    let Some(replicas) = cluster_version::nodes_to_ask(&leader.objects.latest())? else { return Ok(()) };
+    store_version(leader, &leader.upgrades.survey(replicas).await).await
 }
 
 /// Stores this program's release, if the reports of `nodes` allow it.
-async fn store_release(leader: &LeaderTasks, nodes: &[NodeFacts]) -> Result<(), ApiError> {
-    if let Some(txn) = cluster_release::store(&leader.objects.latest(), nodes)? {
-        tracing::info!(release = %Release::CURRENT, "storing the release that all members have for good");
+async fn store_version(leader: &LeaderTasks, nodes: &[NodeFacts]) -> Result<(), ApiError> {
+    if let Some(txn) = cluster_version::store(&leader.objects.latest(), nodes)? {
+        tracing::info!(release = %Version::CURRENT, "storing the release that all members have for good");
         leader.commit(vec![txn]).await?;
     }
     Ok(())
@@ -122,7 +122,7 @@ async fn reconcile(leader: &LeaderTasks, timers: &mut Timers) -> Result<(), ApiE
 
     let nodes = leader.upgrades.survey(NodeFacts::list(&snapshot)).await;
     // The release's features must work as soon as the upgrade shows as finalized.
-    store_release(leader, &nodes).await?;
+    store_version(leader, &nodes).await?;
     let Some((view, _)) = leader.planner.current_plan() else { return Ok(()) };
     let mut in_sync = BTreeSet::from([view.leader]);
     in_sync.extend(view.health.iter().filter(|(_, health)| health.healthy_for.is_some()).map(|(id, _)| *id));

@@ -115,7 +115,7 @@ impl JoinApprover {
             let moment = CreationContext { wall: self.clock.wall(), random: &*self.random };
             let token = registration::usable_token(&snapshot, candidate.token, moment.wall)?;
             candidate.privileges = roles::admit(&snapshot, &token.object, requested)?;
-            roles::check_release(JOIN_FAILED, &snapshot, version, candidate.privileges.role)?;
+            roles::check_version(JOIN_FAILED, &snapshot, version, candidate.privileges.role)?;
             candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
             let Registration { mut txn, name, .. } =
                 registration::register(&snapshot, &settings(&snapshot)?, &candidate, &moment)?;
@@ -219,7 +219,7 @@ impl JoinAdmission for JoinApprover {
         for _ in 0..MAX_ATTEMPTS {
             let snapshot = self.objects.snapshot(ReadConsistency::Linearizable).await?;
             // The node keeps its role, and a promotion has been checked when it was requested.
-            roles::check_release(REPLACEMENT_FAILED, &snapshot, &params.build, NodeRole::Worker)?;
+            roles::check_version(REPLACEMENT_FAILED, &snapshot, &params.build, NodeRole::Worker)?;
             match id_replacement::next_step(&snapshot, settings(&snapshot)?.cluster_id, &replacement)? {
                 // The next iteration finds out whether the transaction was stale.
                 Step::Commit(txn) => {

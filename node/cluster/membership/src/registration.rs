@@ -11,7 +11,7 @@ use quorate_mesh::join::errors;
 use quorate_objects::{
     accessors::POD_CIDR_PREFIX_LEN,
     daemon_ports::api_port,
-    feature_gate::ClusterRelease,
+    feature_gate::ClusterVersion,
     kinds::{ADDRESSES, CLUSTERS, JOINTOKENS, Kind, NAMESPACES, NODES, PRIORITYCLASSES, STORAGECLASSES},
     meta::NAMESPACE_NAME_LABEL,
     node_role::{self, NodeRole},
@@ -177,7 +177,7 @@ pub fn bootstrap(
     for (kind, value) in namespaces.chain(builtin_classes()).chain([(&CLUSTERS, cluster.into_value())]) {
         txn = create(txn, kind, value, context)?;
     }
-    let release = ClusterRelease::current(settings.cluster_id);
+    let release = ClusterVersion::current(settings.cluster_id);
     registration.txn = Record::write(&release, &Snapshot::default(), txn).map_err(|error| internal(&chain(&error)))?;
     Ok(registration)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_apiserver::pipeline::node_leave;
 use quorate_objects::{
-    feature_gate::ClusterRelease,
+    feature_gate::ClusterVersion,
     kinds::NODES,
     node_role::{self, ISSUER, NodeRole, PROMOTION, PROMOTION_ALLOWED, PROMOTION_REQUESTED, PUBLIC_KEY},
     object::Object,
@@ -21,7 +21,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     ids::NodeId,
     kv::txn::Txn,
-    release::{Release, StepTooLong},
+    version::{StepTooLong, Version},
 };
 use serde_json::json;
 
@@ -100,17 +100,17 @@ pub fn check_removals_complete(snapshot: &Snapshot, group: &[NodeId]) -> Result<
 }
 
 /// Fails if a machine that runs `version` may not take `role`. `what` is the operation that the error names.
-pub(crate) fn check_release(what: &str, snapshot: &Snapshot, version: &str, role: NodeRole) -> Result<(), ApiError> {
+pub(crate) fn check_version(what: &str, snapshot: &Snapshot, version: &str, role: NodeRole) -> Result<(), ApiError> {
     let refuse = |because: String| {
-        let hint = format!("install {} on the machine, and try again", Release::CURRENT);
+        let hint = format!("install {} on the machine, and try again", Version::CURRENT);
         Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
     };
-    let Some(release) = Release::parse(version) else { return Ok(()) };
+    let Some(release) = Version::parse(version) else { return Ok(()) };
     if let Some(step) = StepTooLong::from_version(version) {
         return refuse(format!("the machine runs {release}: {step}"));
     }
     // A replica would stop at the first log command that its release does not know.
-    match ClusterRelease::read(snapshot)? {
+    match ClusterVersion::read(snapshot)? {
         Some(stored) if release < stored && role != NodeRole::Worker => {
             refuse(format!("the machine runs {release}, and a {role} of this cluster needs {stored}"))
         }
@@ -120,7 +120,7 @@ pub(crate) fn check_release(what: &str, snapshot: &Snapshot, version: &str, role
 
 /// Fails if a worker's release keeps it from becoming a member.
 fn check_promotable(what: &str, snapshot: &Snapshot, worker: &Object) -> Result<(), ApiError> {
-    check_release(what, snapshot, node_role::version(worker).unwrap_or_default(), NodeRole::Member)
+    check_version(what, snapshot, node_role::version(worker).unwrap_or_default(), NodeRole::Member)
 }
 
 /// Decides the role of a machine that joins with `token`.
@@ -246,17 +246,17 @@ mod tests {
     #[test]
     fn last_release_joins_only_as_a_worker_once_the_release_is_stored() {
         let mut cluster = with_members(MAX_MEMBERS);
-        let current = Release::CURRENT.to_string();
+        let current = Version::CURRENT.to_string();
         let minor: u32 = env!("CARGO_PKG_VERSION_MINOR").parse().unwrap();
         let [last, older] = [1, 2].map(|steps| format!("0.{}.0", minor - steps));
         let admitted = |cluster: &KeyedCluster, version: &str| {
             [NodeRole::Member, NodeRole::Witness, NodeRole::Worker]
-                .map(|role| check_release(JOIN_FAILED, &cluster.snapshot, version, role).is_ok())
+                .map(|role| check_version(JOIN_FAILED, &cluster.snapshot, version, role).is_ok())
         };
         assert_eq!([&older, &last].map(|version| admitted(&cluster, version)), [[false; 3], [true; 3]]);
 
         cluster.patch(&CLUSTERS, "cluster", &json!({"spec": {"clusterId": ClusterId(1)}}));
-        let stored = Record::write(&ClusterRelease::current(ClusterId(1)), &cluster.snapshot, Txn::new());
+        let stored = Record::write(&ClusterVersion::current(ClusterId(1)), &cluster.snapshot, Txn::new());
         cluster.snapshot.commit(&stored.unwrap()).unwrap();
         assert_eq!([&last, &current].map(|version| admitted(&cluster, version)), [[false, false, true], [true; 3]]);
 

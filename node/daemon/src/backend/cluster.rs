@@ -236,8 +236,8 @@ impl ClusterBackend for NodeClusterBackend {
                 cluster_status::foreign_address_alarm(node, address, &snapshot),
             );
         }
-        for (node, step) in self.links.refused_releases() {
-            cluster_status::add_node_alarm(&mut overview, cluster_status::release_alarm(node, step, &snapshot));
+        for (node, step) in self.links.refused_versions() {
+            cluster_status::add_node_alarm(&mut overview, cluster_status::version_alarm(node, step, &snapshot));
         }
         for fork in self.store.forks() {
             cluster_status::add_node_alarm(&mut overview, cluster_status::fork_alarm(self.own, &fork, &snapshot));

@@ -24,11 +24,11 @@ use quorate_proto::{
     clock::rfc3339,
     ids::{ClusterId, NodeId},
     kv::txn::Txn,
-    release::{Release, StepTooLong},
     rpc::{
         ClusterStatus, Member,
         cluster_status::{ClusterHealth, ElectionTiming, MemberHealth, MemberState, NodeAlarm, Role, WorkerCounts},
     },
+    version::{StepTooLong, Version},
 };
 use quorate_raft::{
     Branch, DiskSpace, Fork, Status, Timing,
@@ -237,9 +237,9 @@ pub(crate) fn foreign_address_alarm(node: NodeId, address: std::net::SocketAddr,
 
 /// Returns the alarm for a peer that this node refuses because of its release. The older of the two cannot
 /// explain that.
-pub(crate) fn release_alarm(node: NodeId, step: StepTooLong, snapshot: &Snapshot) -> NodeAlarm {
+pub(crate) fn version_alarm(node: NodeId, step: StepTooLong, snapshot: &Snapshot) -> NodeAlarm {
     let peer = name_of(snapshot, node);
-    let release = if step.older == Release::CURRENT { step.newer } else { step.older };
+    let release = if step.older == Version::CURRENT { step.newer } else { step.older };
     let message = format!(
         "{peer} runs {release}, and is cut off: {step}; install {} on a node that has stayed behind, which keeps its \
          data; if the whole cluster has, {}",

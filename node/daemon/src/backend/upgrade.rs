@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_apiserver::ObjectStore as _;
 use quorate_keys::state::KeyState;
-use quorate_objects::{feature_gate::ClusterRelease, snapshot::Snapshot, upgrade::Upgrade};
+use quorate_objects::{feature_gate::ClusterVersion, snapshot::Snapshot, upgrade::Upgrade};
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::{
@@ -81,7 +81,7 @@ impl NodeClusterBackend {
         };
         let trusted_keys = TrustedKeys::read(&snapshot)?.keys;
         let are_keys_chosen = TrustedKeys::are_chosen(&snapshot)?;
-        let cluster_release = ClusterRelease::read(&snapshot)?.map(|release| release.to_string());
+        let cluster_release = ClusterVersion::read(&snapshot)?.map(|release| release.to_string());
         let Some(upgrade) = Upgrade::read(&snapshot)? else {
             return Ok(UpgradeStatus {
                 stale,

@@ -19,7 +19,7 @@ use quorate_peer::{
     self as peer, ConnectionClass, LinkError, PeerAddresses, PeerTransport, Reader, StreamHeader, StreamPriority,
     Upstream, Writer,
 };
-use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, release::StepTooLong};
+use quorate_proto::{codec::cap, error::chain, ids::NodeId, kv::txn::Revision, version::StepTooLong};
 use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed, wait_until};
 use tokio::{
@@ -106,7 +106,7 @@ impl PeerTransport for MeshTransport {
             .collect()
     }
 
-    fn refused_releases(&self) -> Vec<(NodeId, StepTooLong)> {
+    fn refused_versions(&self) -> Vec<(NodeId, StepTooLong)> {
         let Some(mesh) = self.0.get().and_then(WeakMesh::upgrade) else { return Vec::new() };
         let peers = Arc::clone(&mesh.peers().borrow());
         peers.iter().filter_map(|(node, peer)| Some((*node, StepTooLong::from_version(&peer.build)?))).collect()

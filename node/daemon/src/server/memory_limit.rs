@@ -16,8 +16,8 @@ use quorate_peer::{self as peer, LinkError, Reader};
 use quorate_proto::{
     codec::{self, WireError, cap},
     error::{ApiError, Reason},
-    release::Release,
     rpc::Request,
+    version::Version,
 };
 use tokio::time::timeout;
 
@@ -64,7 +64,7 @@ pub(super) fn decode_error(error: &WireError) -> ApiError {
             .hint("reduce its size or split it");
     }
     ApiError::new(Reason::BadRequest, "failed to decode the request", error.to_string())
-        .hint(format!("this node runs Quorate {}: install that version of the client", Release::CURRENT))
+        .hint(format!("this node runs Quorate {}: install that version of the client", Version::CURRENT))
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 
     /// Returns the nodes that were refused because of their release.
-    fn refused_releases(&self) -> Vec<(NodeId, quorate_proto::release::StepTooLong)> {
+    fn refused_versions(&self) -> Vec<(NodeId, quorate_proto::version::StepTooLong)> {
         Vec::new()
     }
 }

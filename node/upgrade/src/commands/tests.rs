@@ -94,7 +94,7 @@ fn new_upgrade_records_what_came_before() {
         let context = Context { cluster: ClusterId(1), current: Some(&current), nodes: &facts, is_rotating: false };
         let started = start(&context, &other, "v".to_owned()).unwrap();
         assert_eq!(started.reverts("u-1"), is_abandoned);
-        assert_eq!(started.previous_release, Release::new(0, 3, 0), "a worker's version does not count");
+        assert_eq!(started.previous_release, Version::new(0, 3, 0), "a worker's version does not count");
         assert_eq!(started.previous_versions, [OLD, "0.2.0"]);
     }
 }

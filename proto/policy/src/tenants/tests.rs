@@ -2,7 +2,7 @@
 
 use quorate_objects::{
     compose::PROJECT_LABEL,
-    feature_gate::ClusterRelease,
+    feature_gate::ClusterVersion,
     kinds::{CLUSTERS, Kind, NAMESPACES, PODS},
     record::Record,
 };
@@ -66,7 +66,7 @@ fn project() -> Snapshot {
         "metadata": {"name": "cluster"}, "spec": {"clusterId": ClusterId(1).to_string()}});
     let key = CLUSTERS.key(None, "cluster").unwrap();
     snapshot.commit(&Txn::new().put(key, Object::from_value(cluster).unwrap().to_document())).unwrap();
-    snapshot.commit(&Record::write(&ClusterRelease::current(ClusterId(1)), &snapshot, Txn::new()).unwrap()).unwrap();
+    snapshot.commit(&Record::write(&ClusterVersion::current(ClusterId(1)), &snapshot, Txn::new()).unwrap()).unwrap();
     snapshot
 }
 

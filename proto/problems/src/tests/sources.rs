@@ -1,7 +1,7 @@
 //! Tests of the problems of sources.
 
 use quorate_objects::{
-    feature_gate::ClusterRelease,
+    feature_gate::ClusterVersion,
     record::Record,
     source::{Author, Grant},
 };
@@ -33,7 +33,7 @@ fn problems(name: &str, generation: i64, status: &Value) -> Vec<Problem> {
     let key = quorate_objects::kinds::CLUSTERS.key(None, "cluster").unwrap();
     snapshot.commit(&Txn::new().put(key, Object::from_value(cluster).unwrap().to_document())).unwrap();
     let mut txn = Record::write(&grant, &snapshot, Txn::new()).unwrap();
-    txn = Record::write(&ClusterRelease::current(ClusterId(1)), &snapshot, txn).unwrap();
+    txn = Record::write(&ClusterVersion::current(ClusterId(1)), &snapshot, txn).unwrap();
     for object in [secret, config_map, pod, values] {
         let kind = Kind::from_type_meta(object.api_version(), object.kind()).unwrap();
         txn = txn.put(kind.key(object.namespace(), object.name()).unwrap(), object.to_document());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_proto::release::{Release, StepTooLong};
+use quorate_proto::version::{StepTooLong, Version};
 use quorate_tests::{
     e2e::{
         cluster::{DevCluster, WAIT_TIMEOUT},
@@ -15,7 +15,7 @@ use quorate_tests::{
 use super::{assert_cli_works, assert_join_is_refused, binaries, deploy_workloads, wait_for_stored_release};
 
 /// The first release with `quorate upgrade`.
-const UPGRADES: Release = Release::new(0, 3, 0);
+const UPGRADES: Version = Version::new(0, 3, 0);
 
 #[test]
 #[ignore = "needs a release before the last: make test-upgrade OLD=path/to/quorate"]

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 use quorate_tests::{
     e2e::{
         cluster::{DevCluster, HOSTS, WAIT_TIMEOUT},
@@ -26,13 +26,13 @@ use super::{assert_cli_works, assert_secret_is_readable, assert_service_is_reach
 use crate::service_host::Machine;
 
 /// The first release with Compose projects, users and encrypted backups.
-const PROJECTS: Release = Release::new(0, 2, 0);
+const PROJECTS: Version = Version::new(0, 2, 0);
 /// The first release with volume and site backups, and with the native runtime.
-const SITE_BACKUPS: Release = Release::new(0, 3, 0);
+const SITE_BACKUPS: Version = Version::new(0, 3, 0);
 /// The first release with volumes in place.
-const VOLUMES_IN_PLACE: Release = Release::new(0, 4, 0);
+const VOLUMES_IN_PLACE: Version = Version::new(0, 4, 0);
 /// The first release that records the deployments of a project.
-const PROJECT_HISTORY: Release = Release::new(0, 5, 0);
+const PROJECT_HISTORY: Version = Version::new(0, 5, 0);
 
 /// The kinds whose objects a user has written, or that describe a user's data.
 const KINDS: &str = "configmaps,secrets,services,deployments,daemonsets,statefulsets,jobs,cronjobs,pvc,pv";
@@ -40,7 +40,7 @@ const KINDS: &str = "configmaps,secrets,services,deployments,daemonsets,stateful
 /// A site, and the release that has written it.
 struct Site {
     cluster: DevCluster,
-    release: Release,
+    release: Version,
     /// The parent of the project's directory. A restore works at the root of that file system, which only
     /// this test's sandbox may see.
     projects: TempDir,
@@ -97,7 +97,7 @@ impl Site {
         let mut cluster = DevCluster::on_docker();
         cluster.use_binary(binary);
         let version = cluster.run_ok("--version");
-        let release = Release::parse(version.trim().trim_start_matches("quorate ")).unwrap();
+        let release = Version::parse(version.trim().trim_start_matches("quorate ")).unwrap();
         if release >= SITE_BACKUPS {
             let _ = cluster.run_ok("dev up --nodes 3 --runtime docker,docker,native");
         }

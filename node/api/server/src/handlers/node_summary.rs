@@ -11,8 +11,8 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason},
     kv::txn::Document,
-    release::Release,
     rpc::{Response, nodes::NodeSummary},
+    version::Version,
 };
 
 /// Stops the CLI of release 0.5 before it deploys a project by itself. It takes other reasons for the answer of an
@@ -24,7 +24,7 @@ pub(super) fn refuse_earlier_client(snapshot: &Snapshot) -> Result<(), ApiError>
     let because =
         "the cluster now performs the operations on Compose projects, and this client is too old to ask for one";
     let error = ApiError::new(Reason::Conflict, "failed to run the command", because);
-    Err(error.hint(format!("install release {} of the client, or run the command on a node", Release::CURRENT)))
+    Err(error.hint(format!("install release {} of the client, or run the command on a node", Version::CURRENT)))
 }
 
 pub(super) fn respond(snapshot: &Snapshot, user: String) -> Result<Response, ApiError> {

@@ -1,7 +1,7 @@
 //! Taint eviction tests.
 
 use quorate_objects::kinds::{NODES, PODS};
-use quorate_proto::release::Release;
+use quorate_proto::version::Version;
 use quorate_proto::{
     clock::rfc3339,
     ids::{ClusterId, NodeId},
@@ -342,7 +342,7 @@ fn node_gets_a_minute_in_its_turn_of_an_upgrade() {
             "apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": {"name": "cluster"},
             "spec": {"clusterId": id},
         }));
-        let upgrade = Upgrade { active: vec![active], ..Upgrade::new("a".to_owned(), id, Release::new(0, 3, 0)) };
+        let upgrade = Upgrade { active: vec![active], ..Upgrade::new("a".to_owned(), id, Version::new(0, 3, 0)) };
         let txn = upgrade.write(&cluster.objects).unwrap();
         cluster.commit(&txn).unwrap();
         cluster.partitioned = vec!["n3".into()];

@@ -16,11 +16,11 @@ use quorate_proto::{
     ids::NodeId,
     kv::txn::Revision,
     limits::backoff::Backoff,
-    release::StepTooLong,
     rpc::{
         cluster::NodeRole,
         handshake::{Epoch, Hello, MAX_ADDRESSES, PeerInfo},
     },
+    version::StepTooLong,
 };
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -375,12 +375,12 @@ impl Inner {
         if epoch != self.epoch {
             return Err(HelloError::OtherEpoch(epoch));
         }
-        self.check_release(peer, &introduction.build)?;
+        self.check_version(peer, &introduction.build)?;
         Ok(introduction)
     }
 
     /// Records the peer's version, and fails if it does not work beside this node's.
-    fn check_release(&self, peer: NodeId, build: &str) -> Result<(), HelloError> {
+    fn check_version(&self, peer: NodeId, build: &str) -> Result<(), HelloError> {
         let build: String = build.chars().take(MAX_BUILD_LEN).collect();
         let step = StepTooLong::between(&build, &self.build);
         let is_news = self.peers.borrow().get(&peer).is_none_or(|known| known.build != build);

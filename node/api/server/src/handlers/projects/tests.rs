@@ -1,7 +1,7 @@
 //! Tests of the requests about a project's operations.
 
 use quorate_objects::{
-    compose::project::OperationRun, feature_gate::ClusterRelease, kinds::COMPOSEORDERS, record::Record,
+    compose::project::OperationRun, feature_gate::ClusterVersion, kinds::COMPOSEORDERS, record::Record,
 };
 use quorate_proto::{
     ids::RequestId,
@@ -25,7 +25,7 @@ fn finalized() -> Fixture {
     fixture.put(json!({"apiVersion": "quorate.dev/v1", "kind": "Cluster", "metadata": metadata, "spec": spec}));
     fixture
         .store
-        .commit(&Record::write(&ClusterRelease::current(CLUSTER), &fixture.store.latest(), Txn::new()).unwrap());
+        .commit(&Record::write(&ClusterVersion::current(CLUSTER), &fixture.store.latest(), Txn::new()).unwrap());
     fixture
 }
 

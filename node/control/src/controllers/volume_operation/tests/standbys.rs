@@ -1,6 +1,6 @@
 //! Standbys: their records, their nodes, and the operations that use their copies.
 
-use quorate_objects::{feature_gate::ClusterRelease, record::Record};
+use quorate_objects::{feature_gate::ClusterVersion, record::Record};
 use quorate_storage::standby::{
     LEFT_DATA, LeftData, Report, STANDBY, STANDBY_FAILOVER, STANDBY_NODE, Standby, Takeover,
     lease::{ArmingState, Transition},
@@ -14,7 +14,7 @@ fn with_standby() -> Cluster {
     cluster.patch(&claim_key(DATA), &json!({"metadata": {"annotations": {STANDBY: "true", STANDBY_NODE: "n2"}}}));
     cluster.run();
     assert_eq!(Standby::readable(&cluster.objects).count(), 0, "the upgrade is not finalized");
-    let release = Record::write(&ClusterRelease::current(ClusterId(7)), &cluster.objects, Txn::new()).unwrap();
+    let release = Record::write(&ClusterVersion::current(ClusterId(7)), &cluster.objects, Txn::new()).unwrap();
     cluster.commit(&release).unwrap();
     cluster.run();
     cluster.patch(&claim_key(DATA), &json!({"metadata": {"annotations": {STANDBY_NODE: null}}}));

@@ -9,7 +9,7 @@ use thiserror::Error;
 
 /// The number of a version of Quorate, without the build that may follow it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Release {
+pub struct Version {
     major: u32,
     minor: u32,
     patch: u32,
@@ -20,12 +20,12 @@ pub struct Release {
 #[error("{newer} does not work beside {older}, because nodes may be only one release apart")]
 pub struct StepTooLong {
     /// The older version.
-    pub older: Release,
+    pub older: Version,
     /// The newer version.
-    pub newer: Release,
+    pub newer: Version,
 }
 
-impl Release {
+impl Version {
     /// The version of this program.
     pub const CURRENT: Self = Self::new(
         number(env!("CARGO_PKG_VERSION_MAJOR")),
@@ -61,18 +61,18 @@ impl StepTooLong {
     /// Compares two versions as text. A text without a version number, as in a test, works beside any version.
     #[must_use]
     pub fn between(one: &str, other: &str) -> Option<Self> {
-        Self::between_releases(Release::parse(one)?, Release::parse(other)?)
+        Self::between_versions(Version::parse(one)?, Version::parse(other)?)
     }
 
     /// Compares a version with that of this program.
     #[must_use]
     pub fn from_version(version: &str) -> Option<Self> {
-        Self::between_releases(Release::parse(version)?, Release::CURRENT)
+        Self::between_versions(Version::parse(version)?, Version::CURRENT)
     }
 
     /// Compares two version numbers, in either order.
     #[must_use]
-    pub fn between_releases(one: Release, other: Release) -> Option<Self> {
+    pub fn between_versions(one: Version, other: Version) -> Option<Self> {
         let (older, newer) = (one.min(other), one.max(other));
         let is_one_step = match newer.major - older.major {
             0 => newer.minor - older.minor <= 1,
@@ -86,7 +86,7 @@ impl StepTooLong {
     /// Returns both ways in which a cluster of the older version reaches the newer version.
     #[must_use]
     pub fn ways_forward(self) -> String {
-        let next = Release::new(self.older.major, self.older.minor.saturating_add(1), 0);
+        let next = Version::new(self.older.major, self.older.minor.saturating_add(1), 0);
         format!(
             "upgrade to {next} and finalize first, and so through each release; or stop Quorate on all nodes, install \
              {} on each, and start them, which keeps their data",
@@ -114,7 +114,7 @@ const fn number(digits: &str) -> u32 {
     }
 }
 
-impl fmt::Display for Release {
+impl fmt::Display for Version {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}.{}.{}", self.major, self.minor, self.patch)
     }
@@ -129,16 +129,16 @@ mod tests {
     #[test]
     fn release_is_read_from_a_version() {
         for (version, expected) in [
-            ("0.3.0", Some(Release::new(0, 3, 0))),
-            ("v0.2.0+8cc39183b0dd", Some(Release::new(0, 2, 0))),
-            ("1.20.3-rc.1+ab", Some(Release::new(1, 20, 3))),
+            ("0.3.0", Some(Version::new(0, 3, 0))),
+            ("v0.2.0+8cc39183b0dd", Some(Version::new(0, 2, 0))),
+            ("1.20.3-rc.1+ab", Some(Version::new(1, 20, 3))),
             ("", None),
             ("test", None),
             ("0.3", None),
             ("0.3.0.1", None),
             ("0.99999999999.0", None),
         ] {
-            assert_eq!(Release::parse(version), expected, "{version}");
+            assert_eq!(Version::parse(version), expected, "{version}");
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
         }
         let ways = StepTooLong::between("0.6.0", "0.3.1").unwrap().ways_forward();
         assert!(ways.starts_with("upgrade to 0.4.0 ") && ways.contains("install 0.6.0 on each"), "{ways}");
-        assert_eq!(Release::parse(env!("CARGO_PKG_VERSION")), Some(Release::CURRENT));
+        assert_eq!(Version::parse(env!("CARGO_PKG_VERSION")), Some(Version::CURRENT));
     }
 
     proptest! {
@@ -167,10 +167,10 @@ mod tests {
 
         #[test]
         fn releases_round_trip_and_compare_by_number(one in any::<(u32, u32, u32)>(), other in any::<(u32, u32, u32)>()) {
-            let first = Release::new(one.0, one.1, one.2);
-            let second = Release::new(other.0, other.1, other.2);
+            let first = Version::new(one.0, one.1, one.2);
+            let second = Version::new(other.0, other.1, other.2);
             let version = format!("v{first}+ab");
-            prop_assert_eq!(Release::parse(&version), Some(first));
+            prop_assert_eq!(Version::parse(&version), Some(first));
             prop_assert_eq!(first.cmp(&second), one.cmp(&other));
         }
     }

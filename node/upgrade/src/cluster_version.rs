@@ -4,7 +4,7 @@
 //! record, and may follow one that has stopped.
 
 use quorate_objects::{
-    feature_gate::ClusterRelease,
+    feature_gate::ClusterVersion,
     record::{self, Record},
     snapshot::Snapshot,
     upgrade::Upgrade,
@@ -12,15 +12,15 @@ use quorate_objects::{
 use quorate_proto::{
     error::{ApiError, Reason, chain},
     kv::txn::Txn,
-    release::{Release, StepTooLong},
     rpc::upgrade::Phase,
+    version::{StepTooLong, Version},
 };
 
 use crate::{progress::NodeFacts, report::Stage};
 
 /// Returns the members and witnesses if their reports could let the cluster store this program's version.
 pub fn nodes_to_ask(snapshot: &Snapshot) -> Result<Option<Vec<NodeFacts>>, ApiError> {
-    if ClusterRelease::read(snapshot)? >= Some(Release::CURRENT.without_patch()) {
+    if ClusterVersion::read(snapshot)? >= Some(Version::CURRENT.without_patch()) {
         return Ok(None);
     }
     let mut replicas = NodeFacts::list(snapshot);
@@ -44,13 +44,13 @@ pub fn store(snapshot: &Snapshot, nodes: &[NodeFacts]) -> Result<Option<Txn>, Ap
         }
         None => Txn::new(),
     };
-    let txn = Record::write(&ClusterRelease::current(cluster), snapshot, txn)
+    let txn = Record::write(&ClusterVersion::current(cluster), snapshot, txn)
         .map_err(|error| ApiError::new(Reason::Internal, "failed to store the cluster's release", chain(&error)))?;
     Ok(Some(txn))
 }
 
 fn is_current(version: &str) -> bool {
-    Release::parse(version) >= Some(Release::CURRENT.without_patch())
+    Version::parse(version) >= Some(Version::CURRENT.without_patch())
 }
 
 fn has_version_for_good(node: &NodeFacts) -> bool {
@@ -68,7 +68,7 @@ fn has_version_for_good(node: &NodeFacts) -> bool {
 /// finish it nor roll it back.
 fn was_overtaken(upgrade: &Upgrade) -> bool {
     let has_ended = upgrade.is_rollback() || upgrade.phase == Phase::Finalized;
-    !has_ended && StepTooLong::between_releases(upgrade.previous_release, Release::CURRENT).is_some()
+    !has_ended && StepTooLong::between_versions(upgrade.previous_release, Version::CURRENT).is_some()
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
     fn current_nodes(description: &str) -> Vec<NodeFacts> {
         let mut facts = nodes(description);
         for report in facts.iter_mut().filter_map(|node| node.report.as_mut()).filter(|report| report.version == NEW) {
-            report.version = Release::CURRENT.to_string();
+            report.version = Version::CURRENT.to_string();
         }
         facts
     }
@@ -97,7 +97,7 @@ mod tests {
             let mut node = Object::from_value(json!({
                 "apiVersion": "v1", "kind": "Node",
                 "metadata": {"name": facts.name}, "spec": {"providerID": format!("quorate://{}", facts.id)},
-                "status": {"nodeInfo": {"kubeletVersion": format!("v{}", Release::CURRENT)}},
+                "status": {"nodeInfo": {"kubeletVersion": format!("v{}", Version::CURRENT)}},
             }))
             .unwrap();
             node_role::set_role(&mut node, facts.role);
@@ -126,10 +126,10 @@ mod tests {
     fn release_is_written_once_and_voided_by_a_restore() {
         let (mut snapshot, facts) = (cluster("m1:new"), current_nodes("m1:new"));
         snapshot.commit(&store(&snapshot, &facts).unwrap().unwrap()).unwrap();
-        assert_eq!(ClusterRelease::read(&snapshot), Ok(Some(Release::CURRENT.without_patch())));
+        assert_eq!(ClusterVersion::read(&snapshot), Ok(Some(Version::CURRENT.without_patch())));
         assert!(store(&snapshot, &facts).unwrap().is_none() && nodes_to_ask(&snapshot).unwrap().is_none());
         set_cluster(&mut snapshot, ClusterId(2));
-        assert_eq!(ClusterRelease::read(&snapshot), Ok(None));
+        assert_eq!(ClusterVersion::read(&snapshot), Ok(None));
     }
 
     #[test]
