@@ -16,7 +16,6 @@ use quorate_proto::{
     rpc::{
         Request, Response,
         node_loss::{LossSummary, NodeLoss, PodOutcome, VolumeLoss, WorkloadLoss},
-        problem::Scope,
     },
 };
 
@@ -61,7 +60,7 @@ pub(crate) async fn deletion_warnings(client: &Client, node: &str) -> Vec<String
     match loss {
         Ok(loss) => {
             let warn = |volume: &VolumeLoss| {
-                let name = Scope::default().describe(&volume.object);
+                let name = volume.scope.describe(&volume.object);
                 format!("node {node} holds the only current copy of the data of {name}, and {}", volume.cause)
             };
             loss.volumes.iter().map(warn).collect()
@@ -109,7 +108,7 @@ fn print(loss: &NodeLoss, out: &mut dyn Write) -> io::Result<()> {
         }
     }
     for volume in &loss.volumes {
-        writeln!(out, "Data      {}: {}", Scope::default().describe(&volume.object), volume.cause)?;
+        writeln!(out, "Data      {}: {}", volume.scope.describe(&volume.object), volume.cause)?;
         writeln!(out, "  hint: {}", volume.hint)?;
     }
     if loss.omitted > 0 {
@@ -137,6 +136,7 @@ fn headline(workload: &WorkloadLoss) -> String {
     } else {
         "Moves"
     };
-    let unit = if workload.pods == 1 { "pod" } else { "pods" };
-    format!("{effect:<10}{}: {} {unit} {outcome}", Scope::default().describe(&workload.object), workload.pods)
+    let unit = if workload.scope.project.is_some() { "container" } else { "pod" };
+    let plural = if workload.pods == 1 { "" } else { "s" };
+    format!("{effect:<10}{}: {} {unit}{plural} {outcome}", workload.scope.describe(&workload.object), workload.pods)
 }

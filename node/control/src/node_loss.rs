@@ -11,7 +11,7 @@ mod summary;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    compose::is_scheduled_run,
+    compose::{self, is_scheduled_run},
     kinds::{
         CRONJOBS, DAEMONSETS, EVENTS, JOBS, MUTATINGWEBHOOKCONFIGURATIONS, PODS, REPLICASETS,
         VALIDATINGADMISSIONPOLICYBINDINGS, VALIDATINGWEBHOOKCONFIGURATIONS,
@@ -195,10 +195,10 @@ impl Outage<'_> {
 
     fn record_move(&mut self, workload: Subject, pod: &Object) {
         let entry = match host_path_setback(pod) {
-            Some(Setback { outcome, cause, hint }) => self.entry(workload, outcome, Some(cause), Some(hint)),
+            Some(Setback { outcome, cause, hint }) => self.entry(workload, pod, outcome, Some(cause), Some(hint)),
             None => {
                 let caveat = has_admission_rules(self.before).then(|| UNASKED_ADMISSION.to_owned());
-                self.entry(workload, PodOutcome::Moves, caveat, None)
+                self.entry(workload, pod, PodOutcome::Moves, caveat, None)
             }
         };
         entry.destinations.extend(pod.as_pod().node_name().map(str::to_owned));
@@ -215,19 +215,20 @@ impl Outage<'_> {
             let emptied: String = emptied.collect();
             let cause =
                 format!("its standby takes over after {seconds} s, without the last seconds of writes{emptied}");
-            let entry = self.entry(workload, PodOutcome::Moves, Some(cause), None);
+            let entry = self.entry(workload, pod, PodOutcome::Moves, Some(cause), None);
             return entry.destinations.extend(standby.node.map(|node| node.name));
         }
         let Setback { outcome, cause, hint } =
             setback::of_data(self.before, pod, self.stranded, self.lost).unwrap_or(setback);
         let stops = !runs_elsewhere(after, pod, self.lost);
-        self.entry(workload, outcome, Some(cause), Some(hint)).stops = stops;
+        self.entry(workload, pod, outcome, Some(cause), Some(hint)).stops = stops;
     }
 
     /// Counts one more pod of a workload with an outcome.
     fn entry(
         &mut self,
         object: Subject,
+        pod: &Object,
         outcome: PodOutcome,
         cause: Option<String>,
         hint: Option<&str>,
@@ -235,7 +236,17 @@ impl Outage<'_> {
         let known = self.workloads.iter().position(|entry| entry.object == object && entry.outcome == outcome);
         let index = known.unwrap_or_else(|| {
             let (hint, destinations) = (hint.map(str::to_owned), BTreeSet::new());
-            self.workloads.push(WorkloadLoss { object, outcome, pods: 0, stops: false, destinations, cause, hint });
+            let scope = compose::scope(pod);
+            self.workloads.push(WorkloadLoss {
+                object,
+                scope,
+                outcome,
+                pods: 0,
+                stops: false,
+                destinations,
+                cause,
+                hint,
+            });
             self.workloads.len() - 1
         });
         self.workloads[index].pods += 1;

@@ -4,6 +4,8 @@ mod health;
 pub mod project;
 pub mod release;
 
+use quorate_proto::rpc::problem::Scope;
+
 pub use self::health::{UNHEALTHY_AFTER, time_until_unhealthy, unhealthy_containers};
 use crate::{kinds::PODS, object::Object};
 
@@ -120,6 +122,14 @@ pub fn is_export_pod(pod: &Object) -> bool {
 #[must_use]
 pub fn is_import_unfinished(claim: &Object) -> bool {
     claim.annotation(POPULATION_SOURCE) == Some(VOLUME_IMPORT) && claim.annotation(POPULATED).is_none()
+}
+
+/// Returns the project and the service of an object. Both are absent for an object that is in no project.
+#[must_use]
+pub fn scope(object: &Object) -> Scope {
+    let project = object.label(PROJECT_LABEL).or_else(|| object.label(RECORD_LABEL));
+    let service = project.and_then(|_| object.label(SERVICE_LABEL));
+    Scope { project: project.map(str::to_owned), service: service.map(str::to_owned), ..Scope::default() }
 }
 
 /// Returns whether an object is a pod that the schedule of a service has started. Those of `compose run` have no owner.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_objects::{
-    compose::{PROJECT_LABEL, RECORD_LABEL, SERVICE_LABEL},
+    compose,
     kinds::{CONFIGMAPS, DAEMONSETS, DEPLOYMENTS, Kind, PODS, STATEFULSETS},
     object::Object,
     pod::run_state,
@@ -70,14 +70,12 @@ pub fn assign(snapshot: &Snapshot, problem: &mut Problem) {
 /// Returns the project and the service of an object.
 #[must_use]
 pub fn of_object(snapshot: &Snapshot, object: &Object) -> Scope {
-    let labels = object.labels();
-    let project = labels.get(PROJECT_LABEL).or(labels.get(RECORD_LABEL)).copied();
+    let mut scope = compose::scope(object);
     let is_workload = object.kind() == PODS.kind || CONTROLLERS.iter().any(|kind| kind.kind == object.kind());
-    let service = match project {
-        Some(_) => labels.get(SERVICE_LABEL).copied(),
-        None => is_workload.then(|| top_controller(snapshot, object).name()),
-    };
-    Scope { project: project.map(str::to_owned), service: service.map(str::to_owned), ..Scope::default() }
+    if scope.project.is_none() && is_workload {
+        scope.service = Some(top_controller(snapshot, object).name().to_owned());
+    }
+    scope
 }
 
 /// What identifies a problem for as long as it lasts.

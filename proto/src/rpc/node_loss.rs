@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::problem::Subject;
+use super::problem::{Scope, Subject};
 
 /// The verdict on all nodes, each lost on its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +40,9 @@ pub struct NodeLoss {
 pub struct WorkloadLoss {
     /// The workload, or a pod without a controller.
     pub object: Subject,
+    /// Its project and service, if it belongs to a Compose project.
+    #[serde(flatten)]
+    pub scope: Scope,
     /// What happens to the pods.
     pub outcome: PodOutcome,
     /// The number of pods.
@@ -84,6 +87,9 @@ pub enum PodOutcome {
 pub struct VolumeLoss {
     /// The claim or the workload.
     pub object: Subject,
+    /// Its project and service, if it belongs to a Compose project.
+    #[serde(flatten)]
+    pub scope: Scope,
     /// The age of its last backup. Absent unless the backup target has one that is not known to be damaged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_age_seconds: Option<i64>,

@@ -55,7 +55,7 @@ fn host_paths(objects: &Snapshot, uncovered: &[Uncovered], lost: &Object) -> Vec
         if has_host_path && on_node.contains(&object) {
             let cause = format!("it has data that is in no backup: {}", reasons.join("; "));
             let hint = "keep the data in a claim, or back it up with another tool".to_owned();
-            losses.push(VolumeLoss { object, backup_age_seconds: None, cause, hint });
+            losses.push(VolumeLoss { object, scope: compose::scope(workload), backup_age_seconds: None, cause, hint });
         }
     }
     losses
@@ -109,7 +109,7 @@ fn describe(objects: &Snapshot, volume: &Object, claim: &Object, now: Timestamp)
         cause = format!("no ready node has a current copy of it, and {cause}");
         "see the state of its copies with `quorate volume list`".clone_into(&mut hint);
     }
-    VolumeLoss { object: subject(claim), backup_age_seconds: age.ok(), cause, hint }
+    VolumeLoss { object: subject(claim), scope: compose::scope(claim), backup_age_seconds: age.ok(), cause, hint }
 }
 
 /// Returns the Unix time of the backup from which a claim could be restored.

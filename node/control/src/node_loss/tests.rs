@@ -137,3 +137,12 @@ fn cron_job_stops_only_if_the_loss_keeps_it_from_running() {
     cluster.run();
     assert_eq!(outcomes(&predict_n1(&cluster, true)), [("pinned", PodOutcome::NoRoom, true)]);
 }
+
+#[test]
+fn loss_names_the_service_of_a_compose_project() {
+    let mut web = deployment("web", 1, "web:1");
+    web["spec"]["template"]["metadata"]["labels"][compose::PROJECT_LABEL] = "shop".into();
+    web["spec"]["template"]["metadata"]["labels"][compose::SERVICE_LABEL] = "web".into();
+    let loss = predict_after(web, |_| {});
+    assert_eq!(loss.scope.describe(&loss.object), "service/web of project shop in default");
+}
