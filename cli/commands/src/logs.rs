@@ -21,7 +21,7 @@ use quorate_client::{
 };
 use quorate_objects::{accessors::Container, kinds::PODS};
 use quorate_proto::{
-    error::ApiError,
+    error::{ApiError, Reason},
     rpc::{self, Response},
 };
 
@@ -143,7 +143,14 @@ async fn sources(session: &mut Session<'_>, arguments: &Logs) -> Result<Vec<LogS
 }
 
 async fn open(session: &Session<'_>, arguments: &Logs, source: &LogSource) -> Result<LogStream, ApiError> {
-    let log = open_unlimited(session, arguments, source).await?;
+    let log = open_unlimited(session, arguments, source).await.map_err(|error| match &source.container {
+        // The node names the pod, which a user of Compose does not know.
+        Some(service) if session.console.out.is_for_compose() && error.reason == Reason::Unavailable => {
+            ApiError::new(error.reason, format!("failed to read the logs of service {service}"), error.because)
+                .hint("`quorate status` shows the state of the nodes")
+        }
+        _ => error,
+    })?;
     Ok(if arguments.limit_bytes == 0 { log } else { take_bytes(log, arguments.limit_bytes) })
 }
 
