@@ -20,7 +20,7 @@ pub(super) struct Job {
     last_exit_code: Option<i64>,
     /// `None` while the service is stopped, or all other services of its project are stopped.
     next_run: Option<String>,
-    #[serde(skip)]
+    /// The state of that run in words, such as `succeeded` or `its node is lost`.
     last_result: &'static str,
 }
 
@@ -37,6 +37,7 @@ impl Job {
             last_exit_code: exit.and_then(|exit| exit.exit_code()),
             next_run: schedule.and_then(|schedule| Some(schedule.format_time(schedule.next_after(now)?))),
             last_result: match last.and_then(|run| run.as_pod().status().phase()) {
+                _ if last.is_none() => "never",
                 Some("Succeeded") => "succeeded",
                 Some("Failed") if last.is_some_and(scheduled_service::is_ended_early) => ENDED_EARLY,
                 Some("Failed") => "failed",
@@ -50,7 +51,7 @@ impl Job {
     /// Returns the cells under [`HEADINGS`].
     pub(super) fn to_row(&self, service: &str, now: Timestamp) -> Vec<String> {
         let last = match (&self.last_run, self.last_exit_code) {
-            (None, _) => "never".to_owned(),
+            (None, _) => self.last_result.to_owned(),
             (Some(time), Some(code @ 1..)) if self.last_result != ENDED_EARLY => {
                 format!("{} ago, failed with code {code}", age::since(time.as_str(), now))
             }

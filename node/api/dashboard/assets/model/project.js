@@ -7,7 +7,7 @@
  * @typedef {{namespace: string, name: string}} Project An empty name stands for the namespace's objects of no project.
  * @typedef {{Service: string, State: string, Health: string, ExitCode: number, IsOneOff: boolean} & Runs} Container
  *   A line of `quorate compose ps --format json`.
- * @typedef {{LastRun?: string | null, LastExitCode?: number | null, NextRun?: string | null}} Runs The further fields of a job's line.
+ * @typedef {{LastRun?: string | null, LastResult?: string, LastExitCode?: number | null, NextRun?: string | null}} Runs The further fields of a job's line.
  */
 
 /** @type {Record<string, Tone | undefined>} By Docker's health or state. All others are transitions. */
@@ -47,8 +47,10 @@ export function dockerStatus({ State, Health, ExitCode }) {
 }
 
 /** @param {Runs} runs @returns {Status} */
-export function lastRunStatus({ LastRun, LastExitCode }) {
+export function lastRunStatus({ LastRun, LastResult = "", LastExitCode }) {
   if (!LastRun) return { tone: "idle", label: "None yet" };
-  if (LastExitCode == null) return { tone: "busy", label: "Running" };
-  return LastExitCode === 0 ? { tone: "ok", label: "Succeeded" } : { tone: "bad", label: `Failed (${LastExitCode})` };
+  if (LastResult === "failed" && LastExitCode) return { tone: "bad", label: `Failed (${LastExitCode})` };
+  const label = LastResult.charAt(0).toUpperCase() + LastResult.slice(1);
+  if (LastResult === "succeeded") return { tone: "ok", label };
+  return { tone: ["starting", "running"].includes(LastResult) ? "busy" : "bad", label };
 }
