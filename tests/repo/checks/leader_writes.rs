@@ -11,19 +11,19 @@ const DIRECT_WRITES: [&str; 3] = [".propose(", ".commit(", ".apply_decision("];
 
 /// The files that may make those calls, by their path after [`LEADER`], each with the reason.
 const EXEMPT: [(&str, &str); 14] = [
-    ("lib.rs", "it defines these calls, and creates the built-in classes"),
-    ("api_services.rs", "APIServices are cluster-scoped"),
-    ("certificate_signer.rs", "CertificateSigningRequests are cluster-scoped"),
-    ("controllers.rs", "the controller manager has admitted its decisions"),
-    ("ingress_certificates.rs", "it records events and removes an annotation"),
-    ("ingress_certificates/failure.rs", "it records events and a bounded annotation"),
-    ("keys.rs", "it encrypts the same data again"),
-    ("notifications/state.rs", "the Secret is the cluster's own"),
-    ("pod_admission.rs", "the controller manager has admitted the pods, and their review does so again"),
-    ("rebalance.rs", "it only evicts pods"),
-    ("scheduling.rs", "the scheduler has admitted its decisions"),
-    ("tenant_writes.rs", "it calls admission"),
-    ("upgrade.rs", "the state of an upgrade is cluster-scoped"),
+    ("tasks.rs", "it defines these calls, and creates the built-in classes"),
+    ("tasks/api_services.rs", "APIServices are cluster-scoped"),
+    ("tasks/certificate_signer.rs", "CertificateSigningRequests are cluster-scoped"),
+    ("tasks/controllers.rs", "the controller manager has admitted its decisions"),
+    ("tasks/ingress_certificates.rs", "it records events and removes an annotation"),
+    ("tasks/ingress_certificates/failure.rs", "it records events and a bounded annotation"),
+    ("tasks/keys.rs", "it encrypts the same data again"),
+    ("tasks/notifications/state.rs", "the Secret is the cluster's own"),
+    ("tasks/pod_admission.rs", "the controller manager has admitted the pods, and their review does so again"),
+    ("tasks/rebalance.rs", "it only evicts pods"),
+    ("tasks/scheduling.rs", "the scheduler has admitted its decisions"),
+    ("tasks/tenant_writes.rs", "it calls admission"),
+    ("tasks/upgrade.rs", "the state of an upgrade is cluster-scoped"),
     ("voters.rs", "Nodes are cluster-scoped"),
 ];
 

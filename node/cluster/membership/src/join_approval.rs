@@ -114,7 +114,7 @@ impl JoinApprover {
             }
             let moment = CreationContext { wall: self.clock.wall(), random: &*self.random };
             let token = registration::usable_token(&snapshot, candidate.token, moment.wall)?;
-            candidate.privileges = roles::admit(&snapshot, &token.object, requested)?;
+            candidate.privileges = roles::admit(JOIN_FAILED, &snapshot, &token.object, requested)?;
             roles::check_version(JOIN_FAILED, &snapshot, version, candidate.privileges.role)?;
             candidate.privileges.certificate = Some((key.to_owned(), KeyState::read(&snapshot)?.fingerprint()?));
             let Registration { mut txn, name, .. } =

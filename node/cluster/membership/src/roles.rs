@@ -25,8 +25,6 @@ use quorate_proto::{
 };
 use serde_json::json;
 
-use crate::registration::JOIN_FAILED;
-
 /// Number of members beyond which machines join as workers.
 pub const MAX_MEMBERS: usize = 15;
 
@@ -124,12 +122,17 @@ fn check_promotable(what: &str, snapshot: &Snapshot, worker: &Object) -> Result<
 }
 
 /// Decides the role of a machine that joins with `token`.
-pub(crate) fn admit(snapshot: &Snapshot, token: &Object, requested: NodeRole) -> Result<Privileges, ApiError> {
+pub(crate) fn admit(
+    what: &str,
+    snapshot: &Snapshot,
+    token: &Object,
+    requested: NodeRole,
+) -> Result<Privileges, ApiError> {
     let workers_only = token.text(&["spec", "role"]).is_some();
     let is_full = snapshot.members().count() >= MAX_MEMBERS;
     let (role, is_promotable) = match requested {
         NodeRole::Witness if workers_only => {
-            return Err(ApiError::new(Reason::Conflict, JOIN_FAILED, "the token admits only workers")
+            return Err(ApiError::new(Reason::Conflict, what, "the token admits only workers")
                 .hint("create a token without --worker for the witness"));
         }
         NodeRole::Member if workers_only => (NodeRole::Worker, false),
@@ -206,8 +209,9 @@ pub fn replace_lost_member(snapshot: &Snapshot, wall: Timestamp) -> Option<(&str
     if members + with(PROMOTION_REQUESTED).count() >= MAX_MEMBERS {
         return None;
     }
-    let is_suitable =
-        |node: &Object| !node_role::is_metered(node) && check_promotable(JOIN_FAILED, snapshot, node).is_ok();
+    let is_suitable = |node: &Object| {
+        !node_role::is_metered(node) && check_promotable("failed to replace a member", snapshot, node).is_ok()
+    };
     let candidate = with(PROMOTION_ALLOWED).find(|node| is_suitable(&node.object))?;
     Some((candidate.key.name(), request_promotion(candidate)))
 }
@@ -234,7 +238,8 @@ mod tests {
     fn join(cluster: &KeyedCluster, token_role: Option<&str>, requested: NodeRole) -> Result<Privileges, String> {
         let token =
             json!({"apiVersion": "v1", "kind": "JoinToken", "metadata": {"name": "t"}, "spec": {"role": token_role}});
-        admit(&cluster.snapshot, &Object::from_value(token).unwrap(), requested).map_err(|error| error.because)
+        admit("failed to join", &cluster.snapshot, &Object::from_value(token).unwrap(), requested)
+            .map_err(|error| error.because)
     }
 
     fn add(cluster: &mut KeyedCluster, name: &str, privileges: &Privileges) {
@@ -251,7 +256,7 @@ mod tests {
         let [last, older] = [1, 2].map(|steps| format!("0.{}.0", minor - steps));
         let admitted = |cluster: &KeyedCluster, version: &str| {
             [NodeRole::Member, NodeRole::Witness, NodeRole::Worker]
-                .map(|role| check_version(JOIN_FAILED, &cluster.snapshot, version, role).is_ok())
+                .map(|role| check_version("failed to join", &cluster.snapshot, version, role).is_ok())
         };
         assert_eq!([&older, &last].map(|version| admitted(&cluster, version)), [[false; 3], [true; 3]]);
 

@@ -3,7 +3,6 @@
 pub mod backup;
 pub mod backup_stream;
 pub mod member_cleanup;
-mod peer_check;
 pub mod quorum_loss;
 pub mod replica_records;
 pub mod scheduled_backup;

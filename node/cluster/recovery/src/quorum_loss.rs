@@ -13,6 +13,8 @@
 //! Invariant: the daemon is not running during recovery. After a crash at any step, the node is
 //! unchanged or the same command completes the recovery.
 
+mod peer_check;
+
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
@@ -33,7 +35,7 @@ pub use quorate_raft::recovery::quorum_loss::{Position, RecoveryPoint, SurvivorS
 use quorate_host::clock::SystemClock;
 
 /// The `what` of every recovery error.
-pub(super) const RECOVERY_FAILED: &str = "failed to recover the cluster";
+const RECOVERY_FAILED: &str = "failed to recover the cluster";
 
 /// The state of a stopped node, read from its data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,7 +171,7 @@ pub fn check_peers(data: &Path) -> BoxFuture<'_, Result<(), ApiError>> {
         }
         let addresses = record.peer_addresses(identity.node);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::start());
-        match crate::peer_check::find_conflict(&identity, record.epoch, addresses, &clock).await {
+        match peer_check::find_conflict(&identity, record.epoch, addresses, &clock).await {
             Some(error) => Err(error),
             None => Ok(()),
         }

@@ -51,7 +51,7 @@ fn saved_files_persist_with_private_permissions() {
 #[test]
 fn reads_release_0_1_files_and_ignores_unknown_fields() {
     let directory = tempfile::tempdir().unwrap();
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/0.1/home");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/golden/0.1/home");
     for file in fs::read_dir(golden).unwrap() {
         let file = file.unwrap();
         let copy = directory.path().join(file.file_name());

@@ -15,7 +15,7 @@ use quorate_proto::{
 };
 use tokio::time::timeout;
 
-use super::quorum_loss::RECOVERY_FAILED;
+use super::RECOVERY_FAILED;
 
 /// Timeout for a connected member's status response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);

@@ -28,7 +28,8 @@ use quorate_proto::{
 };
 use tokio::time::timeout;
 
-use super::{Shared, peers};
+use super::Shared;
+use crate::peers;
 
 /// Maximum number of concurrent resolutions. One namespace gets about half of them.
 pub(super) const MAX_RESOLUTIONS: usize = 8;

@@ -7,11 +7,8 @@ use quorate_objects::node_fault::NodeFault;
 use quorate_offload::blocking;
 use quorate_task::{Next, Pass, PassResult, Task};
 
-use super::{
-    NETWORK_INTERVAL, STALL_TIMEOUT, Tester, firewall_fix,
-    handshake::{self, Answer},
-    pod_ports::PodHistory,
-};
+use super::{NETWORK_INTERVAL, STALL_TIMEOUT, Tester, firewall_fix, pod_ports::PodHistory};
+use crate::handshake::{self, Answer};
 
 /// A fault counts after this many bad periods in a row.
 const BAD_PERIODS: u32 = 3;

@@ -29,7 +29,7 @@ use quorate_storage::{
     volume_space,
 };
 
-use crate::{reports::NodeReports, volume_meter::copies_key};
+use crate::{reader::reports::NodeReports, volume_meter::copies_key};
 
 /// The deadline for the usage of all nodes, which are asked at once.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -22,7 +22,7 @@ use quorate_proto::{
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 
 use super::{is_in_use, notifier::Notifier, report, tracker::Now, wait_until_in_use};
-use crate::LeaderTasks;
+use crate::tasks::LeaderTasks;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -14,7 +14,7 @@ use super::{
     issuance::{IssueError, WRITE_ATTEMPTS},
     plan::DueCertificate,
 };
-use crate::{LeaderTasks, RETRY_DELAY};
+use crate::tasks::{LeaderTasks, RETRY_DELAY};
 
 const COMPONENT: &str = "certificate-controller";
 

@@ -16,10 +16,9 @@ use quorate_objects::identity::api_service_address;
 use quorate_proto::rpc::self_test::Outcome;
 use quorate_runtime::ipam;
 
-use super::{
-    Tester,
+use super::{Tester, firewall_fix};
+use crate::{
     echo::{self, Exchange},
-    firewall_fix,
     handshake::{self, Answer},
     probe_pod::{ProbePod, ProbePods},
 };

@@ -25,10 +25,9 @@ use quorate_runtime::ipam;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::{
-    Finding, SelfTest, Tester,
+use super::{Finding, SelfTest, Tester, firewall_fix};
+use crate::{
     echo::Exchange,
-    firewall_fix,
     handshake::{self, Answer},
     probe_pod::ProbePod,
 };

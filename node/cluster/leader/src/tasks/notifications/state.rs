@@ -11,7 +11,7 @@ use quorate_proto::{
 };
 use serde_json::json;
 
-use crate::LeaderTasks;
+use crate::tasks::LeaderTasks;
 
 const WRITE_FAILED: &str = "failed to store the state of notifications";
 

@@ -29,8 +29,8 @@ use quorate_routing::{
     ingress::builtin_ingresses,
 };
 
-use super::{
-    Tester,
+use super::Tester;
+use crate::{
     handshake::{self, Answer},
     pod_routes::{RouteHistory, RouteSample},
     port_history::{Exposure, Observation, PodName, PortHistory},

@@ -8,7 +8,8 @@ use quorate_proto::limits::backoff::Backoff;
 use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 
-use super::{LeaderTasks, RETRY_DELAY, binding_window::BindingWindow, pending_reasons::DecisionSource};
+use super::{LeaderTasks, RETRY_DELAY};
+use crate::{binding_window::BindingWindow, pending_reasons::DecisionSource};
 
 pub(super) struct Scheduling {
     leader: Arc<LeaderTasks>,

@@ -39,7 +39,8 @@ use self::{
     issuance::{IssueError, IssuedCertificate, acme_client, issue, issuer_id},
     plan::{DueCertificate, Plan},
 };
-use super::{LeaderTasks, RETRY_DELAY, pending_reasons::DecisionSource};
+use super::{LeaderTasks, RETRY_DELAY};
+use crate::pending_reasons::DecisionSource;
 
 /// Maximum interval between checks of the renewal times, because the wall clock may jump.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3600);

@@ -23,13 +23,8 @@ use quorate_routing::{
 use quorate_runtime::ipam;
 use quorate_state::local_node::LocalNode;
 
-use super::{
-    Tester,
-    endpoints::admits,
-    firewall_fix,
-    handshake::{self, Answer},
-    peers::MAX_PORTS,
-};
+use super::{Tester, endpoints::admits, firewall_fix, peers::MAX_PORTS};
+use crate::handshake::{self, Answer};
 
 /// Maximum number of members that are asked. The second rules out a fault of the first.
 const MAX_TESTING_PEERS: usize = 2;

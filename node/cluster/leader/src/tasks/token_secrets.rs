@@ -23,7 +23,8 @@ use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Task};
 use serde_json::json;
 
-use super::{LeaderTasks, if_changed, pending_reasons::DecisionSource, tenant_writes::TenantWriteError};
+use super::{LeaderTasks, if_changed, tenant_writes::TenantWriteError};
+use crate::pending_reasons::DecisionSource;
 
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";

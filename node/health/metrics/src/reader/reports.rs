@@ -21,8 +21,9 @@ use quorate_task::{Next, Pass, PassResult, Task, TaskRegistry};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 
-use super::{
-    MetricsReader, containers, daemon,
+use super::MetricsReader;
+use crate::{
+    containers, daemon,
     exposition::Exposition,
     history::{self, History, Series},
     machine, standbys, summary,

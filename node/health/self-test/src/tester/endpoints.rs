@@ -26,10 +26,12 @@ use quorate_task::{Next, Pass, PassResult, Task};
 
 use super::{
     NETWORK_INTERVAL, STALL_TIMEOUT, Tester,
-    handshake::{self, Answer},
     pod_ports::{ServicePort, ingress_backends},
-    probe_pod::ProbePod,
     traffic::NETWORK_FAULTS,
+};
+use crate::{
+    handshake::{self, Answer},
+    probe_pod::ProbePod,
 };
 
 /// A port counts as blocked after this many failures in a row.

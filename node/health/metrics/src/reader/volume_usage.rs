@@ -36,11 +36,8 @@ use quorate_volume::{error::VolumeError, files, space::Space};
 use serde_json::json;
 
 pub use self::{listing::list, standbys::list as list_standbys};
-use crate::{
-    MetricsReader,
-    reports::NodeReports,
-    volume_meter::{FileSystem, VolumeMeter, place_of},
-};
+use super::{MetricsReader, reports::NodeReports};
+use crate::volume_meter::{FileSystem, VolumeMeter, place_of};
 
 /// Interval at which the free space is measured and compared.
 const INTERVAL: Duration = Duration::from_secs(15);

@@ -26,8 +26,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{
-    Anchor, ClusterClock,
+use super::{Anchor, ClusterClock};
+use crate::{
     decision::{self, PeerClock, Problem, TOLERANCE, TimeInUse, Verdict},
     last_known,
 };

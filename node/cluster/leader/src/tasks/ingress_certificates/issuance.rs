@@ -32,9 +32,8 @@ use tokio::net::TcpStream;
 
 use super::plan::without_covered;
 use crate::{
-    LeaderTasks, RETRY_DELAY,
     certificate_secret::{AUTHORITY_SECRET, ISSUED_BY, SecretRefusal, TLS_TYPE},
-    tenant_writes::TenantWriteError,
+    tasks::{LeaderTasks, RETRY_DELAY, tenant_writes::TenantWriteError},
 };
 
 /// The key of the account's Secret with its credentials.

@@ -13,7 +13,8 @@ use quorate_operations::site::images::{ArchiveSource, ImageArchives};
 use quorate_runtime::{Archive, LayerSelection, RuntimeError};
 use tokio::time::timeout;
 
-use super::{ImageService, peers, protocol::Answer};
+use super::ImageService;
+use crate::{peers, protocol::Answer};
 
 /// Timeout for a peer's offer. The peer may first verify the whole image.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);

@@ -13,7 +13,8 @@ use quorate_state::snapshots::Snapshots;
 use quorate_task::{Closed, Next, Pass, PassResult, Runner, Task, either_changed};
 use tokio::sync::watch;
 
-use super::{LeaderTasks, RETRY_DELAY, pending_reasons::DecisionSource, pod_admission::PodAdmission};
+use super::{LeaderTasks, RETRY_DELAY, pod_admission::PodAdmission};
+use crate::pending_reasons::DecisionSource;
 
 /// A reachable follower that lags and makes no progress for this long counts as stuck.
 const STUCK_THRESHOLD: Duration = Duration::from_secs(60);

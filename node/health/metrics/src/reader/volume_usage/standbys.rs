@@ -8,7 +8,7 @@ use quorate_objects::snapshot::Snapshot;
 use quorate_proto::rpc::volume::{StandbyCopy, StandbyStatus};
 use quorate_storage::standby::Standby;
 
-use crate::reports::NodeReports;
+use crate::reader::reports::NodeReports;
 
 /// The deadline for a standby node, which answers from its memory.
 const TIMEOUT: Duration = Duration::from_millis(1500);
