@@ -8,12 +8,16 @@ const TABLE: &str = "proto/objects/src/capability.rs";
 /// The module that defines a release.
 const DEFINITION: &str = "proto/src/version.rs";
 
-const CONSTRUCTOR: &str = "Release::new(";
+/// Returns the arguments of each version of Quorate that a line of code constructs. Those of a kernel or a runtime have
+/// only two numbers.
+fn named_releases(line: &str) -> impl Iterator<Item = &str> {
+    let arguments = strip_comment(line).split("Version::new(").skip(1).filter_map(|rest| rest.split(')').next());
+    arguments.filter(|arguments| arguments.split(',').count() == 3)
+}
 
 /// Returns whether a line of code names a release other than the unreleased `major.minor`.
 fn names_another_release(line: &str, major: &str, minor: &str) -> bool {
-    let unreleased = format!("{major}, {minor}, 0)");
-    strip_comment(line).split(CONSTRUCTOR).skip(1).any(|arguments| !arguments.starts_with(&unreleased))
+    named_releases(line).any(|arguments| arguments != format!("{major}, {minor}, 0"))
 }
 
 #[test]
@@ -37,7 +41,7 @@ fn gate_is_passed_once_the_version_has_moved_on() {
 #[test]
 fn only_the_table_of_gates_names_releases() {
     let sources = files(".rs");
-    let found = non_test_lines(&sources).filter(|(_, _, line)| strip_comment(line).contains(CONSTRUCTOR));
+    let found = non_test_lines(&sources).filter(|(_, _, line)| named_releases(line).next().is_some());
     let elsewhere = found.filter(|(path, ..)| ![TABLE, DEFINITION].contains(path));
     let violations: Vec<_> = elsewhere.map(|(path, number, _)| format!("{path}:{number}")).collect();
     assert_no_violations(&format!("code names a release instead of a capability from {TABLE}"), &violations);
