@@ -196,7 +196,9 @@ mod tests {
         fn file_survives_an_editor_of_windows(location in ".*", password in ".*") {
             let original = recovery(&location, &password);
             let saved = format!("\u{feff}{}", original.to_text().unwrap().replace('\n', "\r\n"));
-            prop_assert_eq!(Recovery::parse(&saved), Ok(original));
+            let file = tempfile::NamedTempFile::new().unwrap();
+            fs::write(&file, saved).unwrap();
+            prop_assert_eq!(Recovery::read(file.path()), Ok(original));
         }
     }
 }

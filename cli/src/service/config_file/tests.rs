@@ -122,7 +122,7 @@ fn unreadable_files_are_rejected() {
     let path = directory.path().join("config.toml");
     let because = || ConfigFile::read(Some(&path)).unwrap_err().because;
     assert!(because().contains("No such file"));
-    fs::write(&path, b"\xff\xfen\0").unwrap();
+    fs::write(&path, b"name = 'caf\xe9'").unwrap();
     assert!(because().ends_with("the file is not valid UTF-8"));
     fs::write(&path, vec![b'#'; MAX_FILE_SIZE + 1]).unwrap();
     assert!(because().ends_with("exceeds the limit of 65536 bytes"));
