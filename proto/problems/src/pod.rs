@@ -145,9 +145,14 @@ fn check_task(pod: &Object) -> Option<Finding> {
     let name = container.name().unwrap_or_default();
     let cause = format!("container {name} {}; it is not restarted", describe_exit(container.state().terminated()?));
     let logs = format!("`quorate logs {} -n {}`", pod.name(), pod.namespace().unwrap_or("default"));
-    // A [task](compose.md#tasks) of a Compose project has failed, and is not restarted.
+    let hint = match pod.label(PROJECT_LABEL) {
+        Some(_) => failed_task_hint(&logs, name),
+        None => format!("{logs} shows its output; correct the cause, and replace the pod"),
+    };
+    // A [task](compose.md#tasks) of a Compose project, or a pod with `quorate.dev/max-restarts`, has failed and is not
+    // restarted.
     // Manual: problems/workloads
-    Some(Finding::error("TaskFailed", cause).hint(failed_task_hint(&logs, name)))
+    Some(Finding::error("TaskFailed", cause).hint(hint))
 }
 
 /// Returns the ways forward for a Compose service that has failed and stays stopped. `logs` is a quoted command.

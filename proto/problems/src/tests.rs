@@ -182,7 +182,10 @@ fn task_that_has_failed_is_a_problem_unless_it_was_interrupted() {
         deployment(1, vec![with(task, &json!({"metadata": {"annotations": {"quorate.dev/max-restarts": "0"}}}))])
     };
     assert_eq!(summary(&exited("Error")), "Error Deployment TaskFailed");
-    assert!(problems(&exited("Error"))[0].hint.as_ref().unwrap().contains("`restart: on-failure`"));
+    let hint = |objects: &[Object]| problems(objects).remove(0).hint.unwrap();
+    assert!(hint(&exited("Error")).ends_with("replace the pod"));
+    let in_project = |object| with(object, &json!({"metadata": {"labels": {PROJECT_LABEL: "shop"}}}));
+    assert!(hint(&Vec::from_iter(exited("Error").into_iter().map(in_project))).contains("`restart: on-failure`"));
     assert_eq!(summary(&exited("Interrupted")), "");
 }
 
