@@ -47,7 +47,9 @@ pub const CONTROLLER: &str = "quorate.dev/ingress";
 /// `acme` or `cluster-ca` [issues its certificates](ingress.md#certificates).
 /// Manual: annotations/quorate; on: Ingress
 pub const TLS_ISSUER: &str = "quorate.dev/tls";
-/// The annotation with which an Ingress prefers the site's own ACME server to the cluster's CA.
+/// Requests the certificates from the site's own ACME server instead of the cluster's CA, in a cluster that sets
+/// `acme-directory`.
+/// Manual: annotations/quorate; on: Ingress
 pub const PREFERS_OWN_ACME: &str = "quorate.dev/tls-prefers-own-acme";
 /// The start of the paths of HTTP-01 challenges.
 pub const CHALLENGE_PREFIX: &str = "/.well-known/acme-challenge/";

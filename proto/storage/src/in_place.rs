@@ -28,7 +28,8 @@ pub const HOST_FILES: &str = "quorate.dev/host-files";
 /// its files unless a restore names it.
 pub const SEPARATE: &str = "quorate.dev/backup-separately";
 
-/// The annotation with which a claim goes on without the data that was on another disk. The error gives its value.
+/// Lets a volume in place go on without the data that was on another disk. The claim's error gives the value.
+/// Manual: annotations/quorate; on: Claim
 pub const ACCEPTED_DISK: &str = "quorate.dev/accepted-disk";
 
 /// A JSON array of host paths and volume names that need no backup, so that the cluster does not report them as

@@ -22,14 +22,17 @@ use serde::{Deserialize, Serialize};
 use self::lease::{Arming, ArmingState, FAILOVER_DELAY};
 use crate::{in_place::InPlace, node_ref::NodeRef, persistent_volume};
 
-/// The annotation whose value `true` gives a claim a standby, together with the claims that its backup includes. The
-/// value `false` leaves a claim out.
+/// `"true"` gives a claim a [standby](standby.md), together with the claims that its backup includes. `"false"` leaves a
+/// claim out.
+/// Manual: annotations/quorate; on: Claim
 pub const STANDBY: &str = "quorate.dev/standby";
 
-/// The annotation of a claim with the name of the node that is to keep its standby.
+/// The node that keeps the claim's standby.
+/// Manual: annotations/quorate; on: Claim
 pub const STANDBY_NODE: &str = "quorate.dev/standby-node";
 
-/// The annotation of a claim that says when its standby takes over: `automatic`, `manual` or after a duration.
+/// When the claim's standby [takes over](standby.md#automatic-failover): `automatic`, `manual` or after a duration.
+/// Manual: annotations/quorate; on: Claim
 pub const STANDBY_FAILOVER: &str = "quorate.dev/standby-failover";
 
 /// The values that [`STANDBY_FAILOVER`] can have, for error messages.
@@ -37,7 +40,8 @@ pub const FAILOVER_CHOICES: &str = "`automatic`, `manual` or a duration from `30
 
 const MAX_FAILOVER_DELAY: Duration = Duration::from_hours(24);
 
-/// The annotation whose value `false` keeps a node from tracing the writes to its disks.
+/// `"false"` keeps a node from tracing the writes to its disks. It then finds the changes for its standbys by hashes.
+/// Manual: annotations/quorate; on: Node
 pub const TRACK_WRITES: &str = "quorate.dev/track-writes";
 
 /// The annotation of a claim that lists the nodes on which a failover or a restore has left newer data, with commas.

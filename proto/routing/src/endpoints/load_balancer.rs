@@ -22,7 +22,8 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers"
 /// The annotation that preceded `loadBalancerSourceRanges`.
 pub(crate) const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// The annotation whose value `true` also opens a Service's ports on the `cluster-address`.
+/// `"true"` also opens the ports that a `LoadBalancer` Service has on all nodes on the setting `cluster-address`.
+/// Manual: annotations/quorate; on: Service
 pub const ON_CLUSTER_ADDRESS: &str = "quorate.dev/cluster-address";
 
 /// The settings of a `LoadBalancer` Service. They are empty for other types.

@@ -7,7 +7,8 @@ use quorate_objects::meta::duration;
 use super::RELEASE_COPIES;
 use crate::standby::{FAILOVER_CHOICES, FailoverChoice, STANDBY, STANDBY_FAILOVER};
 
-/// The annotation of a claim that lowers the number of its local copies from before releases.
+/// Lowers the number of the claim's local copies from before releases. That of the last good release always stays.
+/// Manual: annotations/quorate; on: Claim
 pub const LOCAL_COPIES: &str = "quorate.dev/local-copies";
 
 /// An annotation with an invalid value. It does not quote the value, which can hold a password.

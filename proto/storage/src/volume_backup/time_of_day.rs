@@ -12,7 +12,8 @@ use quorate_objects::{kinds::NAMESPACES, object::Object, snapshot::Snapshot};
 use super::annotation::AnnotationError;
 use crate::backup_target::BackupTarget;
 
-/// The annotation of a claim or a namespace with the time of day of its backups.
+/// The time of day of [scheduled backups](backups.md#schedules), such as `03:00 Europe/Berlin`.
+/// Manual: annotations/quorate; on: Claim, Namespace
 pub const AT: &str = "quorate.dev/backup-at";
 
 const DAY_SECONDS: i64 = 24 * 3600;

@@ -122,8 +122,7 @@ pub(crate) fn attributes(request: &Request, kinds: &Registry) -> Result<Option<A
             // For `quorate node promote` and `quorate node demote`.
             // Manual: permissions/commands
             ClusterRequest::Promote(node) | ClusterRequest::Demote(node) => own("update", "noderoles").on("", node),
-            // For `quorate ca rotate`, and for the commands that rotate the data key, unlock a node, or encrypt or
-            // decrypt Secrets.
+            // For `quorate ca rotate`, and for the commands that rotate the data key or unlock a node.
             // Manual: permissions/commands
             ClusterRequest::RotateAuthority { .. }
             | ClusterRequest::RotateDataKey

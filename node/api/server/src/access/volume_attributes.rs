@@ -34,7 +34,7 @@ pub(crate) fn attributes(request: &VolumeRequest) -> Attributes {
         // For showing the target and its schedule with `quorate backup target` and `quorate backup schedule --cluster`.
         // Manual: permissions/commands
         VolumeRequest::Target => Attributes::new("get", GROUP, "backuptargets"),
-        // For changing the target or its schedule with `quorate backup target` and `quorate backup schedule --cluster`.
+        // For changing the target's schedule with `quorate backup schedule --cluster`.
         // Manual: permissions/commands
         VolumeRequest::SetTarget { .. }
         | VolumeRequest::SetSchedule { .. }
