@@ -1,5 +1,9 @@
 //! Durations, byte sizes and file modes in Compose's notation.
 
+use std::time::Duration;
+
+use quorate_objects::meta::duration::parse_exact;
+
 use crate::{diagnostic::Result, node::Node};
 
 /// Splits off the decimal number at the start of `text`.
@@ -13,9 +17,18 @@ pub(crate) fn seconds(node: &Node) -> Result<u32> {
     node.parse("a duration such as `30s` or `1m30s`", parse_seconds)
 }
 
+/// Docker takes any decimal number, such as `.5s` or `0.333h`. The common parser does not, so it reads the units only.
 pub(crate) fn parse_seconds(text: &str) -> Option<u32> {
-    let seconds = quorate_objects::meta::duration::parse_exact(text)?.as_secs_f64().ceil();
-    (seconds <= f64::from(i32::MAX)).then_some(seconds as u32)
+    let (mut total, mut rest) = (Duration::ZERO, text);
+    while !rest.is_empty() && text != "0" {
+        let (number, tail) = split_number(rest)?;
+        let end = tail.find(|letter: char| !letter.is_alphabetic()).unwrap_or(tail.len());
+        let unit = parse_exact(&format!("1{}", &tail[..end]))?;
+        total = total.checked_add(Duration::try_from_secs_f64(number * unit.as_secs_f64()).ok()?)?;
+        rest = &tail[end..];
+    }
+    let seconds = total.as_secs_f64().ceil();
+    (!text.is_empty() && seconds <= f64::from(i32::MAX)).then_some(seconds as u32)
 }
 
 /// Parses a size such as `512m`. Docker's units are binary.
@@ -61,4 +74,19 @@ pub(crate) fn mode(node: &Node) -> Result<u32> {
         };
         mode.ok().filter(|mode| *mode <= 0o777)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn duration_has_the_decimal_numbers_of_docker() {
+        for (text, seconds) in [("0", 0), (".5s", 1), ("1.s", 1), ("1m.5s", 61), ("0.333h", 1199), ("1.1h", 3960)] {
+            assert_eq!(parse_seconds(text), Some(seconds), "{text}");
+        }
+        for text in ["", "5", "1m30", "s", "1..2s", "5M", "-1s", "1 s", "99999999999999999999d"] {
+            assert_eq!(parse_seconds(text), None, "{text}");
+        }
+    }
 }
