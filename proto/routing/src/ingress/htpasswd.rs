@@ -327,10 +327,13 @@ impl Entries {
     }
 }
 
-/// Decodes a text that has a byte order mark. Any other is compared as bytes, which may be Latin-1.
+/// Removes a byte order mark, and decodes UTF-16. Any other text is compared as bytes, which may be Latin-1.
 fn without_byte_order_mark(bytes: &[u8]) -> Vec<u8> {
-    let decoded = encoding_rs::Encoding::for_bom(bytes).map(|(encoding, _)| encoding.decode(bytes).0);
-    decoded.as_deref().map_or(bytes, str::as_bytes).to_vec()
+    match encoding_rs::Encoding::for_bom(bytes) {
+        Some((encoding, length)) if encoding == encoding_rs::UTF_8 => bytes[length..].to_vec(),
+        Some((encoding, _)) => encoding.decode(bytes).0.into_owned().into_bytes(),
+        None => bytes.to_vec(),
+    }
 }
 
 /// Returns the entries of a Secret that admit nobody. A Secret without any entry yields one that says so.
@@ -355,6 +358,12 @@ mod tests {
     fn secret(data: &Value) -> Object {
         Object::from_value(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "users"}, "data": data}))
             .unwrap()
+    }
+
+    #[test]
+    fn byte_order_mark_leaves_a_name_in_latin_1_as_it_is() {
+        let file = [b"zo\xeb:", SHA.as_bytes()].concat();
+        assert_eq!(Entries::parse_file(&["\u{feff}".as_bytes(), &file].concat()), Entries::parse_file(&file));
     }
 
     #[test]
