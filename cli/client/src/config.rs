@@ -163,7 +163,8 @@ impl Config {
         if metadata.len() > MAX_FILE_SIZE {
             return Err(ConfigError::TooLarge { path: name, size: metadata.len() });
         }
-        let text = fs::read_to_string(path).map_err(file)?;
+        let text = crate::input::decode(&fs::read(path).map_err(file)?);
+        let text = text.ok_or_else(|| file(io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8")))?;
         toml::from_str(&text).map_err(|error| {
             // The full error quotes the offending line, which may contain a private key. Report
             // only the line number.

@@ -16,7 +16,12 @@ use std::{
 
 use data_encoding::BASE64;
 use quorate_args::{Create, CreateOptions, DataSources, NewObject, NewSecret};
-use quorate_client::{error::CliError, input::read_limited, output::object_name, session::Session};
+use quorate_client::{
+    error::CliError,
+    input::{self, read_limited},
+    output::object_name,
+    session::Session,
+};
 use quorate_manifest::{
     env_file::{self, Variable},
     manifest::MAX_BYTES,
@@ -150,6 +155,8 @@ fn contents(entries: &DataSources) -> Result<BTreeMap<String, Vec<u8>>, ApiError
     }
     for path in &entries.from_env_file {
         let bytes = read(path)?;
+        // The parser names the line of an invalid byte.
+        let bytes = input::decode(&bytes).map_or(bytes, String::into_bytes);
         let variables =
             env_file::parse(&bytes).map_err(|error| read_error(path, &error.to_string()).hint(error.hint()))?;
         for Variable { name, value } in variables {
@@ -228,6 +235,8 @@ mod tests {
         let inherited = BASE64.encode(env::var("PATH").unwrap().as_bytes());
         let expected = json!({"TOKEN": BASE64.encode(b"open sesame "), "PATH": inherited, "QUORATE_TEST_UNSET": ""});
         assert_eq!(secret["data"], expected);
+        fs::write(&path, b"\xff\xfeA\0=\0b\0").unwrap();
+        assert_eq!(run_create(&line, None).await.0["data"], json!({"A": BASE64.encode(b"b")}));
 
         for (contents, message) in [
             (

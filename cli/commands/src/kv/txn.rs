@@ -35,8 +35,8 @@ const COMPARISON_HINT: &str = "compare version, create, mod, value or lease with
 type NumberedLines<'a> = Zip<RangeFrom<usize>, Lines<'a>>;
 
 pub(super) async fn run(session: &mut Session<'_>, stdin: &mut dyn Read) -> Result<(), CliError> {
-    let text = String::from_utf8(put_delete::read_value(None, None, stdin)?).map_err(|error| {
-        let because = format!("standard input is not UTF-8: {}", error.utf8_error());
+    let text = quorate_client::input::decode(&put_delete::read_value(None, None, stdin)?).ok_or_else(|| {
+        let because = "standard input is not UTF-8";
         CliError::usage(WRITE_FAILED, because, "use `quorate kv put KEY --file FILE` for binary values")
     })?;
     let branch = parse_input(&text)?;
