@@ -28,6 +28,7 @@ use quorate_proto::{
     },
 };
 
+pub(crate) use self::engine::id as local_engine_id;
 use self::{
     engine::EngineImage,
     entry::{Entry, Origin},
@@ -158,9 +159,9 @@ impl Resolver {
         Ok(resolver)
     }
 
-    /// Lets this machine's Docker Engine be a source of images.
-    pub(crate) async fn use_local_engine(&mut self) {
-        self.engine_id = engine::id().await;
+    /// Lets this machine's Docker Engine be a source of images. `engine_id` is the result of [`local_engine_id`].
+    pub(crate) fn use_local_engine(&mut self, engine_id: Option<String>) {
+        self.engine_id = engine_id;
     }
 
     async fn read_loaded(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
@@ -286,6 +287,7 @@ impl Resolver {
             local_id: local.as_ref().map(|image| image.id.as_str()),
             is_deployed: pinned.is_some(),
         });
+        let mut local_id = local.as_ref().map(|image| image.id.clone());
         // The engine's image is uploaded only if no pull supersedes it.
         let local = local.filter(|_| source == Source::Engine);
         let present = match (source, &recorded) {
@@ -333,9 +335,11 @@ impl Resolver {
         entry.loaded_ids = build::loaded_ids(&self.loaded, name);
         entry.engines = recorded.map(|entry| entry.engines).unwrap_or_default();
         if let Some(engine_id) = &engine_id {
-            // A pull has moved the tag if this machine is the node.
-            let local = engine::image(name).await;
-            entry.remember_engine(engine_id, local.map(|image| image.id));
+            // Any other source may have caused a pull, which moves the tag if this machine is the node.
+            if source != Source::Record || pull != Pull::Skip {
+                local_id = engine::image(name).await.map(|image| image.id);
+            }
+            entry.remember_engine(engine_id, local_id);
         }
         self.entries.insert(name.to_owned(), entry);
         Ok(())

@@ -20,7 +20,7 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
     write::create_namespace(session, &project).await?;
 
     let mut resolver = Resolver::open(session, &project, arguments.quiet).await?;
-    resolver.use_local_engine().await;
+    resolver.use_local_engine(images::local_engine_id().await);
     let mut errors = Vec::new();
     for image in images::wanted(&prepare::selected(&project), arguments.policy) {
         let is_buildable = !image.builds.is_empty();

@@ -13,6 +13,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::OptionFuture;
 use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
     error::CliError,
@@ -199,8 +200,14 @@ impl<'a> Converter<'a> {
         Box::pin(site::check_host_paths(session, &mut options.site)).await?;
         Box::pin(storage::check(session, &draft)).await?;
         let is_local = options.recorded_files.is_none();
-        Box::pin(takeover::prepare(session, &draft, options.site.local_node.as_deref().filter(|_| is_local))).await?;
-        let resolver = Box::pin(obtain_images(session, &draft, settings, is_local)).await?;
+        let local_node = options.site.local_node.as_deref().filter(|_| is_local);
+        // Both start `docker`, which is slow, so they overlap.
+        let (prepared, engine_id) = tokio::join!(
+            Box::pin(takeover::prepare(session, &draft, local_node)),
+            OptionFuture::from(is_local.then(|| Box::pin(images::local_engine_id()))),
+        );
+        prepared?;
+        let resolver = Box::pin(obtain_images(session, &draft, settings, engine_id.flatten())).await?;
         options.site.images = resolver.resolved();
         Ok(Self { options, settings, resolver, overlay, has_warned: false })
     }
@@ -305,13 +312,11 @@ async fn obtain_images(
     session: &mut Session<'_>,
     project: &Project,
     settings: &UpSettings,
-    is_local: bool,
+    engine_id: Option<String>,
 ) -> Result<Resolver, CliError> {
     let mode = settings.build_mode();
     let mut resolver = Resolver::open(session, project, settings.quiet_pull).await?;
-    if is_local {
-        resolver.use_local_engine().await;
-    }
+    resolver.use_local_engine(engine_id);
     for image in images::wanted(&prepare::selected(project), settings.pull) {
         match settings.pinned_images.get(image.name) {
             Some(reference) => Box::pin(resolver.pin(session, reference)).await?,

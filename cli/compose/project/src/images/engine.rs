@@ -19,7 +19,7 @@ pub(super) struct EngineImage {
 }
 
 /// Returns the ID that tells the engine from those of other clients, if an engine responds.
-pub(super) async fn id() -> Option<String> {
+pub(crate) async fn id() -> Option<String> {
     query(&["info", "--format={{.ID}}"]).await
 }
 
