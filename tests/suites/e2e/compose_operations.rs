@@ -8,7 +8,8 @@ use nix::{
 };
 use quorate_tests::e2e::{
     cluster::{DevCluster, WAIT_TIMEOUT},
-    wait::wait_for,
+    process,
+    wait::{ensure, wait_for},
 };
 
 use crate::compose_rollbacks::SERVER;
@@ -40,8 +41,14 @@ fn operation_outlives_its_client_and_can_be_joined_or_cancelled() {
         let watching = scope.spawn(|| cluster.run_ok("compose operation"));
         let joined = cluster.run("compose up --wait-timeout 1s");
         assert!(joined.code == Some(3) && joined.to_string().contains("Joining the release"), "{joined}");
-        let _ = cluster.run_ok("compose exec -T db busybox touch /tmp/ready");
-        assert!(watching.join().unwrap().contains("Release 1 is ready"));
+        // The next run finds the database already written.
+        process::kill_and_wait(cluster.daemon_pid("n1"));
+        let _ = cluster.run_ok("dev up --nodes 1");
+        wait_for("the restarted daemon", WAIT_TIMEOUT, || {
+            let touched = cluster.run("compose exec -T db busybox touch /tmp/ready");
+            ensure(touched.code == Some(0), touched.to_string())
+        });
+        assert!(watching.join().unwrap().contains("db: ready (created)\nweb: ready (created)\nRelease 1 is ready"));
     });
 
     let cancelled = begin("second");

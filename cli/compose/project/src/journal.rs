@@ -59,6 +59,10 @@ pub(crate) struct Notes {
     /// The timeout of the operation's release. It is set only while a failure of the release would cause an automatic
     /// rollback.
     pub(crate) return_timeout: Option<Duration>,
+    /// How the operation has changed each service, as in `updated`. After an interruption, the objects no longer tell.
+    pub(crate) service_changes: BTreeMap<String, String>,
+    /// The services whose line has been printed.
+    pub(crate) reported_services: BTreeSet<String>,
     /// The changes that wait for their service to become ready.
     pub(crate) handovers: Vec<Handover>,
 }

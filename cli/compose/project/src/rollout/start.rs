@@ -96,8 +96,6 @@ struct Tracker<'a> {
     has_run: bool,
     /// A new pod that was not ready. A rollback by the cluster deletes it.
     unready_pod: Option<Object>,
-    /// How the write has changed the service, as the suffix of the service's line in the output.
-    change: &'static str,
     /// Whether the service's line has been printed.
     is_reported: bool,
 }
@@ -117,7 +115,6 @@ impl<'a> Tracker<'a> {
             has_started: false,
             has_run: false,
             unready_pod: None,
-            change: "",
             is_reported: false,
         }
     }
@@ -220,8 +217,8 @@ impl<'a> Tracker<'a> {
                     self.state.phase = Phase::Completed;
                     self.is_reported = true;
                 }
-                if let Some(workload) = &written.workload {
-                    self.change = describe_change(workload, objects);
+                if let Some(change) = written.workload.as_ref().and_then(|it| describe_change(it, objects)) {
+                    journal.notes.borrow_mut().service_changes.insert(name.to_owned(), change.to_owned());
                 }
                 self.workload = written.workload;
                 self.earlier_pods = written.earlier_pods;
@@ -583,7 +580,12 @@ fn report(
     for (tracker, is_final) in all.iter_mut().zip(are_final).filter(|(tracker, _)| !tracker.is_reported) {
         let state = if tracker.has_begun { tracker.state.phase.name() } else { "waiting" };
         if is_final {
-            writeln!(session.console.out, "{}: {state}{}", tracker.name(), tracker.change)?;
+            let name = tracker.name();
+            let change = journal.notes.borrow().service_changes.get(name).map(|change| format!(" ({change})"));
+            let is_first_report = journal.notes.borrow_mut().reported_services.insert(name.to_owned());
+            if is_first_report {
+                writeln!(session.console.out, "{name}: {state}{}", change.unwrap_or_default())?;
+            }
             tracker.is_reported = true;
         } else {
             awaited.push(format!("{}: {state}", tracker.name()));
@@ -594,11 +596,11 @@ fn report(
 }
 
 /// Compares a workload that has just been written with the `earlier` objects of its project.
-fn describe_change(written: &Object, earlier: &[Object]) -> &'static str {
+fn describe_change(written: &Object, earlier: &[Object]) -> Option<&'static str> {
     match earlier.iter().find(|it| it.kind() == written.kind() && it.name() == written.name()) {
-        None => " (created)",
-        Some(before) if before.annotation(LAST_APPLIED) != written.annotation(LAST_APPLIED) => " (updated)",
-        Some(_) => "",
+        None => Some("created"),
+        Some(before) if before.annotation(LAST_APPLIED) != written.annotation(LAST_APPLIED) => Some("updated"),
+        Some(_) => None,
     }
 }
 
