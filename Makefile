@@ -91,7 +91,7 @@ SEEDS ?= 1..200
 sim: prerequisites nextest ## Run the randomised simulations for SEEDS=1..200
 	@. tools/env
 	export SEEDS="$(SEEDS)"
-	$(NEXTEST) --test sim -E 'test(random_faults)' --no-capture
+	$(NEXTEST) --test sim --ignore-default-filter -E 'test(random_faults)' --no-capture
 
 mutants: prerequisites ## Check that the store simulation detects each injected bug
 	@. tools/env

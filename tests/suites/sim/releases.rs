@@ -97,7 +97,7 @@ fn check(results: Vec<(u64, Result<Report, String>)>) -> BTreeSet<&'static str> 
 }
 
 #[test]
-fn rollback_always_works_under_random_faults() {
+fn long_rollback_always_works_under_random_faults() {
     let run = |seed| sim::run(seed, async |sim| Box::pin(Box::pin(Story::begin(sim, seed, None)).await.run()).await);
     check(seeds::run(seeds::from_env_or(SEEDS), run));
 }
@@ -117,7 +117,7 @@ fn stories_keep_the_invariants_and_reach_the_rare_states() {
 }
 
 #[test]
-fn each_invariant_finds_its_mutant() {
+fn long_each_invariant_finds_its_mutant() {
     let results = for_each_story(|(events, mutant, invariant)| {
         let mut reports = MUTANT_SEEDS.map(|seed| play(seed, events, Some(mutant)));
         reports.any(|report| report.violations.contains_key(&invariant))
