@@ -96,7 +96,7 @@ struct Tracker<'a> {
     has_run: bool,
     /// A new pod that was not ready. A rollback by the cluster deletes it.
     unready_pod: Option<Object>,
-    /// Whether the service's line has been printed.
+    /// Whether the service needs no further line. The journal's notes tell which lines an earlier run has printed.
     is_reported: bool,
 }
 
