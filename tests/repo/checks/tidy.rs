@@ -1025,6 +1025,10 @@ fn no_panics_or_banned_words_outside_tests() {
         for word in BANNED_WORDS.iter().filter(|word| has_word(line, word)) {
             violations.push(format!("{path}:{number}: {word}"));
         }
+        // The tests build no release, so they would miss an error in code that differs from theirs.
+        if ["cfg(debug_assertions)", "cfg(not(debug_assertions))"].iter().any(|gate| line.contains(gate)) {
+            violations.push(format!("{path}:{number}: use `cfg!`, which compiles the code in every profile"));
+        }
         // A comment must be self-contained and not cite an issue such as `#1234`.
         let comment = line.find("//").map_or("", |at| &line[at..]);
         let digits = |(at, _): (usize, &str)| comment[at + 1..].bytes().take_while(u8::is_ascii_digit).count();

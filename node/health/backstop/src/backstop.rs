@@ -285,8 +285,9 @@ impl Monitor for Backstop {
 
     fn begin(&self, work: Work) {
         self.activity.begin(work);
-        #[cfg(debug_assertions)]
-        injection::fail_if_requested(&self.activity);
+        if cfg!(debug_assertions) {
+            injection::fail_if_requested(&self.activity);
+        }
     }
 
     fn end(&self) {

@@ -12,7 +12,6 @@ mod activity;
 mod backstop;
 mod evidence;
 mod history;
-#[cfg(debug_assertions)]
 mod injection;
 mod site;
 
