@@ -39,16 +39,24 @@ pub const MOUNTS_KEY: &str = "mounts";
 /// Returns the storage that a project has in the session's namespace, without the facts about nodes.
 pub fn storage<'a>(session: &'a Session<'_>, project: &'a str) -> LocalBoxFuture<'a, Result<Cluster, ApiError>> {
     Box::pin(async move {
-        let record: Option<MountRecord> = record::read(session, project, MOUNTS_KEY).await?;
-        let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
-        let volumes = if claims.is_empty() { Vec::new() } else { list_if_allowed(session, &PERSISTENTVOLUMES).await? };
-        let pods = inventory::list(session, project, &[&PODS]).await?;
+        let claims_and_volumes = async {
+            let claims = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;
+            let volumes =
+                if claims.is_empty() { Vec::new() } else { list_if_allowed(session, &PERSISTENTVOLUMES).await? };
+            Ok((claims, volumes))
+        };
+        let (record, (claims, volumes), pods, workloads) = tokio::try_join!(
+            record::read::<Option<MountRecord>>(session, project, MOUNTS_KEY),
+            claims_and_volumes,
+            inventory::list(session, project, &[&PODS]),
+            inventory::list(session, project, WORKLOAD_KINDS),
+        )?;
         let mut cluster = Cluster { record, ..Cluster::default() };
         // The data of a claim that is being deleted is already given up.
         for claim in claims.iter().filter(|claim| !claim.is_terminating()) {
             cluster.claims.insert(claim.name().to_owned(), existing_claim(claim, project, &volumes, &pods));
         }
-        for workload in inventory::list(session, project, WORKLOAD_KINDS).await? {
+        for workload in workloads {
             if let Some(service) = service_of(&workload) {
                 cluster.services.insert(service.to_owned(), deployed_service(&workload, &pods));
             }

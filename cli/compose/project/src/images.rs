@@ -28,7 +28,7 @@ use quorate_proto::{
     },
 };
 
-pub(crate) use self::engine::id as local_engine_id;
+pub(crate) use self::engine::LocalEngine;
 use self::{
     engine::EngineImage,
     entry::{Entry, Origin},
@@ -142,26 +142,32 @@ pub(crate) struct Resolver {
     loaded: Vec<LoadedImage>,
     /// The project's ReplicaSets that have pods.
     deployed: Vec<Object>,
-    engine_id: Option<String>,
+    engine: Option<LocalEngine>,
     is_quiet: bool,
 }
 
 impl Resolver {
     /// Reads what the cluster knows about a project's images.
     pub(crate) async fn open(session: &Session<'_>, project: &Project, is_quiet: bool) -> Result<Self, ApiError> {
-        let saved: BTreeMap<String, Entry> = record::read(session, &project.id.name, RECORD_KEY).await?;
-        let mut deployed = inventory::list(session, &project.id.name, &[&REPLICASETS]).await?;
+        let (saved, mut deployed) = tokio::try_join!(
+            record::read::<BTreeMap<String, Entry>>(session, &project.id.name, RECORD_KEY),
+            inventory::list(session, &project.id.name, &[&REPLICASETS]),
+        )?;
         deployed.retain(|set| set.as_workload().replicas().is_some_and(|replicas| replicas != 0));
         let names = project.services.iter().flat_map(|service| service.images.clone()).collect();
         let (entries, loaded) = (saved.clone(), Vec::new());
-        let mut resolver = Self { entries, saved, names, loaded, deployed, engine_id: None, is_quiet };
+        let mut resolver = Self { entries, saved, names, loaded, deployed, engine: None, is_quiet };
         resolver.read_loaded(session).await?;
         Ok(resolver)
     }
 
-    /// Lets this machine's Docker Engine be a source of images. `engine_id` is the result of [`local_engine_id`].
-    pub(crate) fn use_local_engine(&mut self, engine_id: Option<String>) {
-        self.engine_id = engine_id;
+    /// Lets this machine's Docker Engine be a source of images.
+    pub(crate) fn use_local_engine(&mut self, engine: Option<LocalEngine>) {
+        self.engine = engine;
+    }
+
+    async fn engine_image(&mut self, name: &str) -> Option<EngineImage> {
+        self.engine.as_mut()?.image(name).await
     }
 
     async fn read_loaded(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
@@ -257,6 +263,7 @@ impl Resolver {
         for build in &image.builds {
             Box::pin(build::build_and_load(session, build, is_quiet_build)).await?;
         }
+        self.engine.iter_mut().for_each(LocalEngine::forget_images);
         self.read_loaded(session).await?;
         // The result may equal an earlier build, which a pull has superseded since.
         self.entries.remove(image.name);
@@ -277,8 +284,8 @@ impl Resolver {
         })?;
         let recorded = self.entries.get(name).cloned();
         // A digest means the same image everywhere.
-        let engine_id = self.engine_id.clone().filter(|_| parsed.digest().is_none());
-        let local = if engine_id.is_some() { engine::image(name).await } else { None };
+        let engine_id = self.engine.as_ref().map(|engine| engine.id.clone()).filter(|_| parsed.digest().is_none());
+        let local = self.engine_image(name).await;
         let pinned = self.pinned_source(name);
         let source = policy::source(&policy::Facts {
             recorded: recorded.as_ref(),
@@ -337,7 +344,7 @@ impl Resolver {
         if let Some(engine_id) = &engine_id {
             // Any other source may have caused a pull, which moves the tag if this machine is the node.
             if source != Source::Record || pull != Pull::Skip {
-                local_id = engine::image(name).await.map(|image| image.id);
+                local_id = self.engine_image(name).await.map(|image| image.id);
             }
             entry.remember_engine(engine_id, local_id);
         }

@@ -5,7 +5,7 @@ use quorate_client::{error::CliError, session::Session};
 use quorate_compose::{Options, PullPolicy};
 
 use crate::{
-    images::{self, ImageFailure, Resolver},
+    images::{self, ImageFailure, LocalEngine, Resolver},
     prepare, write,
 };
 
@@ -20,9 +20,10 @@ pub(crate) async fn run(session: &mut Session<'_>, options: &Options, arguments:
     write::create_namespace(session, &project).await?;
 
     let mut resolver = Resolver::open(session, &project, arguments.quiet).await?;
-    resolver.use_local_engine(images::local_engine_id().await);
+    let wanted = images::wanted(&prepare::selected(&project), arguments.policy);
+    resolver.use_local_engine(LocalEngine::observe(&wanted).await);
     let mut errors = Vec::new();
-    for image in images::wanted(&prepare::selected(&project), arguments.policy) {
+    for image in wanted {
         let is_buildable = !image.builds.is_empty();
         let policy = match image.policy {
             _ if is_buildable && arguments.ignore_buildable => continue,

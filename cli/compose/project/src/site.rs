@@ -29,12 +29,13 @@ use serde_json::json;
 
 /// Returns the site of a project, without its images. The session is in the project's namespace.
 pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Site, ApiError> {
-    let status = administration::fetch_status(&session.client).await?;
-    let mut nodes = list_if_allowed(session, &NODES).await?;
+    let (status, mut nodes, summary, mut cluster) = tokio::try_join!(
+        administration::fetch_status(&session.client),
+        list_if_allowed(session, &NODES),
+        node_summary(session),
+        storage(session, &id.name),
+    )?;
     nodes.retain(|node| !node_role::is_witness(node));
-    let summary = node_summary(session).await?;
-
-    let mut cluster = storage(session, &id.name).await?;
     cluster.node_count = summary.node_count;
     for node in &nodes {
         let labels = node.labels().into_iter().map(|(key, value)| (key.to_owned(), value.to_owned()));

@@ -35,7 +35,7 @@ const DEFAULT_SOCKET: &str = "/var/run/docker.sock";
 /// The output of `docker container inspect`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Container {
+pub(crate) struct Container {
     id: String,
     name: String,
     state: State,
@@ -126,26 +126,24 @@ enum Conflict<'a> {
     Returns { policy: String, harm: String },
 }
 
-/// Keeps Docker's stopped containers from returning to the data and the ports of the selected services.
+/// Keeps Docker's stopped containers from returning to the data and the ports of the selected services. `listed`
+/// is the result of [`list_containers`].
 ///
 /// # Errors
 /// Fails if Docker still runs one of these services on the same data, or a restart policy cannot be changed.
 pub(crate) async fn prepare(
     session: &mut Session<'_>,
     project: &Project,
-    local_node: Option<&str>,
+    local_node: &str,
+    listed: Result<Vec<Container>, ApiError>,
 ) -> Result<(), CliError> {
-    if local_node.is_none() {
-        return Ok(()); // No pod runs on this machine.
-    }
     let mut paths = Vec::new();
     for service in selected(project) {
-        if service.storage.node.is_none() || service.storage.node.as_deref() == local_node {
+        if service.storage.node.as_deref().is_none_or(|node| node == local_node) {
             paths.extend(written_paths(PodSpec::new(&service.workload.object["spec"]["template"]["spec"])));
         }
     }
-    let listed = timeout(LIST_TIMEOUT, list_containers()).await;
-    let containers = match listed.unwrap_or_else(|_| Err(list_error("the engine is not responding"))) {
+    let containers = match listed {
         Ok(containers) => containers,
         Err(_) if paths.is_empty() || !Path::new(DEFAULT_SOCKET).exists() => return Ok(()),
         Err(error) => {
@@ -219,7 +217,12 @@ pub(crate) fn resolve(path: &Path) -> PathBuf {
 }
 
 /// Returns the containers of this machine's engine that belong to no pod.
-async fn list_containers() -> Result<Vec<Container>, ApiError> {
+pub(crate) async fn list_containers() -> Result<Vec<Container>, ApiError> {
+    let listed = timeout(LIST_TIMEOUT, query_containers()).await;
+    listed.unwrap_or_else(|_| Err(list_error("the engine is not responding")))
+}
+
+async fn query_containers() -> Result<Vec<Container>, ApiError> {
     // Podman has no contexts.
     if let Ok(host) = docker(&["context", "inspect", "--format={{.Endpoints.docker.Host}}"]).await
         && !host.starts_with("unix://")

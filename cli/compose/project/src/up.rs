@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::future::OptionFuture;
+use futures_util::future::{FutureExt as _, OptionFuture, join};
 use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
     error::CliError,
@@ -36,7 +36,7 @@ use self::steps::{Deployment, UpOrder};
 use crate::{
     definitions::{self, Definitions, Origin},
     directories,
-    images::{self, Resolver},
+    images::{self, LocalEngine, Resolver},
     journal::Journal,
     port_ranges, prepare, ps,
     request::{self, Command, OrderType, Turn, UNTIL_THE_END},
@@ -194,20 +194,25 @@ impl<'a> Converter<'a> {
         }
         let draft = adjust(draft, &options, settings)?;
         let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
-        Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
-        Box::pin(check_data(session, &draft, &options, settings)).await?;
-        write::create_namespace(session, &draft).await?;
-        Box::pin(site::check_host_paths(session, &mut options.site)).await?;
-        Box::pin(storage::check(session, &draft)).await?;
         let is_local = options.recorded_files.is_none();
-        let local_node = options.site.local_node.as_deref().filter(|_| is_local);
-        // Both start `docker`, which is slow, so they overlap.
-        let (prepared, engine_id) = tokio::join!(
-            Box::pin(takeover::prepare(session, &draft, local_node)),
-            OptionFuture::from(is_local.then(|| Box::pin(images::local_engine_id()))),
+        let is_on_node = is_local && options.site.local_node.is_some();
+        let checks = async {
+            Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
+            Box::pin(check_data(session, &draft, &options, settings)).await?;
+            write::create_namespace(session, &draft).await?;
+            Box::pin(site::check_host_paths(session, &mut options.site)).await?;
+            Box::pin(storage::check(session, &draft)).await
+        };
+        // `docker` starts slowly, so its queries overlap the checks. They change nothing.
+        let queries = join(
+            OptionFuture::from(is_local.then(|| LocalEngine::observe(&wanted))),
+            OptionFuture::from(is_on_node.then(takeover::list_containers)),
         );
-        prepared?;
-        let resolver = Box::pin(obtain_images(session, &draft, settings, engine_id.flatten())).await?;
+        let ((), (engine, containers)) = tokio::try_join!(Box::pin(checks), Box::pin(queries.map(Ok::<_, CliError>)))?;
+        if let Some((containers, node)) = containers.zip(options.site.local_node.as_deref()) {
+            Box::pin(takeover::prepare(session, &draft, node, containers)).await?;
+        }
+        let resolver = Box::pin(obtain_images(session, &draft, settings, engine.flatten())).await?;
         options.site.images = resolver.resolved();
         Ok(Self { options, settings, resolver, overlay, has_warned: false })
     }
@@ -312,11 +317,11 @@ async fn obtain_images(
     session: &mut Session<'_>,
     project: &Project,
     settings: &UpSettings,
-    engine_id: Option<String>,
+    engine: Option<LocalEngine>,
 ) -> Result<Resolver, CliError> {
     let mode = settings.build_mode();
     let mut resolver = Resolver::open(session, project, settings.quiet_pull).await?;
-    resolver.use_local_engine(engine_id);
+    resolver.use_local_engine(engine);
     for image in images::wanted(&prepare::selected(project), settings.pull) {
         match settings.pinned_images.get(image.name) {
             Some(reference) => Box::pin(resolver.pin(session, reference)).await?,
@@ -339,9 +344,11 @@ async fn orphans(
         return Ok(BTreeSet::new());
     }
     let files = quorate_compose::file_paths(options, &LocalFiles).map_err(compose::load_error)?;
-    let definitions = Definitions::read(session, &project.id.name).await?;
+    let (definitions, mut orphans) = tokio::try_join!(
+        Definitions::read(session, &project.id.name),
+        definitions::services_with_objects(session, &project.id.name),
+    )?;
     let defined: BTreeSet<&str> = project.services.iter().flat_map(prepare::container_names).collect();
-    let mut orphans = definitions::services_with_objects(session, &project.id.name).await?;
     orphans.retain(|name| {
         let is_defined = defined.contains(name.as_str()) || project.disabled.contains(name);
         !is_defined && !definitions.was_defined_by(name, &files)

@@ -2,13 +2,27 @@
 //!
 //! Most clients have no engine or no access to it, so any failure means that there is no image.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::{StreamExt as _, stream};
 use quorate_process::Program;
 use quorate_proto::rpc::image::ImageName;
 
+use super::Wanted;
+
 /// Timeout of a query. The engine may be a remote one that is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Maximum number of queries at once. Each one starts a process.
+const PARALLEL_QUERIES: usize = 8;
+
+/// This machine's engine, as a command has found it.
+pub(crate) struct LocalEngine {
+    /// The ID that tells the engine from those of other clients.
+    pub(super) id: String,
+    /// The answers that [`Self::image`] has not used yet, by the image's name.
+    answers: BTreeMap<String, Option<EngineImage>>,
+}
 
 /// An image in an engine.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,14 +32,31 @@ pub(super) struct EngineImage {
     pub(super) source: Option<String>,
 }
 
-/// Returns the ID that tells the engine from those of other clients, if an engine responds.
-pub(crate) async fn id() -> Option<String> {
-    query(&["info", "--format={{.ID}}"]).await
+impl LocalEngine {
+    /// Returns the engine, if one responds. It is asked for all `wanted` images at once, because `docker` starts slowly.
+    pub(crate) async fn observe(wanted: &[Wanted<'_>]) -> Option<Self> {
+        let id = query(&["info", "--format={{.ID}}"]).await?;
+        let queries = wanted.iter().map(async |image| (image.name.to_owned(), inspect(image.name).await));
+        Some(Self { id, answers: stream::iter(queries).buffered(PARALLEL_QUERIES).collect().await })
+    }
+
+    /// Returns the image that the engine has under a name. Only the first call for a name can use an earlier answer.
+    pub(super) async fn image(&mut self, name: &str) -> Option<EngineImage> {
+        match self.answers.remove(name) {
+            Some(answer) => answer,
+            None => inspect(name).await,
+        }
+    }
+
+    /// Drops the earlier answers, because a build can move any tag.
+    pub(super) fn forget_images(&mut self) {
+        self.answers.clear();
+    }
 }
 
-/// Returns the image that the engine has under a name.
-pub(super) async fn image(name: &str) -> Option<EngineImage> {
-    let parsed = name.parse::<ImageName>().ok()?;
+async fn inspect(name: &str) -> Option<EngineImage> {
+    // The engine is no source of an image that is named by its digest.
+    let parsed = name.parse::<ImageName>().ok().filter(|parsed| parsed.digest().is_none())?;
     // The engine would take a name such as `3f2a` for the start of an ID, so the tag is spelt out.
     let tagged =
         if parsed.is_latest() && !name.ends_with(":latest") { format!("{name}:latest") } else { name.to_owned() };
