@@ -137,6 +137,27 @@ async fn pods_become_ready_with_unique_addresses() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn steps_of_a_lone_pod_follow_each_other_without_a_delay() {
+    let clock = Arc::new(TestClock::new());
+    let (simulated, store) = (simulated(&clock), FakeStore::new());
+    simulated.set_behaviour("web:1", Behaviour { start: Duration::ZERO, ..Behaviour::default() });
+    let mut runtime = faulty::FaultyRuntime::new(simulated);
+    // Such passes exceed the loop's share of the time.
+    runtime.listing_time = Duration::from_millis(50);
+    let running = RunningAgent::start(Arc::new(runtime), &store, Arc::<TestClock>::clone(&clock));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let created = clock.now();
+    store.pod("web", web());
+    while store.status("web").is_none_or(|status| status["phase"] != "Running") {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    // One listing shows the sandbox, and one the container.
+    let time = clock.now().since(created);
+    assert!(time < Duration::from_millis(150), "the start took {time:?}");
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn housekeeping_runs_after_pod_starts_pause() {
     let sim = sim();
     for number in 0..5 {

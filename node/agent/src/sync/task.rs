@@ -1,6 +1,10 @@
 //! The tasks around the sync loop: when it lists the containers and plans the pods, and the runtime's events.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    iter::{from_fn, once},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::StreamExt as _;
 use quorate_objects::snapshot::Snapshot;
@@ -13,7 +17,7 @@ use quorate_runtime::{Runtime, RuntimeError};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use tokio::{
     sync::{Notify, mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -32,6 +36,8 @@ pub(crate) struct SyncTask {
     /// Keeps the runtime from being listed after each of many starts and exits.
     duty: DutyCycle,
     resume_at: Instant,
+    /// Whether an action has finished since the last pass, so that its pod may wait for the next one.
+    has_finished_action: bool,
 }
 
 impl SyncTask {
@@ -52,6 +58,7 @@ impl SyncTask {
             failing_since: None,
             duty: DutyCycle::default(),
             resume_at: now,
+            has_finished_action: false,
         }
     }
 
@@ -71,8 +78,9 @@ impl SyncTask {
                 true
             }
             message = self.inbox.recv() => {
-                let mut needs_sync = sync.handle_message(message.ok_or(Closed)?);
-                while let Ok(message) = self.inbox.try_recv() {
+                let mut needs_sync = false;
+                for message in once(message.ok_or(Closed)?).chain(from_fn(|| self.inbox.try_recv().ok())) {
+                    self.has_finished_action |= matches!(message, SyncMessage::ActionFinished { .. });
                     needs_sync |= sync.handle_message(message);
                 }
                 needs_sync
@@ -106,6 +114,17 @@ impl SyncTask {
         Ok(())
     }
 
+    /// Takes in the inputs until a further delay of the next pass would leave the runtime short of work.
+    async fn receive_until_runtime_waits(&mut self) -> Result<(), Closed> {
+        loop {
+            let in_flight: usize = self.sync.pods.values().map(|worker| worker.busy.len()).sum();
+            if self.has_finished_action && in_flight < self.sync.config.parallel_starts {
+                return Ok(());
+            }
+            self.receive().await?;
+        }
+    }
+
     fn has_wall_stepped(&mut self) -> bool {
         self.sync.wall_steps.observe(self.sync.clock.now(), self.sync.clock.wall())
     }
@@ -117,13 +136,17 @@ impl Task for SyncTask {
     const RETRY: Backoff = Backoff::fixed(RUNTIME_RETRY_DELAY);
 
     async fn wait_for_work(&mut self) -> Result<(), Closed> {
-        sleep(self.resume_at.since(self.sync.clock.now())).await;
         while !self.receive().await? && !self.has_wall_stepped() {}
-        Ok(())
+        let delay = self.resume_at.since(self.sync.clock.now());
+        if delay.is_zero() {
+            return Ok(());
+        }
+        timeout(delay, self.receive_until_runtime_waits()).await.unwrap_or(Ok(()))
     }
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
         self.has_wall_stepped();
+        self.has_finished_action = false;
         let began = self.sync.clock.now();
         if began.since(self.listed_at) >= RESYNC_INTERVAL {
             self.sync.stale = true;

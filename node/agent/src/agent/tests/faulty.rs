@@ -36,11 +36,13 @@ pub(crate) struct FaultyRuntime {
     inner: Arc<Simulated>,
     hangs: watch::Sender<bool>,
     has_network: AtomicBool,
+    pub(crate) listing_time: Duration,
 }
 
 impl FaultyRuntime {
     pub(crate) fn new(inner: Arc<Simulated>) -> Self {
-        Self { inner, hangs: watch::Sender::new(false), has_network: AtomicBool::new(true) }
+        let (hangs, has_network) = (watch::Sender::new(false), AtomicBool::new(true));
+        Self { inner, hangs, has_network, listing_time: Duration::ZERO }
     }
 
     /// Sets whether the pod network can be created.
@@ -77,6 +79,7 @@ impl Runtime for FaultyRuntime {
     }
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
+        tokio::time::sleep(self.listing_time).await;
         self.delay("listing containers", self.inner.list().await).await
     }
 
