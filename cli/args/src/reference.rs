@@ -35,7 +35,7 @@ fn render_page() -> String {
     page.push_str("\n## Global options\n");
     render_arguments(&mut page, root.get_arguments().filter(|argument| argument.is_global_set()));
     for command in GROUPS.iter().flat_map(|group| commands_of(&root, group)) {
-        render_command(&mut page, command, "##");
+        render_command(&mut page, command, &root, "##");
     }
     page
 }
@@ -45,7 +45,7 @@ fn commands_of<'a>(root: &'a Command, group: &'a Group) -> impl Iterator<Item = 
     group.commands.iter().filter_map(|name| root.find_subcommand(name))
 }
 
-fn render_command(page: &mut String, command: &Command, heading: &str) {
+fn render_command(page: &mut String, command: &Command, parent: &Command, heading: &str) {
     write!(page, "\n{heading} {}\n\n{}.", command.get_bin_name().unwrap(), summary(command)).unwrap();
     for alias in command.get_all_aliases() {
         write!(page, " Alias: `{alias}`.").unwrap();
@@ -57,8 +57,12 @@ fn render_command(page: &mut String, command: &Command, heading: &str) {
         let usage: Vec<_> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
         writeln!(page, "\n```text\n{}\n```", usage.join("\n")).unwrap();
     }
-    let own = || command.get_arguments().filter(|argument| !argument.is_global_set());
-    let (positional, options): (Vec<_>, Vec<_>) = own().partition(|argument| argument.is_positional());
+    // A global argument is listed once, for the command that declares it.
+    let is_inherited = |argument: &Arg| {
+        argument.is_global_set() && parent.get_arguments().any(|other| other.is_global_set() && other == argument)
+    };
+    let own = command.get_arguments().filter(|argument| !is_inherited(argument));
+    let (positional, options): (Vec<_>, Vec<_>) = own.partition(|argument| argument.is_positional());
     render_arguments(page, positional.into_iter().chain(options));
     if let Some(notes) = command.get_after_help() {
         page.push('\n');
@@ -70,7 +74,7 @@ fn render_command(page: &mut String, command: &Command, heading: &str) {
     }
     // Older spellings are hidden from the help, but are still part of the interface.
     for subcommand in command.get_subcommands() {
-        render_command(page, subcommand, "###");
+        render_command(page, subcommand, command, "###");
     }
 }
 

@@ -91,7 +91,7 @@ pub struct ComposeLogs {
     /// Prefix each line with its timestamp
     #[arg(short, long)]
     pub timestamps: bool,
-    /// Do not prefix each line with its pod and container
+    /// Do not prefix each line with its service and replica
     #[arg(long)]
     pub no_log_prefix: bool,
     /// Use only this replica of the service, counted from 1 by age
