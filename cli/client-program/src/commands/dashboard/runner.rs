@@ -142,11 +142,13 @@ async fn execute(session: &mut Session<'_>, command: Command) -> Result<(), CliE
         Command::Apply(manifests) => write_manifests(session, &manifests, false).await,
         Command::Project { namespace, name, action } => {
             session.named_namespace = Some(namespace);
-            within_limit(project::run_compose(session, &name, action)).await
+            let hint = "it continues, and `quorate compose operation` watches it";
+            within_limit(project::run_compose(session, &name, action), hint).await
         }
         Command::Volume { namespace, action } => {
             session.named_namespace = Some(namespace);
-            within_limit(project::run_volume(session, action)).await
+            let hint = "it continues, as `quorate volume operations` shows; repeat the action after that";
+            within_limit(project::run_volume(session, action), hint).await
         }
     }
 }
@@ -191,11 +193,11 @@ async fn run_settings(session: &mut Session<'_>, action: SettingsAction) -> Resu
 }
 
 /// Bounds the wait for an operation, because a command outlives its browser and takes one of a few slots.
-async fn within_limit(command: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+async fn within_limit(command: impl Future<Output = Result<(), CliError>>, hint: &str) -> Result<(), CliError> {
     const LIMIT: Duration = Duration::from_secs(60 * 60);
     tokio::time::timeout(LIMIT, Box::pin(command)).await.unwrap_or_else(|_| {
         let error = ApiError::new(Reason::Timeout, "stopped waiting for the operation", "it has not ended within 1h");
-        Err(error.hint("it continues, as `quorate volume operations` shows; repeat the action after that").into())
+        Err(error.hint(hint).into())
     })
 }
 
