@@ -275,11 +275,11 @@ fn claims_are_filled_from_a_container_an_image_and_a_local_directory() {
     let refused = shop.compose_remotely("up --scale files=2");
     assert!(refused.stderr.contains("would write to the same anonymous volume /state"), "{refused}");
 
-    // The directory is copied once, and only the anonymous volume is renewed.
+    // The directory follows its source, and only the anonymous volume is renewed.
     let _ = shop.shell("echo late >local/late");
     let _ = shop.in_files("echo changed >/seed/file");
     let _ = shop.compose_remotely("up --renew-anon-volumes").expect_success();
-    assert_eq!(shop.in_files("ls /state; ls /local; cat /seed/file"), "big\nlink\nchanged\n");
+    assert_eq!(shop.in_files("ls /state; ls /local; cat /seed/file"), "big\nlate\nlink\nchanged\n");
 
     // A fill that began and did not end starts again on an empty claim.
     let _ = shop.compose_remotely("down").expect_success();
