@@ -12,8 +12,8 @@ use crate::clock::Instant;
 /// A loop may be busy for one part in this many of the elapsed time.
 const DUTY_DIVISOR: u32 = 10;
 
-/// Idle time credited in advance. It allows a burst of work one tenth as long.
-const CREDIT: Duration = Duration::from_millis(200);
+/// Default for the busy time that an idle loop may spend without a delay.
+const DEFAULT_BURST: Duration = Duration::from_millis(20);
 
 /// Default for the maximum delay between passes.
 const DEFAULT_MAX_DELAY: Duration = Duration::from_millis(150);
@@ -24,6 +24,8 @@ pub struct DutyCycle {
     /// The time at which all recorded work is compensated.
     balanced_at: Instant,
     max_delay: Duration,
+    /// Idle time credited in advance.
+    credit: Duration,
 }
 
 impl Default for DutyCycle {
@@ -36,14 +38,19 @@ impl DutyCycle {
     /// Creates a limit that delays no pass by more than `max_delay`. A loop whose passes would need
     /// a longer delay exceeds its share of the time.
     pub fn with_max_delay(max_delay: Duration) -> Self {
-        Self { balanced_at: Instant::default(), max_delay }
+        Self { balanced_at: Instant::default(), max_delay, credit: DEFAULT_BURST * DUTY_DIVISOR }
+    }
+
+    /// Creates a limit under which an idle loop may be busy for `burst` before its first delay.
+    pub fn with_burst(burst: Duration) -> Self {
+        Self { credit: burst * DUTY_DIVISOR, ..Self::default() }
     }
 
     /// Records one pass and returns the earliest start of the next, which may be in the past.
     pub fn record_work(&mut self, started: Instant, ended: Instant) -> Instant {
         let even = self.balanced_at.max(started) + ended.since(started) * DUTY_DIVISOR;
-        self.balanced_at = even.min(ended + CREDIT + self.max_delay);
-        self.balanced_at - CREDIT
+        self.balanced_at = even.min(ended + self.credit + self.max_delay);
+        self.balanced_at - self.credit
     }
 }
 

@@ -158,6 +158,25 @@ async fn steps_of_a_lone_pod_follow_each_other_without_a_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stream_of_new_pods_gets_only_the_loops_share_of_the_time() {
+    let clock = Arc::new(TestClock::new());
+    let (simulated, store) = (simulated(&clock), FakeStore::new());
+    simulated.set_behaviour("web:1", Behaviour { start: Duration::ZERO, ..Behaviour::default() });
+    let mut runtime = faulty::FaultyRuntime::new(simulated);
+    runtime.listing_time = Duration::from_millis(10);
+    let runtime = Arc::new(runtime);
+    let running = RunningAgent::start(Arc::clone(&runtime) as _, &store, Arc::<TestClock>::clone(&clock));
+    for number in 0..100 {
+        store.pod(&format!("web-{number}"), web());
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    // A tenth of the ten seconds, and the burst.
+    let busy = runtime.listing_time * runtime.listings.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(busy < Duration::from_millis(1300), "the listings took {busy:?}");
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn housekeeping_runs_after_pod_starts_pause() {
     let sim = sim();
     for number in 0..5 {

@@ -1,10 +1,6 @@
 //! The tasks around the sync loop: when it lists the containers and plans the pods, and the runtime's events.
 
-use std::{
-    iter::{from_fn, once},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
 use quorate_objects::snapshot::Snapshot;
@@ -17,12 +13,15 @@ use quorate_runtime::{Runtime, RuntimeError};
 use quorate_task::{Closed, Next, Pass, PassResult, Task, TaskError};
 use tokio::{
     sync::{Notify, mpsc, watch},
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use super::{
     RESYNC_INTERVAL, RUNTIME_RETRY_DELAY, RuntimeHealth, SyncLoop, UNHEALTHY_AFTER, execute::SyncMessage, wall_steps,
 };
+
+/// The busy time before the loop's first delay. It covers the start of a small project, whose steps wait for each other.
+const BURST: Duration = Duration::from_millis(200);
 
 /// Runs the sync loop after each change.
 pub(crate) struct SyncTask {
@@ -36,8 +35,6 @@ pub(crate) struct SyncTask {
     /// Keeps the runtime from being listed after each of many starts and exits.
     duty: DutyCycle,
     resume_at: Instant,
-    /// Whether an action has finished since the last pass, so that its pod may wait for the next one.
-    has_finished_action: bool,
 }
 
 impl SyncTask {
@@ -56,9 +53,8 @@ impl SyncTask {
             listed_at: now,
             info_refreshed_at: now,
             failing_since: None,
-            duty: DutyCycle::default(),
+            duty: DutyCycle::with_burst(BURST),
             resume_at: now,
-            has_finished_action: false,
         }
     }
 
@@ -78,9 +74,8 @@ impl SyncTask {
                 true
             }
             message = self.inbox.recv() => {
-                let mut needs_sync = false;
-                for message in once(message.ok_or(Closed)?).chain(from_fn(|| self.inbox.try_recv().ok())) {
-                    self.has_finished_action |= matches!(message, SyncMessage::ActionFinished { .. });
+                let mut needs_sync = sync.handle_message(message.ok_or(Closed)?);
+                while let Ok(message) = self.inbox.try_recv() {
                     needs_sync |= sync.handle_message(message);
                 }
                 needs_sync
@@ -114,17 +109,6 @@ impl SyncTask {
         Ok(())
     }
 
-    /// Takes in the inputs until a further delay of the next pass would leave the runtime short of work.
-    async fn receive_until_runtime_waits(&mut self) -> Result<(), Closed> {
-        loop {
-            let in_flight: usize = self.sync.pods.values().map(|worker| worker.busy.len()).sum();
-            if self.has_finished_action && in_flight < self.sync.config.parallel_starts {
-                return Ok(());
-            }
-            self.receive().await?;
-        }
-    }
-
     fn has_wall_stepped(&mut self) -> bool {
         self.sync.wall_steps.observe(self.sync.clock.now(), self.sync.clock.wall())
     }
@@ -136,17 +120,13 @@ impl Task for SyncTask {
     const RETRY: Backoff = Backoff::fixed(RUNTIME_RETRY_DELAY);
 
     async fn wait_for_work(&mut self) -> Result<(), Closed> {
+        sleep(self.resume_at.since(self.sync.clock.now())).await;
         while !self.receive().await? && !self.has_wall_stepped() {}
-        let delay = self.resume_at.since(self.sync.clock.now());
-        if delay.is_zero() {
-            return Ok(());
-        }
-        timeout(delay, self.receive_until_runtime_waits()).await.unwrap_or(Ok(()))
+        Ok(())
     }
 
     async fn run_once(&mut self, _: &Pass) -> PassResult {
         self.has_wall_stepped();
-        self.has_finished_action = false;
         let began = self.sync.clock.now();
         if began.since(self.listed_at) >= RESYNC_INTERVAL {
             self.sync.stale = true;

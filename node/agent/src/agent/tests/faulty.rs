@@ -11,7 +11,7 @@ use std::{
     net::Ipv4Addr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -37,12 +37,13 @@ pub(crate) struct FaultyRuntime {
     hangs: watch::Sender<bool>,
     has_network: AtomicBool,
     pub(crate) listing_time: Duration,
+    pub(crate) listings: AtomicU32,
 }
 
 impl FaultyRuntime {
     pub(crate) fn new(inner: Arc<Simulated>) -> Self {
         let (hangs, has_network) = (watch::Sender::new(false), AtomicBool::new(true));
-        Self { inner, hangs, has_network, listing_time: Duration::ZERO }
+        Self { inner, hangs, has_network, listing_time: Duration::ZERO, listings: AtomicU32::new(0) }
     }
 
     /// Sets whether the pod network can be created.
@@ -79,6 +80,7 @@ impl Runtime for FaultyRuntime {
     }
 
     async fn list(&self) -> Result<Vec<Container>, RuntimeError> {
+        self.listings.fetch_add(1, Ordering::Relaxed);
         tokio::time::sleep(self.listing_time).await;
         self.delay("listing containers", self.inner.list().await).await
     }
