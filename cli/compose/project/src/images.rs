@@ -283,8 +283,7 @@ impl Resolver {
             ImageFailure::Other(error.hint("use a name such as `web:1`, and check the variables in it").into())
         })?;
         let recorded = self.entries.get(name).cloned();
-        // A digest means the same image everywhere.
-        let engine_id = self.engine.as_ref().map(|engine| engine.id.clone()).filter(|_| parsed.digest().is_none());
+        let engine_id = self.engine.as_ref().map(|engine| engine.id.clone()).filter(|_| engine::can_differ(&parsed));
         let local = self.engine_image(name).await;
         let pinned = self.pinned_source(name);
         let source = policy::source(&policy::Facts {

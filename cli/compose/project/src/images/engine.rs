@@ -54,9 +54,13 @@ impl LocalEngine {
     }
 }
 
+/// Returns whether engines can have different images under a name. A digest means the same image everywhere.
+pub(super) fn can_differ(name: &ImageName) -> bool {
+    name.digest().is_none()
+}
+
 async fn inspect(name: &str) -> Option<EngineImage> {
-    // The engine is no source of an image that is named by its digest.
-    let parsed = name.parse::<ImageName>().ok().filter(|parsed| parsed.digest().is_none())?;
+    let parsed = name.parse::<ImageName>().ok().filter(can_differ)?;
     // The engine would take a name such as `3f2a` for the start of an ID, so the tag is spelt out.
     let tagged =
         if parsed.is_latest() && !name.ends_with(":latest") { format!("{name}:latest") } else { name.to_owned() };
