@@ -2,10 +2,7 @@
 
 use std::{future::pending, time::Duration};
 
-use futures_util::{
-    FutureExt as _,
-    future::{LocalBoxFuture, join_all, try_join_all},
-};
+use futures_util::future::{LocalBoxFuture, join_all, try_join_all};
 use quorate_client::{
     error::CliError,
     follower::Pace,
@@ -48,11 +45,14 @@ pub async fn list(session: &Session<'_>, project: &str, kinds: &[&Kind]) -> Resu
 
 /// The changes to some of a project's objects.
 #[derive(Default)]
-pub struct Changes(Notify);
+pub struct Changes {
+    has_waiter: Notify,
+    has_changed: Notify,
+}
 
 impl Changes {
-    /// Returns the future that watches them. It must be polled beside all other requests, which may wait for a connection
-    /// that it is opening.
+    /// Returns the future that watches them from the first wait on, which ends with their initial list. It must be polled
+    /// beside all other requests, which may wait for a connection that it is opening.
     pub fn watch<'a>(&'a self, session: &Session<'_>, project: &str, kinds: &[&Kind]) -> LocalBoxFuture<'a, !> {
         let filter = Filter::labelled(format!("{PROJECT_LABEL}={project}"));
         let watch = |kind: &&Kind| {
@@ -61,18 +61,24 @@ impl Changes {
             // A watch that fails, as for a user who may only list, leaves the limit of each wait.
             async move {
                 while let Ok(Some(_)) = watcher.next().await {
-                    self.0.notify_one();
+                    self.has_changed.notify_one();
                 }
             }
         };
-        Box::pin(join_all(kinds.iter().map(watch)).then(|_| pending()))
+        let watches = join_all(kinds.iter().map(watch));
+        Box::pin(async {
+            self.has_waiter.notified().await;
+            watches.await;
+            pending().await
+        })
     }
 
     /// Waits until an object may have changed, or for `limit`.
     pub async fn wait(&self, limit: Duration) {
+        self.has_waiter.notify_one();
         tokio::select! {
             biased;
-            () = self.0.notified() => {}
+            () = self.has_changed.notified() => {}
             () = sleep(limit) => {}
         }
     }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join_all;
 use quorate_client::session::Session;
 use quorate_compose::{ONE_OFF_LABEL, Service};
 use quorate_objects::{
@@ -35,22 +36,18 @@ pub struct SecretVersions {
 impl SecretVersions {
     /// Reads the Secrets of a project in the session's namespace. The kinds that the user may not list count as absent.
     pub async fn read(session: &Session<'_>, project: &str) -> Result<Self, ApiError> {
-        let list = async |kinds: &[&Kind]| {
-            let mut objects = Vec::new();
-            for kind in kinds {
-                match inventory::list(session, project, &[kind]).await {
-                    Err(error) if error.reason == Reason::Forbidden => {}
-                    listed => objects.extend(listed?),
-                }
-            }
-            Ok::<Vec<Object>, ApiError>(objects)
+        let list = async |kind: &&Kind| match inventory::list(session, project, &[kind]).await {
+            Err(error) if error.reason == Reason::Forbidden => Ok(Vec::new()),
+            listed => listed,
         };
         let suffix = session.client.request_id().to_string()[..8].to_owned();
-        let secrets = list(&[&SECRETS]).await?;
+        let secrets = list(&&SECRETS).await?;
         if secrets.is_empty() {
             return Ok(Self { suffix, ..Self::default() });
         }
-        Ok(Self { secrets, workloads: list(WORKLOAD_KINDS).await?, users: list(USER_KINDS).await?, suffix })
+        let workloads = try_join_all(WORKLOAD_KINDS.iter().map(list)).await?.concat();
+        let users = try_join_all(USER_KINDS.iter().map(list)).await?.concat();
+        Ok(Self { secrets, workloads, users, suffix })
     }
 
     /// Gives each Secret of a service's pods the name of the version with its contents, or else a name that is free.

@@ -257,17 +257,27 @@ fn effect_on(stored: &Object, desired: &Object) -> Effect {
     if write::holds_data(desired) {
         return if write::has_same_data(stored, desired) { Effect::None } else { Effect::Update };
     }
-    let last = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let Some(mut last) = last.and_then(|last| Object::from_value(last).ok()) else { return Effect::Update };
+    let Some(mut last) = last_applied(stored) else { return Effect::Update };
     renew::remove_additions(&mut last, desired);
     if last.at(&["spec"]) != desired.at(&["spec"]) {
         return Effect::Update;
     }
-    let is_as_written = [&["metadata", "labels"][..], &["metadata", "annotations"], &["spec"]].iter().all(|path| {
+    if is_as_written(stored, &last, desired) { Effect::None } else { Effect::Repair }
+}
+
+/// Returns the manifest that was last applied to an object.
+pub(crate) fn last_applied(stored: &Object) -> Option<Object> {
+    Object::from_value(serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?).ok()
+}
+
+/// Returns whether applying `desired` would change nothing. `last` is the manifest that was applied before.
+pub(crate) fn is_as_written(stored: &Object, last: &Object, desired: &Object) -> bool {
+    let is_same = |path: &&[&str]| {
         let is_stored = |wanted: &Value| stored.at(path).is_some_and(|present| contains(present, wanted));
         last.at(path) == desired.at(path) && desired.at(path).is_none_or(is_stored)
-    });
-    if is_as_written && !stored.is_terminating() { Effect::None } else { Effect::Repair }
+    };
+    !stored.is_terminating()
+        && [&["metadata", "labels"][..], &["metadata", "annotations"], &["spec"]].iter().all(is_same)
 }
 
 /// Returns whether a stored value has everything that was written, besides the server's defaults.

@@ -166,7 +166,7 @@ impl EarlierRelease {
     }
 
     async fn plan(&self, session: &Session<'_>) -> Result<Plan, ApiError> {
-        Plan::new(&self.target, &Box::pin(rollout::read_cluster(session, &self.target)).await?, self.occasion)
+        Plan::new(&self.target, &Box::pin(rollout::read_cluster(session, &self.target.project)).await?, self.occasion)
     }
 
     pub(crate) const fn contents(&self) -> &Contents {

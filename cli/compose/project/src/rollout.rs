@@ -19,7 +19,7 @@ use quorate_commands::{
     },
     resource::compose,
 };
-use quorate_compose::Service;
+use quorate_compose::{Project, Service};
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, PODS},
     object::Object,
@@ -41,11 +41,11 @@ use crate::{
     write,
 };
 
-/// Reads what a plan for a target depends on.
-pub(crate) async fn read_cluster(session: &Session<'_>, target: &Target) -> Result<Observed, ApiError> {
-    let (name, all) = (&target.project.id.name, Filter::default());
+/// Reads what a plan for a project depends on.
+pub(crate) async fn read_cluster(session: &Session<'_>, project: &Project) -> Result<Observed, ApiError> {
+    let (name, all) = (&project.id.name, Filter::default());
     let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS, &[&PODS]].concat();
-    let volumes = target.project.volumes.iter().map(|volume| compose::to_manifest(volume, "apply"));
+    let volumes = project.volumes.iter().map(|volume| compose::to_manifest(volume, "apply"));
     let volumes = volumes.collect::<Result<Vec<_>, _>>()?;
     let (mut objects, claims, volumes) = tokio::try_join!(
         inventory::list(session, name, &kinds),
@@ -108,7 +108,10 @@ pub(crate) async fn run(
         return Ok(());
     }
     // Pods that are not replaced still need the objects that the files no longer define.
-    let mut leftovers = plan::obsolete(target, &Box::pin(read_cluster(session, target)).await?, SUPPORT_KINDS);
+    let objects = inventory::list(session, &project.id.name, SUPPORT_KINDS).await?;
+    let needed_secrets = Box::pin(SecretVersions::read(session, &project.id.name)).await?.needed();
+    let mut leftovers =
+        plan::obsolete(target, &Observed { objects, claims: Vec::new(), needed_secrets }, SUPPORT_KINDS);
     let waiting: BTreeSet<String> =
         journal.notes.borrow().handovers.iter().flat_map(|it| it.removals()).map(|it| object_name(&it)).collect();
     leftovers.retain(|object| !waiting.contains(&object_name(object)));

@@ -13,7 +13,7 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::future::{FutureExt as _, OptionFuture, join};
+use futures_util::future::{OptionFuture, join};
 use quorate_args::volume::OperationWaitArgs;
 use quorate_client::{
     error::CliError,
@@ -28,7 +28,10 @@ use quorate_commands::{
 use quorate_compose::{ONE_OFF_LABEL, Options, Project, ResolvedImage, Service};
 use quorate_objects::kinds::{DEPLOYMENTS, PERSISTENTVOLUMECLAIMS, PODS};
 use quorate_policy::workload::scheduled_service::SCHEDULE;
-use quorate_proto::rpc::project::{OperationKind, ProjectStatus, Stage};
+use quorate_proto::{
+    error::ApiError,
+    rpc::project::{OperationKind, ProjectStatus, Stage},
+};
 use serde_json::json;
 
 pub(crate) use self::steps::perform;
@@ -36,12 +39,14 @@ use self::steps::{Deployment, UpOrder};
 use crate::{
     definitions::{self, Definitions, Origin},
     directories,
-    images::{self, LocalEngine, Resolver},
+    images::{self, LocalEngine, Resolver, Wanted},
     journal::Journal,
     port_ranges, prepare, ps,
     request::{self, Command, OrderType, Turn, UNTIL_THE_END},
     settings::UpSettings,
-    shared_data, site, status, storage, takeover, write,
+    shared_data, site, status, storage,
+    takeover::{self, Container},
+    write,
 };
 
 /// An operation that the cluster has accepted.
@@ -171,6 +176,22 @@ pub(crate) async fn bring_up(
     Box::pin(perform(session, &journal, &project, order)).await
 }
 
+/// What the Docker Engine of this machine has.
+#[derive(Default)]
+struct LocalDocker {
+    engine: Option<LocalEngine>,
+    /// `None` unless this machine is a node.
+    containers: Option<Result<Vec<Container>, ApiError>>,
+}
+
+impl LocalDocker {
+    async fn observe(wanted: &[Wanted<'_>], is_node: bool) -> Self {
+        let containers = OptionFuture::from(is_node.then(takeover::list_containers));
+        let (engine, containers) = join(LocalEngine::observe(wanted), containers).await;
+        Self { engine, containers }
+    }
+}
+
 /// The conversion of a project whose images are known.
 struct Converter<'a> {
     options: Options,
@@ -195,24 +216,22 @@ impl<'a> Converter<'a> {
         let draft = adjust(draft, &options, settings)?;
         let wanted = images::wanted(&prepare::selected(&draft), settings.pull);
         let is_local = options.recorded_files.is_none();
-        let is_on_node = is_local && options.site.local_node.is_some();
+        let docker = LocalDocker::observe(&wanted, options.site.local_node.is_some());
         let checks = async {
             Box::pin(images::ensure_buildable(session, &wanted, settings.build_mode())).await?;
             Box::pin(check_data(session, &draft, &options, settings)).await?;
-            write::create_namespace(session, &draft).await?;
-            Box::pin(site::check_host_paths(session, &mut options.site)).await?;
+            if write::create_namespace(session, &draft).await? {
+                Box::pin(site::check_host_paths(session, &mut options.site)).await?;
+            }
             Box::pin(storage::check(session, &draft)).await
         };
         // `docker` starts slowly, so its queries overlap the checks. They change nothing.
-        let queries = join(
-            OptionFuture::from(is_local.then(|| LocalEngine::observe(&wanted))),
-            OptionFuture::from(is_on_node.then(takeover::list_containers)),
-        );
-        let ((), (engine, containers)) = tokio::try_join!(Box::pin(checks), Box::pin(queries.map(Ok::<_, CliError>)))?;
+        let queries = async { Ok(if is_local { docker.await } else { LocalDocker::default() }) };
+        let ((), LocalDocker { engine, containers }) = tokio::try_join!(Box::pin(checks), Box::pin(queries))?;
         if let Some((containers, node)) = containers.zip(options.site.local_node.as_deref()) {
             Box::pin(takeover::prepare(session, &draft, node, containers)).await?;
         }
-        let resolver = Box::pin(obtain_images(session, &draft, settings, engine.flatten())).await?;
+        let resolver = Box::pin(obtain_images(session, &draft, settings, engine)).await?;
         options.site.images = resolver.resolved();
         Ok(Self { options, settings, resolver, overlay, has_warned: false })
     }

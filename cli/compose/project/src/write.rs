@@ -24,14 +24,14 @@ use quorate_proto::{
 use quorate_storage::volume_backup::restores::RESTORES;
 use tokio::time::Instant;
 
-/// Creates the project's namespace, unless it exists.
-pub(crate) async fn create_namespace(session: &mut Session<'_>, project: &Project) -> Result<(), CliError> {
+/// Creates the project's namespace, unless it exists. Returns whether it is new.
+pub(crate) async fn create_namespace(session: &mut Session<'_>, project: &Project) -> Result<bool, CliError> {
     let manifest = compose::to_manifest(&project.namespace, "create")?;
     match inventory::find(session, &manifest.object).await {
-        Ok(None) => send(session, WriteMode::Create, &manifest).await.map(drop),
+        Ok(None) => send(session, WriteMode::Create, &manifest).await.map(|_| true),
         // A user whose rights are limited to the namespace may not be allowed to read the Namespace object.
         Err(error) if error.reason != Reason::Forbidden => Err(error.into()),
-        _ => Ok(()),
+        _ => Ok(false),
     }
 }
 

@@ -189,14 +189,14 @@ impl<'a> Tracker<'a> {
         readiness::with_health(state, pods, waiter, now)
     }
 
-    /// Takes the service's action.
+    /// Takes the service's action. Returns whether that may have changed `objects`.
     async fn begin(
         &mut self,
         session: &mut Session<'_>,
         journal: &Journal,
         objects: &[Object],
         deadline: Instant,
-    ) -> Result<(), CliError> {
+    ) -> Result<bool, CliError> {
         self.has_begun = true;
         let name = self.name();
         match &mut self.step.action {
@@ -207,6 +207,7 @@ impl<'a> Tracker<'a> {
                 if matches!(update.rerun, Rerun::Always | Rerun::IfChanged) && run.is_some() && run != earlier_run {
                     update.rerun = Rerun::Done;
                 }
+                let has_handover = self.step.handover.is_some();
                 if let Some(handover) = self.step.handover.take_if(|handover| handover.moment == Moment::Start) {
                     Box::pin(hand_over(session, &handover, deadline)).await?;
                 }
@@ -222,6 +223,7 @@ impl<'a> Tracker<'a> {
                 }
                 self.workload = written.workload;
                 self.earlier_pods = written.earlier_pods;
+                return Ok(has_handover || !written.is_untouched);
             }
             Action::Keep(workload) => self.workload = Some(workload.clone()),
             Action::AwaitDependencies => {
@@ -229,7 +231,7 @@ impl<'a> Tracker<'a> {
                 self.is_reported = true;
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Runs a new pod that has inherited an exit instead of running, as after a return to an earlier definition.
@@ -383,8 +385,14 @@ async fn take_steps(
     // The plan of an interrupted run is outdated.
     journal.notes.borrow_mut().handovers.clear();
     let (mut last_write, mut last_start) = (Instant::now(), None);
+    let mut unchanged_objects = None;
     loop {
-        let objects = inventory::list(session, &project.id.name, &watched_kinds()).await?;
+        // Services that needed no write have not been started by this command.
+        let may_have_started = unchanged_objects.is_none();
+        let objects = match unchanged_objects.take() {
+            Some(objects) => objects,
+            None => inventory::list(session, &project.id.name, &watched_kinds()).await?,
+        };
         Box::pin(note_finished_runs(journal, &trackers, &objects)).await?;
         let mut is_outdated = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
         for tracker in &trackers {
@@ -400,7 +408,7 @@ async fn take_steps(
             if let Some(problem) = state.problem.as_ref().filter(|_| state.problem != tracker.state.problem) {
                 writeln!(session.console.err, "{}: {problem}", tracker.name())?;
             }
-            if state.phase == Phase::Started && tracker.state.phase == Phase::Starting {
+            if may_have_started && state.phase == Phase::Started && tracker.state.phase == Phase::Starting {
                 last_start = Some(Instant::now());
             }
             tracker.state = state;
@@ -445,13 +453,16 @@ async fn take_steps(
         if std::mem::replace(&mut journal.progress.borrow_mut().stage, stage) != stage {
             journal.save().await?;
         }
+        let mut has_written = false;
         for (tracker, _) in trackers.iter_mut().zip(&startable).filter(|(_, is_startable)| **is_startable) {
-            tracker.begin(session, journal, &objects, deadline).await?;
+            has_written |= tracker.begin(session, journal, &objects, deadline).await?;
             last_write = Instant::now();
         }
         journal.notes.borrow_mut().has_written_all = trackers.iter().all(|tracker| tracker.has_begun);
         if !startable.contains(&true) {
             changes.wait(POLL_INTERVAL).await;
+        } else if !has_written {
+            unchanged_objects = Some(objects);
         }
     }
 }

@@ -15,12 +15,11 @@ use quorate_objects::{
 };
 use quorate_policy::workload::rollout::{RESTART_ON_CONFIG_CHANGE, ROLLED_BACK};
 use quorate_proto::rpc::Propagation;
-use quorate_schema::patch::LAST_APPLIED;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
-    lifecycle, readiness,
+    lifecycle, plan, readiness,
     renew::{HOST_NAME, TEMPLATE_INPUTS},
     write,
 };
@@ -62,10 +61,12 @@ pub(super) struct Written {
     pub(super) workload: Option<Object>,
     /// The UIDs of the pods from before the write, if their failures say nothing about this attempt.
     pub(super) earlier_pods: BTreeSet<String>,
+    /// Whether the service already ran as it should, so that no request was made.
+    pub(super) is_untouched: bool,
 }
 
 impl Written {
-    const FINISHED: Self = Self { workload: None, earlier_pods: BTreeSet::new() };
+    const FINISHED: Self = Self { workload: None, earlier_pods: BTreeSet::new(), is_untouched: false };
 }
 
 /// Writes a service's workload. `objects` are those of the project.
@@ -121,7 +122,7 @@ pub(super) async fn apply(
     }
     let is_finished = stored.is_some_and(|stored| has_finished_as(stored, pods.clone(), &manifest.object));
     if update.rerun == Rerun::Done && is_finished {
-        return Ok(Written { workload: stored.cloned(), earlier_pods: BTreeSet::new() });
+        return Ok(Written { workload: stored.cloned(), earlier_pods: BTreeSet::new(), is_untouched: false });
     }
     // A write would create a Job again, and end a stop.
     let cannot_be_written = stored.is_some_and(|it| it.kind() == JOBS.kind || task::has_finished_earlier(it));
@@ -141,6 +142,9 @@ pub(super) async fn apply(
         return Ok(Written::FINISHED);
     }
     if let Some(stored) = stored {
+        if runs_as(stored, pods.clone(), &manifest.object) {
+            return Ok(Written { workload: Some(stored.clone()), earlier_pods: BTreeSet::new(), is_untouched: true });
+        }
         lifecycle::clear_stop(session, stored).await?;
     }
     let workload = write::object(session, &manifest, deadline).await?;
@@ -156,7 +160,7 @@ pub(super) async fn apply(
     // A Job would count a deleted pod as a failure.
     if !is_unchanged || workload.kind() == JOBS.kind {
         let earlier_pods = pods.map(|pod| pod.uid().to_owned()).collect();
-        return Ok(Written { workload: Some(workload), earlier_pods });
+        return Ok(Written { workload: Some(workload), earlier_pods, is_untouched: false });
     }
     if update.rerun != Rerun::Always && pods.clone().any(task::has_finished) {
         return Ok(Written::FINISHED);
@@ -170,7 +174,16 @@ pub(super) async fn apply(
             inventory::delete(session, pod, Propagation::Background).await?;
         }
     }
-    Ok(Written { workload: Some(workload), earlier_pods: BTreeSet::new() })
+    Ok(Written { workload: Some(workload), earlier_pods: BTreeSet::new(), is_untouched: false })
+}
+
+/// Returns whether a workload is the `desired` one, and its pods need neither a start nor a new attempt.
+fn runs_as<'a>(stored: &Object, mut pods: impl Iterator<Item = &'a Object>, desired: &Object) -> bool {
+    let is_held = |object: &Object| run_state::is_stopped(object) || object.annotation(run_state::PAUSED).is_some();
+    stored.kind() != JOBS.kind
+        && !lifecycle::is_stopped(stored)
+        && pods.all(|pod| pod.as_pod().is_ready() && !is_held(pod) && !task::has_finished(pod))
+        && plan::last_applied(stored).is_some_and(|last| plan::is_as_written(stored, &last, desired))
 }
 
 /// Describes the run with which a service's task has finished. Each further run has another description.
@@ -186,8 +199,8 @@ pub(super) fn finished_run(service: &str, objects: &[Object]) -> Option<String> 
 
 /// Returns whether a workload with these pods has finished with the template of `desired`.
 fn has_finished_as<'a>(stored: &Object, pods: impl Iterator<Item = &'a Object>, desired: &Object) -> bool {
-    let applied = stored.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
-    let is_same = applied.is_some_and(|applied| applied.pointer("/spec/template") == desired.as_workload().template());
+    let applied = plan::last_applied(stored);
+    let is_same = applied.is_some_and(|applied| applied.as_workload().template() == desired.as_workload().template());
     is_same && task::is_finished_workload(stored, pods)
 }
 

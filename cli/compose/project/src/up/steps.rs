@@ -8,11 +8,11 @@ use std::{
 
 use quorate_args::compose::DataCopyFlag;
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::compose_state::inventory::{self, ROUTING_KINDS, SUPPORT_KINDS, WORKLOAD_KINDS, service_of};
+use quorate_commands::compose_state::inventory::{self, WORKLOAD_KINDS, service_of};
 use quorate_compose::{Project, Service, first_version, written_claims};
 use quorate_objects::{
     compose::release::{Outcome, Release, Source},
-    kinds::{JOBS, PODS},
+    kinds::JOBS,
     object::Object,
     pod::{
         run_state,
@@ -29,7 +29,7 @@ use crate::{
     definitions::{Definitions, Origin},
     directories, images,
     journal::Journal,
-    plan::{Effect, Plan, Target},
+    plan::{Effect, Observed, Plan, Target},
     preflight, prepare,
     readiness::{self, Phase},
     release::{
@@ -87,7 +87,7 @@ pub(super) struct Deployment {
     is_repetition: bool,
     /// Whether the deployment is recorded as a new release.
     is_new: bool,
-    new_claims: BTreeSet<String>,
+    observed: Observed,
 }
 
 /// Deploys an order. Returns its project with the names that its Secrets have got.
@@ -162,15 +162,16 @@ impl Deployment {
         let (mut project, settings) = (order.project.clone(), &order.settings);
         let name = project.id.name.clone();
         prepare::name_secrets(session, &mut project, settings.one_off.as_ref(), journal.suffix()).await?;
-        let kinds = [WORKLOAD_KINDS, ROUTING_KINDS, SUPPORT_KINDS, &[&PODS]].concat();
-        let (history, definitions, objects) = tokio::try_join!(
+        let (history, definitions, mut observed) = tokio::try_join!(
             History::read(session, &name),
             Definitions::read(session, &name),
-            inventory::list(session, &name, &kinds),
+            Box::pin(rollout::read_cluster(session, &project)),
         )?;
+        observed.claims.retain(|claim| !order.new_claims.contains(claim.name()));
+        let objects = &observed.objects;
         let mut current = history.current_contents(session).await?;
         let is_verified = history.current().is_some_and(|it| journal.facts.borrow().verified_releases.contains(&it.id));
-        let mut found = Contents::of_deployed(&objects, &definitions);
+        let mut found = Contents::of_deployed(objects, &definitions);
         let mut deployed = current.as_ref().map(|current| current.services.clone()).unwrap_or_default();
         deployed.retain(|service| objects.iter().any(|it| is_workload(it) && service_of(it) == Some(&service.name)));
         let verified: BTreeSet<String> = deployed.iter().filter(|_| is_verified).map(|it| it.name.clone()).collect();
@@ -181,7 +182,7 @@ impl Deployment {
 
         let mut kept = BTreeMap::new();
         if settings.one_off.is_some() || settings.keeps_running {
-            kept = running_workloads(&project, &objects);
+            kept = running_workloads(&project, objects);
             kept.retain(|service, _| Some(service) != settings.one_off.as_ref());
         }
         let spared = kept.keys().chain(&order.orphans).cloned().collect();
@@ -194,9 +195,15 @@ impl Deployment {
             };
             journal.notes.borrow_mut().inherits_unverified = target.contents.services.iter().any(is_unverified);
         }
-        let (plan, is_repetition, is_new) = Box::pin(make_plan(session, &target, &order.new_claims)).await?;
-        let (is_new, new_claims) = (is_new && !history.ends_with_own(journal), order.new_claims.clone());
-        Ok(Self { target, plan, history, definitions, deployed, is_repetition, is_new, new_claims })
+        let plan = make_plan(&target, &observed)?;
+        let is_repetition = is_repetition(&target);
+        let wants_copy = match target.settings.data_copy {
+            DataCopyFlag::Always => true,
+            DataCopyFlag::Auto => reruns(&target, objects),
+            DataCopyFlag::Never => false,
+        };
+        let is_new = (!is_repetition || wants_copy) && !history.ends_with_own(journal);
+        Ok(Self { target, plan, history, definitions, deployed, is_repetition, is_new, observed })
     }
 
     /// Fails if `run` or `scale` would start, as a side effect, a definition that the project has just rolled back
@@ -234,7 +241,7 @@ impl Deployment {
         if !target.project.services.iter().map(|service| &service.update_order).eq(&orders) {
             let loaded = target.contents.services.iter().map(|it| (it.name.clone(), it.loaded.clone())).collect();
             target.contents = next_contents(target, deployed, &loaded);
-            self.plan = Box::pin(make_plan(session, &self.target, &self.new_claims)).await?.0;
+            self.plan = make_plan(&self.target, &self.observed)?;
         }
         preflight::check(session, &self.target.project, &self.plan).await
     }
@@ -271,23 +278,16 @@ impl Deployment {
     }
 }
 
-/// Returns the plan for a target, whether the target repeats the current release, and whether it is a new release.
-async fn make_plan(
-    session: &Session<'_>,
-    target: &Target,
-    new_claims: &BTreeSet<String>,
-) -> Result<(Plan, bool, bool), ApiError> {
-    let mut observed = Box::pin(rollout::read_cluster(session, target)).await?;
-    observed.claims.retain(|claim| !new_claims.contains(claim.name()));
-    let (next, flag) = (&target.contents, target.settings.data_copy);
-    let is_repetition = target.current.as_ref().is_some_and(|current| {
+fn make_plan(target: &Target, observed: &Observed) -> Result<Plan, ApiError> {
+    Plan::new(target, observed, if reruns(target, &observed.objects) { Occasion::Rerun } else { Occasion::Update })
+}
+
+/// Returns whether a target has the services and the files of the current release.
+fn is_repetition(Target { current, contents: next, .. }: &Target) -> bool {
+    current.as_ref().is_some_and(|current| {
         let mut sources = current.sources.iter().zip(&next.sources);
         current.has_same_services(next) && sources.any(|(current, next)| current.has_same_contents(next))
-    });
-    let is_rerun = next.writes_data() && reruns(target, &observed.objects);
-    let is_new = !is_repetition || flag == DataCopyFlag::Always || is_rerun && flag == DataCopyFlag::Auto;
-    let plan = Plan::new(target, &observed, if is_rerun { Occasion::Rerun } else { Occasion::Update })?;
-    Ok((plan, is_repetition, is_new))
+    })
 }
 
 fn is_workload(object: &Object) -> bool {
@@ -319,8 +319,12 @@ fn next_contents(
     }
 }
 
-/// Returns whether a deployment starts new containers even if no definition changes. `objects` has the project's pods.
+/// Returns whether a deployment starts new containers on its data even if no definition changes. `objects` has the
+/// project's pods.
 fn reruns(target: &Target, objects: &[Object]) -> bool {
+    if !target.contents.writes_data() {
+        return false;
+    }
     let settings = &target.settings;
     let is_task = |service: &&Service| {
         let workload = &service.workload.object;
