@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use quorate_objects::{
     kinds::{PERSISTENTVOLUMECLAIMS, VOLUMEOPERATIONS},
+    object::Object,
     snapshot::Snapshot,
 };
 use quorate_operations::{
@@ -148,7 +149,9 @@ impl Runner {
             Phase::Stopping => {
                 let claim = snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(NAMESPACE), &modelled_volume(operation).claim);
                 let mut pods = claim.into_iter().flat_map(|claim| snapshot.pods_using_claim(&claim.object));
-                pods.any(|pod| pod.object.as_pod().status().phase() == Some("Running"))
+                // A real node asks its agent, which also knows of a container that is still starting.
+                let is_stopping = |pod: &Object| pod.is_terminating() && pod.as_pod().node_name() == Some(&self.host);
+                pods.any(|pod| pod.object.as_pod().status().phase() == Some("Running") || is_stopping(&pod.object))
             }
             Phase::Pruning => Operation::readable(snapshot).any(|(_, other)| {
                 let is_active = matches!(other.phase, Phase::Opening | Phase::Copying);
