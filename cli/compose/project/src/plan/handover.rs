@@ -33,7 +33,7 @@ pub(super) fn plan(
     obsolete: &mut Vec<Object>,
 ) -> Option<Handover> {
     let starts_first = service.update_order.stops_first_because.is_none();
-    let former = (plan.workload.effect == Effect::Create).then(|| former_name(service, obsolete)).flatten();
+    let former = former_name(plan, obsolete);
     let serving = former.as_deref().unwrap_or(&service.name);
     let is_serving = readiness::pods(&observed.objects, Some(serving)).any(|pod| pod.as_pod().is_ready());
     if !is_serving && former.is_none() {
@@ -73,10 +73,11 @@ pub(super) fn plan(
     (!is_empty).then(|| Handover { service: service.name.clone(), moment, writes, removals })
 }
 
-/// Returns the name of the obsolete service that a new service replaces. The two share a domain, a port or a volume.
-fn former_name(service: &Service, obsolete: &[Object]) -> Option<String> {
-    let own: BTreeSet<String> =
-        service.resources.iter().chain([&service.workload]).flat_map(|it| places(&it.object)).collect();
+/// Returns the name of the obsolete service from which a service takes over a domain, a port or a volume. After a failed
+/// attempt at a rename, the new workload exists, but its routes and ports are still to be created.
+fn former_name(plan: &ServicePlan, obsolete: &[Object]) -> Option<String> {
+    let created = plan.resources.iter().chain([&plan.workload]).filter(|change| change.effect == Effect::Create);
+    let own: BTreeSet<String> = created.flat_map(|it| places(&it.manifest.object.clone().into_value())).collect();
     let is_removed = |name: &&str| {
         obsolete
             .iter()

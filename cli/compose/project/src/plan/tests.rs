@@ -120,3 +120,17 @@ fn renamed_service_has_the_order_of_an_updated_one() {
     let unrelated = plan("old: {image: a, restart: always}", "new: {image: b, restart: always}");
     assert_eq!(unrelated.obsolete_workloads[0].name(), "old");
 }
+
+#[test]
+fn second_attempt_at_a_rename_keeps_the_old_service_too() {
+    for is_first_attempt_ready in [false, true] {
+        let mut attempt = serving(&routed("app", 81)).objects;
+        attempt.retain(|object| object.kind() != "Ingress" && (is_first_attempt_ready || object.kind() != "Pod"));
+        let mut observed = serving(&routed("web", 80));
+        observed.objects.extend(attempt);
+        let plan = Plan::new(&target(&routed("app", 82)), &observed, Occasion::Update).unwrap();
+        assert!(plan.obsolete_workloads.is_empty() && plan.obsolete_routes.is_empty(), "{:#?}", plan.describe());
+        assert!(plan.changes().all(|change| change.manifest.object.kind() != "Ingress"));
+        assert_eq!(plan.services[0].handover.as_ref().unwrap().moment, Moment::Readiness);
+    }
+}
