@@ -10,6 +10,7 @@ use quorate_objects::{
     json_list::items,
     kinds::{INGRESSES, SERVICES},
     object::Object,
+    pod::task,
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use super::{Change, Effect, Observed, ServicePlan};
 use crate::{
     handover::{Handover, Moment},
-    readiness,
+    lifecycle, readiness,
 };
 
 /// The number of ports above which a Service is changed at once instead of in a handover. The limit bounds the
@@ -35,12 +36,12 @@ pub(super) fn plan(
     let starts_first = service.update_order.stops_first_because.is_none();
     let former = former_name(plan, obsolete);
     let serving = former.as_deref().unwrap_or(&service.name);
-    let is_serving = readiness::pods(&observed.objects, Some(serving)).any(|pod| pod.as_pod().is_ready());
-    if !is_serving && former.is_none() {
+    let may_serve = may_serve(serving, observed);
+    if !may_serve && former.is_none() {
         return None;
     }
     let returns = former.is_none() && plan.workload.manifest.object.annotation(AUTO_ROLLBACK) == Some("true");
-    let moment = if is_serving && (starts_first || returns) { Moment::Readiness } else { Moment::Start };
+    let moment = if may_serve && (starts_first || returns) { Moment::Readiness } else { Moment::Start };
 
     // A port that moves to another service is needed there at once.
     let others = updated.iter().filter(|other| other.name != service.name).flat_map(|other| &other.resources);
@@ -71,6 +72,14 @@ pub(super) fn plan(
     let removals: Vec<Value> = obsolete.extract_if(.., is_still_used).map(stub).collect();
     let is_empty = writes.is_empty() && removals.is_empty();
     (!is_empty).then(|| Handover { service: service.name.clone(), moment, writes, removals })
+}
+
+/// Returns whether a deployed service serves, or may do so again by itself, as when its node is still booting.
+fn may_serve(service: &str, observed: &Observed) -> bool {
+    let pods = readiness::pods(&observed.objects, Some(service));
+    let should_run = |it: &Object| !lifecycle::is_stopped(it) && !task::is_finished_workload(it, pods.clone());
+    let mut workloads = observed.of_kinds(WORKLOAD_KINDS).filter(|it| service_of(it) == Some(service));
+    pods.clone().any(|pod| pod.as_pod().is_ready()) || workloads.any(should_run)
 }
 
 /// Returns the name of the obsolete service from which a service takes over a domain, a port or a volume. After a failed

@@ -79,6 +79,21 @@ fn old_version_keeps_its_route_and_its_port_until_the_new_one_is_ready() {
 }
 
 #[test]
+fn old_version_that_is_not_ready_keeps_its_route_unless_it_is_stopped() {
+    let changes_route = |observed: &Observed| {
+        let plan = Plan::new(&target(&routed("web", 8080)), observed, Occasion::Update).unwrap();
+        plan.changes().any(|change| change.manifest.object.kind() == "Ingress")
+    };
+    let mut observed = serving(&routed("web", 80));
+    observed.objects.retain(|object| object.kind() != "Pod");
+    assert!(!changes_route(&observed));
+    for workload in observed.objects.iter_mut().filter(|object| object.kind() == "Deployment") {
+        workload.set(&["metadata", "annotations", quorate_objects::pod::run_state::STOPPED], "0");
+    }
+    assert!(changes_route(&observed));
+}
+
+#[test]
 fn port_that_moves_to_another_service_does_not_wait() {
     let services = |first: &str, second: &str| {
         format!(
