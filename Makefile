@@ -88,10 +88,15 @@ test-all: old-binaries ci ## Run `ci`, all host tests on both runtimes, `test-up
 ##@ Special test suites
 
 SEEDS ?= 1..200
-sim: prerequisites nextest ## Run the randomised simulations for SEEDS=1..200
+sim: prerequisites nextest ## Run the randomised simulations, except that of releases, for SEEDS=1..200
 	@. tools/env
 	export SEEDS="$(SEEDS)"
-	$(NEXTEST) --test sim --ignore-default-filter -E 'test(random_faults)' --no-capture
+	$(NEXTEST) --test sim --ignore-default-filter -E 'test(random_faults) - test(/^releases::/)' --no-capture
+
+sim-releases: prerequisites ## Run the simulation of releases for SEEDS=1..200, in an optimised build
+	@. tools/env
+	export SEEDS="$(SEEDS)"
+	cargo test --profile sweep $(ALL_CRATES) --test sim -- releases::long_rollback --nocapture
 
 mutants: prerequisites ## Check that the store simulation detects each injected bug
 	@. tools/env

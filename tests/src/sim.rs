@@ -142,6 +142,7 @@ impl Sim {
             clock,
             random,
             checker,
+            checks_revisions: true,
             has_keys: false,
             replication: None,
             volumes: None,
@@ -157,6 +158,11 @@ impl Sim {
             pending: Vec::new(),
             tasks: TaskTracker::new(),
         }
+    }
+
+    /// Turns off the checks of each revision, which take a third of the time. No host must have started yet.
+    pub fn skip_revision_checks(&mut self) {
+        self.world.checks_revisions = false;
     }
 
     /// Gives simulated DRBD to the hosts with these names, which must not have started yet. Other

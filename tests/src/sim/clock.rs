@@ -21,6 +21,8 @@ pub(super) struct SimEnvironment {
     pub(super) clock: Arc<SimClock>,
     pub(super) random: Arc<SimRandom>,
     pub(super) checker: Arc<InvariantChecker>,
+    /// Whether each revision is checked, and each incremental decision is compared with a full one.
+    pub(super) checks_revisions: bool,
     /// Whether the cluster has a CA and a data key.
     pub(super) has_keys: bool,
     /// The DRBD devices, if any host has DRBD.

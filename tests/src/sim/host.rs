@@ -256,8 +256,7 @@ impl Host {
     }
 
     pub(super) async fn start(&mut self, world: &SimEnvironment) {
-        let SimEnvironment { settings, network, clock, random, checker, has_keys, replication, volumes, operations } =
-            world;
+        let SimEnvironment { settings, network, clock, random, has_keys, replication, volumes, operations, .. } = world;
         self.incarnation += 1;
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let node_random: Arc<SimRandom> = Arc::new(SimRandom::new(random.number()));
@@ -288,7 +287,7 @@ impl Host {
             operation_host: Arc::clone(operations) as _,
             leases: Arc::default(),
             machine_shutdown: MachineShutdown::default(),
-            verify_incremental: true,
+            verify_incremental: world.checks_revisions,
             allowed_unsafe_sysctls: Vec::new(),
             dns: None,
             pod_network: None,
@@ -308,7 +307,9 @@ impl Host {
             }
             NodeRole::Member | NodeRole::Witness => Box::pin(self.start_replica(deps, *has_keys, &tasks, &stop)).await,
         };
-        tasks.spawn(Arc::clone(checker).watch(self.name.clone(), role, *has_keys, node.snapshots().clone()));
+        if world.checks_revisions {
+            tasks.spawn(Arc::clone(&world.checker).watch(self.name.clone(), role, *has_keys, node.snapshots().clone()));
+        }
         network.attach(own, node.server(), tasks.clone(), stop.clone());
         if let Some(replication) = replication {
             let gateway = self.pod_range.hosts().next().expect("a pod CIDR has addresses");

@@ -23,6 +23,9 @@ use self::{
 
 const SEEDS: RangeInclusive<u64> = 1..=6;
 
+/// Later seeds check only the invariants of releases, so that more of them can run.
+const LAST_SEED_WITH_REVISION_CHECKS: u64 = 50;
+
 /// The seeds within which each mutant must be found.
 const MUTANT_SEEDS: RangeInclusive<u64> = 1..=4;
 
@@ -98,7 +101,14 @@ fn check(results: Vec<(u64, Result<Report, String>)>) -> BTreeSet<&'static str> 
 
 #[test]
 fn long_rollback_always_works_under_random_faults() {
-    let run = |seed| sim::run(seed, async |sim| Box::pin(Box::pin(Story::begin(sim, seed, None)).await.run()).await);
+    let run = |seed| {
+        sim::run(seed, async |mut sim| {
+            if seed > LAST_SEED_WITH_REVISION_CHECKS {
+                sim.skip_revision_checks();
+            }
+            Box::pin(Box::pin(Story::begin(sim, seed, None)).await.run()).await
+        })
+    };
     check(seeds::run(seeds::from_env_or(SEEDS), run));
 }
 
