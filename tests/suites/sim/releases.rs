@@ -127,6 +127,13 @@ fn stories_keep_the_invariants_and_reach_the_rare_states() {
 }
 
 #[test]
+fn slow_version_gets_its_route_although_a_failed_rename_follows() {
+    const EVENTS: &[Event] = &[Event::Up(Quality::SlowWeb), Event::Pause(2), Event::FailingRename];
+    let seed = *MUTANT_SEEDS.start();
+    check(vec![(seed, Ok(play(seed, EVENTS, None)))]);
+}
+
+#[test]
 fn long_each_invariant_finds_its_mutant() {
     let results = for_each_story(|(events, mutant, invariant)| {
         let mut reports = MUTANT_SEEDS.map(|seed| play(seed, events, Some(mutant)));

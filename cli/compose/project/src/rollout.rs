@@ -1,5 +1,6 @@
 //! The execution of a plan, which all operations that deploy share, and the observation of its result.
 
+mod handover;
 mod outcome;
 mod start;
 mod workload;

@@ -48,7 +48,9 @@ pub(super) enum Event {
     },
     /// The cluster loses its quorum during a commit that fails, and the database goes on writing.
     Offline,
+    /// A rename that may fail.
     Rename,
+    FailingRename,
     /// The last command is given again.
     Repetition,
     Rollback {
@@ -193,9 +195,12 @@ impl Story {
                 self.pass(OFFLINE).await;
                 MEMBERS.into_iter().for_each(|member| self.sim.heal(member));
             }
-            Event::Rename => {
+            Event::Rename | Event::FailingRename => {
                 self.web = if self.web == "web" { "front" } else { "web" };
-                let quality = *[Quality::Good, Quality::CrashingWeb].choose(&mut self.random).unwrap();
+                let quality = match event {
+                    Event::Rename => *[Quality::Good, Quality::CrashingWeb].choose(&mut self.random).unwrap(),
+                    _ => Quality::CrashingWeb,
+                };
                 let version = self.new_version(quality);
                 self.give(user, Action::Up(version));
             }

@@ -6,7 +6,7 @@ use quorate_objects::compose::release::Outcome;
 use quorate_proto::rpc::project::Stage;
 use tokio::time::Instant;
 
-use super::start;
+use super::{handover::hand_over_to_ready, start};
 use crate::{
     directories, image_watch,
     journal::Journal,
@@ -75,9 +75,7 @@ fn summary(error: &CliError) -> String {
 pub(crate) async fn observe(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<Stage, CliError> {
     if !journal.notes.borrow().handovers.is_empty() {
         let objects = inventory::list(session, project, &start::watched_kinds()).await?;
-        // After `down`, nothing will become ready.
-        journal.notes.borrow_mut().handovers.retain(|_| !objects.is_empty());
-        Box::pin(start::hand_over_to_ready(session, journal, &objects, Instant::now() + DEFAULT_TIMEOUT)).await?;
+        Box::pin(hand_over_to_ready(session, journal, &objects, Instant::now() + DEFAULT_TIMEOUT)).await?;
     }
     let notes = journal.notes.borrow().clone();
     let mut is_open = !notes.handovers.is_empty();

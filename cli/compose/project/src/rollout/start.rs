@@ -9,8 +9,7 @@ use std::{
 };
 
 use quorate_client::{error::CliError, session::Session};
-use quorate_commands::compose_state::inventory::{self, Changes, POLL_INTERVAL, WORKLOAD_KINDS, service_of};
-use quorate_commands::resource::compose;
+use quorate_commands::compose_state::inventory::{self, Changes, POLL_INTERVAL, WORKLOAD_KINDS};
 use quorate_compose::{Condition, Dependency, Service};
 use quorate_objects::{
     kinds::{JOBS, Kind, PODS, SERVICES},
@@ -27,14 +26,16 @@ use quorate_schema::patch::LAST_APPLIED;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::workload::{self, Rerun, Update};
+use super::{
+    handover::{drop_replaced, hand_over, hand_over_to_ready},
+    workload::{self, Rerun, Update},
+};
 use crate::{
     handover::{Handover, Moment},
     journal::Journal,
     lifecycle,
     plan::Target,
     readiness::{self, ContainerFault, HealthWaiter, Phase, State},
-    write,
 };
 
 /// Time for which a Job must run to count as ready, so that an immediate failure is reported. Other
@@ -381,9 +382,9 @@ async fn take_steps(
     deadline: Instant,
 ) -> Result<(), CliError> {
     let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
+    let written = steps.iter().filter(|step| matches!(step.action, Action::Write(_)));
+    drop_replaced(journal, &Vec::from_iter(written.map(|step| step.service.name.as_str())));
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
-    // The plan of an interrupted run is outdated.
-    journal.notes.borrow_mut().handovers.clear();
     let (mut last_write, mut last_start) = (Instant::now(), None);
     let mut unchanged_objects = None;
     loop {
@@ -476,39 +477,6 @@ async fn note_finished_runs(journal: &Journal, trackers: &[Tracker<'_>], objects
         |tracker: &Tracker<'_>| Some((tracker.name().to_owned(), workload::finished_run(tracker.name(), objects)?));
     journal.notes.borrow_mut().finished_runs = Some(trackers.iter().filter_map(run_of).collect());
     journal.save().await
-}
-
-/// Completes the handovers of the services that are ready among `objects`. Returns whether any handover was due.
-pub(super) async fn hand_over_to_ready(
-    session: &mut Session<'_>,
-    journal: &Journal,
-    objects: &[Object],
-    deadline: Instant,
-) -> Result<bool, CliError> {
-    let is_ready = |handover: &Handover| {
-        let workloads = objects.iter().filter(|it| WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()));
-        let mut own = workloads.filter(|workload| service_of(workload) == Some(&handover.service));
-        own.any(|workload| readiness::state(workload, objects).phase.satisfies(Condition::Healthy))
-    };
-    let due: Vec<Handover> = journal.notes.borrow().handovers.iter().filter(|it| is_ready(it)).cloned().collect();
-    for handover in &due {
-        Box::pin(hand_over(session, handover, deadline)).await?;
-        journal.notes.borrow_mut().handovers.retain(|other| other.service != handover.service);
-    }
-    Ok(!due.is_empty())
-}
-
-async fn hand_over(session: &mut Session<'_>, handover: &Handover, deadline: Instant) -> Result<(), CliError> {
-    for resource in &handover.writes {
-        write::object(session, &compose::to_manifest(resource, "apply")?, deadline).await?;
-    }
-    let mut removals: Vec<Object> = handover.removals().collect();
-    // Two processes must never open the same data.
-    if handover.moment == Moment::Start {
-        let is_workload = |object: &mut Object| WORKLOAD_KINDS.iter().any(|kind| kind.kind == object.kind());
-        write::remove_workloads(session, &Vec::from_iter(removals.extract_if(.., is_workload)), deadline).await?;
-    }
-    inventory::delete_all(session, &removals).await
 }
 
 fn health_waiter(tracker: &Tracker<'_>, all: &[Tracker<'_>], goal: Condition) -> HealthWaiter {
