@@ -65,8 +65,8 @@ pub(super) struct Monitor {
     pub(super) expects_loss: bool,
     pub(super) violations: BTreeMap<Invariant, String>,
     pub(super) coverage: BTreeSet<&'static str>,
-    /// The IDs of the containers that have run.
-    seen: BTreeSet<String>,
+    /// The containers that have run, by their pod's UID and their ID. Each host counts its IDs from one.
+    seen: BTreeSet<(String, String)>,
     /// The version of each Deployment, by its UID.
     templates: BTreeMap<String, usize>,
     /// The version of the current release.
@@ -152,7 +152,7 @@ impl Monitor {
         let is_rollback = operation.kind != OperationKind::Release;
         for container in running {
             let Some((name, version)) = shop::parse_image(&container.image) else { continue };
-            if !self.seen.insert(container.id.clone()) {
+            if !self.seen.insert((container.pod.uid.clone(), container.id.clone())) {
                 continue;
             }
             let started = format!("{name}:{version} has started");
