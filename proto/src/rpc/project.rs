@@ -256,4 +256,13 @@ impl ProjectOperation {
         self.progress.stage = Stage::Ended;
         self.progress.notes.clear();
     }
+
+    /// Makes an operation that has its result observe what `notes` name, beginning at once.
+    pub fn observe(&mut self, notes: String) {
+        // Counting a new start takes the rights from the present run.
+        self.starts += 1;
+        self.progress.stage = Stage::Observing;
+        self.progress.check_interval = Some(0);
+        self.progress.notes = notes;
+    }
 }

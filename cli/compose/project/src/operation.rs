@@ -82,7 +82,12 @@ async fn advance(
             result => Some(result.err().map(CliError::into_errors).unwrap_or_default()),
         };
     }
+    // The cluster then resumes the earlier observation, with the rights of that release's user.
+    let has_changed_nothing = errors.is_some() && !journal.progress.borrow().has_changed;
     let observed = Box::pin(async {
+        if has_changed_nothing {
+            return Ok((Stage::Ended, NextAction::Nothing));
+        }
         let stage = rollout::observe(session, journal, project).await?;
         Ok::<_, CliError>((stage, automatic_return::plan(session, journal, project).await?))
     });

@@ -116,6 +116,7 @@ impl Attempt<'_> {
             let snapshot = self.services.objects.snapshot(ReadConsistency::Linearizable).await?;
             let mut record = self.run.record(&snapshot)?;
             record.status.operations.last_mut().into_iter().for_each(&change);
+            record.settle_observation();
             let txn = record.write(&snapshot)?;
             if let Outcome::Applied(revision) = self.services.objects.propose(self.random.request_id(), txn).await? {
                 self.services.objects.snapshot(ReadConsistency::AtLeast(revision)).await?;

@@ -51,6 +51,18 @@ pub struct ProjectRecord {
     pub command: String,
     /// What clients see.
     pub status: ProjectStatus,
+    /// What the last operation has interrupted, until it changes the project.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended: Option<Observation>,
+}
+
+/// The observation of a release, which also gives a slow version its routes once it is ready.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observation {
+    /// The user with whose rights it runs.
+    pub requester: Requester,
+    /// The notes of the operation that has deployed the release.
+    pub notes: String,
 }
 
 /// The user who has asked for an operation.
@@ -203,6 +215,7 @@ impl ProjectRecord {
         order: String,
         snapshot: &Snapshot,
     ) -> Result<Txn, ApiError> {
+        self.suspended = Self::find(snapshot, &self.namespace, &self.project)?.and_then(Self::into_observation);
         let operations = &mut self.status.operations;
         if let Some(last) = operations.last_mut() {
             let because = format!("{} has replaced it with a {}", operation.requester, operation.kind.name());
@@ -217,6 +230,28 @@ impl ProjectRecord {
         self.namespace_uid = snapshot.find(&NAMESPACES, None, &self.namespace).map(|it| it.object.uid().to_owned());
         Record::write(&OrderRecord { name: self.name(), text: order }, snapshot, self.write(snapshot)?)
             .map_err(|error| ApiError::new(Reason::Invalid, "failed to store the project", error.to_string()))
+    }
+
+    /// Returns the observation that a new operation would interrupt.
+    fn into_observation(mut self) -> Option<Observation> {
+        let last = self.status.operations.pop().filter(|last| !last.has_ended());
+        let notes = last.map(|last| last.progress.notes).filter(|notes| !notes.is_empty());
+        self.suspended.or(notes.map(|notes| Observation { requester: self.requester, notes }))
+    }
+
+    /// Resumes the suspended observation if the last operation has ended without a change, and drops it after a change.
+    /// The user of a refused operation may lack the rights that the earlier release still needs.
+    pub fn settle_observation(&mut self) {
+        let Some(operation) = self.status.operations.last_mut() else { return };
+        if operation.progress.has_changed {
+            self.suspended = None;
+        }
+        if let Some(Observation { requester, notes }) =
+            self.suspended.take_if(|_| !operation.progress.stage.is_active())
+        {
+            self.requester = requester;
+            operation.observe(notes);
+        }
     }
 
     /// Returns the transaction that stores the record, and removes an order that is no longer needed.

@@ -172,6 +172,7 @@ fn plan_start(
         requester: requester(caller),
         command: start.command.clone(),
         status,
+        suspended: None,
     };
     record.begin(operation, text, snapshot)
 }
@@ -236,15 +237,14 @@ fn plan_cancellation(
     }
     let what = format!("the {} has ended early", operation.kind.name());
     let cause = ApiError::new(Reason::Conflict, what, format!("{} has cancelled it", caller.user().username));
-    // What the operation has written may still become ready, and then needs its routes. Counting a new start takes the
-    // rights from the present run.
+    // What the operation has written may still become ready, and then needs its routes.
     let notes = operation.progress.notes.clone();
     let had_steps = operation.progress.stage.is_active();
     operation.end(cause.hint("repeat the command to finish it"));
     if had_steps && !notes.is_empty() {
-        operation.starts += 1;
-        operation.progress = OperationProgress { stage: Stage::Observing, notes, ..operation.progress.clone() };
+        operation.observe(notes);
     }
+    record.settle_observation();
     record.write(snapshot)
 }
 
@@ -261,6 +261,7 @@ fn plan_report(report: &Document, caller: &Caller, snapshot: &Snapshot) -> Resul
     if let Some(operation) = record.status.operations.last_mut() {
         operation.progress = progress;
     }
+    record.settle_observation();
     record.write(snapshot)
 }
 

@@ -84,6 +84,7 @@ fn plan_failover(
         requester: Requester::Identity(identity),
         command: String::new(),
         status,
+        suspended: None,
     };
     let failover = ProjectOperation {
         id: operation.id,

@@ -117,6 +117,30 @@ async fn steps_end_with_their_requester_and_only_they_write_a_release() {
 }
 
 #[tokio::test]
+async fn operation_that_changes_nothing_gives_the_observation_back_to_the_earlier_user() {
+    for (has_changed, observer, notes) in [(false, "root", "of root"), (true, "ann", "of ann")] {
+        let (fixture, root) = (finalized(), Caller::local("root"));
+        let editor = fixture.caller_with_role("ann", "edit", Some("shop")).await;
+        let mut last = None;
+        for (number, caller, has_changed) in [(1, &root, true), (2, &editor, has_changed)] {
+            let run = start(&fixture, caller, OperationKind::Release, number).unwrap();
+            let steps = fixture.api.access().authenticate_operation(&run).await.unwrap();
+            let notes = format!("of {}", caller.user().username);
+            let progress = OperationProgress { stage: Stage::Observing, has_changed, notes, ..Default::default() };
+            let report = Document(json!(ProjectReport { progress, ..ProjectReport::default() }).to_string().into());
+            fixture.store.commit(&plan_report(&report, &steps, &fixture.store.latest()).unwrap());
+            last = Some(run);
+        }
+        let (run, operation) = (last.unwrap(), record(&fixture).status.operations.pop().unwrap());
+        let may_go_on = fixture.api.access().authenticate_operation(&run).await.is_ok();
+        assert_eq!(may_go_on, has_changed, "the editor's run never has the other user's rights");
+        let next = OperationRun { start: operation.starts, ..run };
+        let steps = fixture.api.access().authenticate_operation(&next).await.unwrap();
+        assert_eq!([&steps.user().username, &operation.progress.notes], [observer, notes]);
+    }
+}
+
+#[tokio::test]
 async fn operation_cannot_be_cancelled_while_it_replaces_the_data() {
     let (fixture, root) = (finalized(), Caller::local("root"));
     let run = start(&fixture, &root, OperationKind::Rollback, 1).unwrap();
