@@ -313,7 +313,9 @@ pub(crate) async fn perform_restore(
         let is_undoable = !parts.is_empty();
         if !history.ends_with_own(journal) {
             let data_before = Some(DataCopy { parts, left_out: Vec::new() });
-            let draft = Release { source: Source::Restore { to }, data_before, ..Release::default() };
+            // An undo announces this time, so it must not be later than the replaced data.
+            let time = journal.requested;
+            let draft = Release { source: Source::Restore { to }, time, data_before, ..Release::default() };
             history.add(session, journal, earlier.contents(), draft).await?;
         }
         // The command that undoes the restore names the release that ran on the replaced data.

@@ -73,6 +73,8 @@ pub(crate) struct Journal {
     pub(crate) id: String,
     /// The name of the user who has asked for it.
     pub(crate) requester: String,
+    /// The time of that request, as a Unix timestamp.
+    pub(crate) requested: i64,
     pub(crate) notes: RefCell<Notes>,
     pub(crate) facts: RefCell<ProjectFacts>,
     pub(crate) progress: RefCell<OperationProgress>,
@@ -109,6 +111,7 @@ impl Journal {
         Ok(Self {
             id: operation.id,
             requester: operation.requester,
+            requested: operation.requested,
             notes: RefCell::new(notes),
             facts: RefCell::new(status.facts),
             progress: RefCell::new(operation.progress),
@@ -122,6 +125,7 @@ impl Journal {
         Self {
             id: id.to_string(),
             requester: String::new(),
+            requested: 0,
             notes: RefCell::default(),
             facts: RefCell::new(facts),
             progress: RefCell::default(),
