@@ -127,10 +127,16 @@ fn stories_keep_the_invariants_and_reach_the_rare_states() {
 }
 
 #[test]
-fn slow_version_gets_its_route_although_a_failed_rename_follows() {
-    const EVENTS: &[Event] = &[Event::Up(Quality::SlowWeb), Event::Pause(2), Event::FailingRename];
-    let seed = *MUTANT_SEEDS.start();
-    check(vec![(seed, Ok(play(seed, EVENTS, None)))]);
+fn slow_version_gets_its_route_whatever_follows() {
+    use Event::{Cancellation, FailingRename, Pause, Up};
+    use Quality::{OfGuest, SlowDatabase, SlowWeb};
+    const SEQUELS: [&[Event]; 3] = [
+        &[Up(SlowWeb), Pause(2), FailingRename],
+        &[Up(SlowWeb), Pause(18), Up(OfGuest)],
+        &[Up(SlowWeb), Pause(16), Up(SlowDatabase), Pause(15), Cancellation],
+    ];
+    let run = |index| play(*MUTANT_SEEDS.start(), SEQUELS[usize::try_from(index).unwrap()], None);
+    check(seeds::run((0..).take(SEQUELS.len()).collect(), run));
 }
 
 #[test]

@@ -3,16 +3,20 @@
 //! The changes concern the service's ports and routes. If the service has been renamed, they also concern all objects
 //! of its old name.
 
+use data_encoding::HEXLOWER;
 use quorate_client::output::object_name;
 use quorate_compose::Resource;
 use quorate_objects::object::Object;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The changes that wait for one service.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Handover {
     pub(crate) service: String,
+    /// The version for which they wait, from [`version_of`].
+    pub(crate) version: String,
     pub(crate) moment: Moment,
     pub(crate) writes: Vec<Resource>,
     /// The types and the names of the objects that are deleted after the writes.
@@ -26,6 +30,13 @@ pub(crate) enum Moment {
     Start,
     /// When its new version is ready.
     Readiness,
+}
+
+/// Returns the name of the version in the manifest of a workload.
+pub(crate) fn version_of(manifest: &Value) -> String {
+    // The other fields of the template are completed when the workload is written.
+    let pod = &manifest["spec"]["template"]["spec"];
+    HEXLOWER.encode(digest(&SHA256, json!([pod["containers"], pod["volumes"]]).to_string().as_bytes()).as_ref())
 }
 
 impl Handover {

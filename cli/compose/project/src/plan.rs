@@ -21,7 +21,6 @@ use quorate_objects::{
     object::Object,
 };
 use quorate_proto::error::ApiError;
-use quorate_schema::patch::LAST_APPLIED;
 use serde_json::Value;
 
 use crate::{
@@ -267,7 +266,7 @@ fn effect_on(stored: &Object, desired: &Object) -> Effect {
 
 /// Returns the manifest that was last applied to an object.
 pub(crate) fn last_applied(stored: &Object) -> Option<Object> {
-    Object::from_value(serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?).ok()
+    Object::from_value(write::last_manifest(stored)?).ok()
 }
 
 /// Returns whether applying `desired` would change nothing. `last` is the manifest that was applied before.

@@ -17,7 +17,9 @@ use quorate_storage::volume_operation::HOLD;
 
 use crate::{
     admission::EXCEEDED_QUOTA,
-    plan::{Effect, Plan},
+    handover::Handover,
+    journal::Journal,
+    plan::{Effect, Plan, Target},
     release::store,
     write::{changes_cluster_ip, holds_data},
 };
@@ -74,6 +76,30 @@ pub(crate) async fn check(session: &Session<'_>, project: &Project, plan: &Plan)
     }
 
     CliError::if_any(errors)
+}
+
+/// Checks that the user may complete the handovers that earlier operations have left. A refused one is dropped if the
+/// target replaces its version.
+pub(crate) async fn check_earlier_handovers(
+    session: &Session<'_>,
+    journal: &Journal,
+    target: &Target,
+) -> Result<(), CliError> {
+    let earlier = journal.notes.borrow().handovers.clone();
+    for Handover { service, writes, .. } in &earlier {
+        let stays = target.contents.service(service).is_some() && target.updated().iter().all(|it| it.name != *service);
+        for resource in writes {
+            let manifest = compose::to_manifest(resource, "apply")?;
+            let trial = apply::write(session, Registry::builtin(), WriteMode::Apply, &manifest, true).await;
+            let Some(refusal) = trial.err().filter(|error| error.reason == Reason::Forbidden) else { continue };
+            if stays {
+                let hint = format!("service {service} needs this once it is ready; wait for that, or deploy it too");
+                return Err(refusal.hint(hint).into());
+            }
+            journal.notes.borrow_mut().handovers.retain(|handover| handover.service != *service);
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether an object is a claim that a restore has created, and that nothing else has taken.

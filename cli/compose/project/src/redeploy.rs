@@ -162,6 +162,7 @@ impl EarlierRelease {
             .await?;
         let plan = Box::pin(self.plan(session)).await?;
         preflight::check(session, &self.target.project, &plan).await?;
+        Box::pin(preflight::check_earlier_handovers(session, journal, &self.target)).await?;
         Box::pin(rollout::fetch_images(session, &plan)).await
     }
 

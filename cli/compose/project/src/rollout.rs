@@ -3,6 +3,7 @@
 mod handover;
 mod outcome;
 mod start;
+mod step;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::outcome::{CHECK_INTERVAL, conclude, observe};
 use self::{
-    start::{Action, Step},
+    step::{Action, Step},
     workload::{Rerun, Update},
 };
 use crate::{

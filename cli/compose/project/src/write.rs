@@ -21,7 +21,9 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{ChangeKind, Propagation},
 };
+use quorate_schema::patch::LAST_APPLIED;
 use quorate_storage::volume_backup::restores::RESTORES;
+use serde_json::Value;
 use tokio::time::Instant;
 
 /// Creates the project's namespace, unless it exists. Returns whether it is new.
@@ -52,6 +54,11 @@ pub(crate) async fn remove_workloads(
         inventory::wait_until_gone(session, workload, deadline).await?;
     }
     Ok(())
+}
+
+/// Returns the manifest that was last applied to an object.
+pub(crate) fn last_manifest(stored: &Object) -> Option<Value> {
+    serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()
 }
 
 /// Returns whether an object is a ConfigMap or a Secret.

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{Change, Effect, Observed, ServicePlan};
 use crate::{
-    handover::{Handover, Moment},
+    handover::{Handover, Moment, version_of},
     lifecycle, readiness,
 };
 
@@ -63,6 +63,8 @@ pub(super) fn plan(
             change.effect = Effect::None;
         }
     }
+    // A route leaves a port before its Service drops that port.
+    writes.sort_by_key(|resource| resource.object["kind"] != *INGRESSES.kind);
     let is_still_used = |stored: &mut Object| {
         let is_route = ROUTING_KINDS.iter().any(|kind| kind.kind == stored.kind());
         let is_taken = !published_ports(&stored.clone().into_value()).is_disjoint(&taken);
@@ -71,7 +73,8 @@ pub(super) fn plan(
     let stub = |it: Object| json!({"apiVersion": it.api_version(), "kind": it.kind(), "metadata": {"name": it.name()}});
     let removals: Vec<Value> = obsolete.extract_if(.., is_still_used).map(stub).collect();
     let is_empty = writes.is_empty() && removals.is_empty();
-    (!is_empty).then(|| Handover { service: service.name.clone(), moment, writes, removals })
+    let version = version_of(&service.workload.object);
+    (!is_empty).then(|| Handover { service: service.name.clone(), version, moment, writes, removals })
 }
 
 /// Returns whether a deployed service serves, or may do so again by itself, as when its node is still booting.

@@ -2,6 +2,7 @@
 
 use quorate_commands::resource::compose::LocalFiles;
 use quorate_compose::{Options, SERVICE_LABEL};
+use quorate_schema::patch::LAST_APPLIED;
 use serde_json::json;
 
 use super::*;

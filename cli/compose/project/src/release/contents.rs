@@ -21,7 +21,6 @@ use quorate_objects::{
     },
     source::UpdatePolicy,
 };
-use quorate_schema::patch::LAST_APPLIED;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -311,7 +310,7 @@ impl ReleasedService {
 /// Returns the manifest from which an object was last written.
 fn manifest_of(stored: &Object) -> Option<Value> {
     if !write::holds_data(stored) {
-        let mut manifest: Value = serde_json::from_str(stored.annotation(LAST_APPLIED)?).ok()?;
+        let mut manifest = write::last_manifest(stored)?;
         // `create` writes its manifests as stopped, and a rollback does the same for finished tasks.
         if let Some(annotations) = manifest.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
             annotations.remove(run_state::STOPPED);

@@ -5,38 +5,41 @@ use quorate_commands::{
     compose_state::inventory::{self, WORKLOAD_KINDS, service_of},
     resource::compose,
 };
-use quorate_compose::Condition;
+use quorate_compose::{Condition, Service};
 use quorate_objects::object::Object;
+use quorate_proto::error::{ApiError, Reason};
 use tokio::time::Instant;
 
+use super::step::{Action, Step};
 use crate::{
-    handover::{Handover, Moment},
+    handover::{Handover, Moment, version_of},
     journal::Journal,
     readiness, write,
 };
 
-/// Drops the earlier handovers of the services that are `written` again. Any other service may still become ready, such
-/// as the old one in a rename, and then needs its routes. What is obsolete follows from the present plan alone.
-pub(super) fn drop_replaced(journal: &Journal, written: &[&str]) {
-    let handovers = &mut journal.notes.borrow_mut().handovers;
-    handovers.retain(|handover| !written.contains(&handover.service.as_str()));
-    for handover in handovers {
-        handover.removals.clear();
-    }
+/// Stores the handover of a service before its workload is written, so that no interruption can lose it. The handover of
+/// an earlier version stays until that write.
+pub(super) async fn announce(journal: &Journal, service: &Service, handover: Option<Handover>) -> Result<(), ApiError> {
+    let version = version_of(&service.workload.object);
+    journal.notes.borrow_mut().handovers.retain(|other| other.service != service.name || other.version != version);
+    let Some(handover) = handover else { return Ok(()) };
+    journal.notes.borrow_mut().handovers.push(handover);
+    journal.save().await
 }
 
-/// Completes the handovers of the services that are ready among `objects`. Returns whether any handover was due.
+/// Completes the handovers of the versions that are ready among `objects`, and returns them.
 pub(super) async fn hand_over_to_ready(
     session: &mut Session<'_>,
     journal: &Journal,
     objects: &[Object],
     deadline: Instant,
-) -> Result<bool, CliError> {
+) -> Result<Vec<Handover>, CliError> {
     let workloads = objects.iter().filter(|it| WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()));
     let workload_of = |handover: &Handover| {
-        workloads.clone().find(|workload| service_of(workload) == Some(&handover.service) && !workload.is_terminating())
+        let mut own = workloads.clone().filter(|it| service_of(it) == Some(&handover.service) && !it.is_terminating());
+        own.find(|it| write::last_manifest(it).is_some_and(|manifest| version_of(&manifest) == handover.version))
     };
-    // A service that has been removed will not become ready.
+    // A version that has been removed or replaced, or was never written, will not become ready.
     journal.notes.borrow_mut().handovers.retain(|handover| workload_of(handover).is_some());
     let is_ready = |handover: &Handover| {
         workload_of(handover).is_some_and(|it| readiness::state(it, objects).phase.satisfies(Condition::Healthy))
@@ -46,7 +49,25 @@ pub(super) async fn hand_over_to_ready(
         Box::pin(hand_over(session, handover, deadline)).await?;
         journal.notes.borrow_mut().handovers.retain(|other| other.service != handover.service);
     }
-    Ok(!due.is_empty())
+    Ok(due)
+}
+
+/// Interrupts the run if a `completed` handover has changed the routes from which one of the `unwritten` services was
+/// planned. The next run plans again.
+pub(super) async fn check_plan<'a>(
+    journal: &Journal,
+    completed: &[Handover],
+    mut unwritten: impl Iterator<Item = &'a Step<'a>>,
+) -> Result<(), ApiError> {
+    let is_outdated = |step: &&Step<'_>| {
+        let planned = step.handover.as_ref().map(|handover| &handover.version);
+        let mut own = completed.iter().filter(|handover| handover.service == step.service.name);
+        matches!(step.action, Action::Write(_)) && own.any(|handover| Some(&handover.version) != planned)
+    };
+    let Some(step) = unwritten.find(is_outdated) else { return Ok(()) };
+    journal.save().await?;
+    let because = format!("an earlier version of service {} has got its routes meanwhile", step.service.name);
+    Err(ApiError::new(Reason::Unavailable, "failed to follow the plan", because))
 }
 
 pub(super) async fn hand_over(

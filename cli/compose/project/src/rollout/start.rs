@@ -27,11 +27,12 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    handover::{drop_replaced, hand_over, hand_over_to_ready},
-    workload::{self, Rerun, Update},
+    handover::{announce, check_plan, hand_over, hand_over_to_ready},
+    step::{Action, Step},
+    workload::{self, Rerun},
 };
 use crate::{
-    handover::{Handover, Moment},
+    handover::Moment,
     journal::Journal,
     lifecycle,
     plan::Target,
@@ -57,23 +58,6 @@ const SUPERSEDE_DELAY: Duration = Duration::from_secs(5);
 
 /// The number of lines that are shown of a container that has failed.
 const LAST_LINES: u32 = 10;
-
-/// What happens to a service once its dependencies allow it.
-pub(super) enum Action {
-    /// Its workload is written.
-    Write(Update),
-    /// Its running workload stays as it is.
-    Keep(Object),
-    /// Nothing, because the caller starts a pod of its own.
-    AwaitDependencies,
-}
-
-/// A service to start.
-pub(super) struct Step<'a> {
-    pub(super) service: &'a Service,
-    pub(super) action: Action,
-    pub(super) handover: Option<Handover>,
-}
 
 /// The progress of one service.
 struct Tracker<'a> {
@@ -212,8 +196,8 @@ impl<'a> Tracker<'a> {
                 if let Some(handover) = self.step.handover.take_if(|handover| handover.moment == Moment::Start) {
                     Box::pin(hand_over(session, &handover, deadline)).await?;
                 }
+                announce(journal, self.step.service, self.step.handover.take()).await?;
                 let written = Box::pin(workload::apply(session, self.step.service, update, objects, deadline)).await?;
-                journal.notes.borrow_mut().handovers.extend(self.step.handover.take());
                 journal.facts.borrow_mut().held_services.remove(name);
                 if written.workload.is_none() {
                     self.state.phase = Phase::Completed;
@@ -382,8 +366,8 @@ async fn take_steps(
     deadline: Instant,
 ) -> Result<(), CliError> {
     let goal = if settings.waits_for_health { Condition::Healthy } else { Condition::Started };
-    let written = steps.iter().filter(|step| matches!(step.action, Action::Write(_)));
-    drop_replaced(journal, &Vec::from_iter(written.map(|step| step.service.name.as_str())));
+    // Any earlier version may still become ready, and then needs its routes. What is obsolete follows from this plan alone.
+    journal.notes.borrow_mut().handovers.iter_mut().for_each(|handover| handover.removals.clear());
     let mut trackers: Vec<Tracker<'_>> = steps.into_iter().map(Tracker::new).collect();
     let (mut last_write, mut last_start) = (Instant::now(), None);
     let mut unchanged_objects = None;
@@ -395,7 +379,9 @@ async fn take_steps(
             None => inventory::list(session, &project.id.name, &watched_kinds()).await?,
         };
         Box::pin(note_finished_runs(journal, &trackers, &objects)).await?;
-        let mut is_outdated = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
+        let completed = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
+        check_plan(journal, &completed, trackers.iter().filter(|it| !it.has_begun).map(|it| &it.step)).await?;
+        let mut is_outdated = !completed.is_empty();
         for tracker in &trackers {
             is_outdated |= tracker.run_inheriting_pod(session, &objects).await?;
         }

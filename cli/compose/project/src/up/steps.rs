@@ -105,6 +105,7 @@ pub(crate) async fn perform(
     let mut deployment = Box::pin(Deployment::read(session, journal, &order)).await?;
     deployment.check_does_not_undo_rollback()?;
     Box::pin(deployment.check(session)).await?;
+    Box::pin(preflight::check_earlier_handovers(session, journal, &deployment.target)).await?;
     if let Some(service) = &order.settings.one_off {
         warn_of_new_image(session, &deployment.target, service)?;
     }
