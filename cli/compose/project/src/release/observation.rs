@@ -20,11 +20,12 @@ use quorate_objects::{
 use quorate_policy::workload::rollout::{REVISION, ROLLED_BACK, ROLLED_OUT};
 use quorate_problems::pod::describe_exit;
 use quorate_proto::clock::Timestamp;
-use quorate_schema::patch::LAST_APPLIED;
-use serde_json::Value;
 
 use super::{Contents, ReleasedService, contents::programs};
-use crate::readiness::{self, Phase};
+use crate::{
+    readiness::{self, Phase},
+    write::last_manifest,
+};
 
 /// The age in seconds up to which a release that has never been ready can be marked as failed. An older release counts
 /// as having been in use.
@@ -33,7 +34,8 @@ const PROBATION: i64 = 3600;
 /// The seconds after its readiness in which a crash still fails a release.
 const FIRST_MINUTE: i64 = 60;
 
-/// The seconds since its last exit after which a container no longer counts as crashing.
+/// The seconds since its last restart after which a container no longer counts as crashing. The time since its exit would
+/// not do, because a back-off can be longer.
 const STEADY_TIME: i64 = 30;
 
 /// The exit codes of a container that was told to stop, was killed, or has lost its node's power.
@@ -96,7 +98,7 @@ fn failure(service: &ReleasedService, objects: &[Object], now: Timestamp) -> Opt
     Some(format!("service {name} {cause}"))
 }
 
-/// Returns whether a project has pods that should run, and each of their containers is ready and has not just exited.
+/// Returns whether a project has pods that should run, and each of their containers is ready and has not just restarted.
 fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
     let should_run =
         |pod: &&Object| pod.as_pod().is_active() && !task::has_finished(pod) && !run_state::is_stopped(pod);
@@ -105,9 +107,9 @@ fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
     let mut statuses = pods.flat_map(|pod| pod.as_pod().status().container_statuses()).peekable();
     statuses.peek().is_some()
         && statuses.all(|status| {
-            let exit = status.last_state().terminated();
-            let exited = exit.and_then(|exit| exit.as_json()["finishedAt"].as_str()?.parse::<Timestamp>().ok());
-            status.ready() && exited.is_none_or(|time| now.as_second() - time.as_second() >= STEADY_TIME)
+            let restart = status.state().running().filter(|_| status.last_state().terminated().is_some());
+            let restarted = restart.and_then(|run| run["startedAt"].as_str()?.parse::<Timestamp>().ok());
+            status.ready() && restarted.is_none_or(|time| now.as_second() - time.as_second() >= STEADY_TIME)
         })
 }
 
@@ -135,7 +137,7 @@ fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<S
 /// Returns whether a service has been ready with its definition, even if it no longer is.
 fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]) -> bool {
     let Some(workload) = workloads(objects).find(|it| service_of(it) == Some(&service.name)) else { return false };
-    let applied = workload.annotation(LAST_APPLIED).and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let applied = last_manifest(workload);
     let containers = "/spec/template/spec/containers";
     let Some(applied) = applied.filter(|applied| applied.pointer(containers) == service.workload.pointer(containers))
     else {
@@ -180,7 +182,8 @@ fn workloads(objects: &[Object]) -> impl Iterator<Item = &Object> {
 #[cfg(test)]
 mod tests {
     use quorate_compose::SERVICE_LABEL;
-    use serde_json::json;
+    use quorate_schema::patch::LAST_APPLIED;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -211,15 +214,17 @@ mod tests {
     fn release_that_serves_steadily_after_an_early_crash_is_good() {
         let failed = Release { outcome: Outcome::Failed, ready_at: Some(100), time: 90, ..Release::default() };
         let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
-        let outcome = |exited: i64, now: i64| {
+        let outcome = |exited: i64, restarted: i64, now: i64| {
             let exit = json!({"reason": "Error", "exitCode": 1, "finishedAt": time(exited).to_string()});
-            let status = json!({"name": "web", "ready": true, "lastState": {"terminated": exit}});
+            let state = json!({"running": {"startedAt": time(restarted).to_string()}});
+            let status = json!({"name": "web", "ready": true, "state": state, "lastState": {"terminated": exit}});
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web", "labels": {SERVICE_LABEL: "web"}},
                 "status": {"phase": "Running", "containerStatuses": [status]}});
             observe(&failed, None, &[Object::from_value(pod).unwrap()], time(now)).outcome
         };
-        assert_eq!(outcome(112, 170), Outcome::Ready);
-        assert_eq!([outcome(112, 150), outcome(165, 170)], [Outcome::Failed; 2]);
+        assert_eq!(outcome(112, 112, 170), Outcome::Ready);
+        assert_eq!([outcome(112, 112, 150), outcome(165, 165, 170)], [Outcome::Failed; 2]);
+        assert_eq!(outcome(129, 169, 170), Outcome::Failed, "it has only waited in its back-off");
     }
 
     #[test]
