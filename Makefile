@@ -21,6 +21,8 @@ CLIPPY_FLAGS := -- -D warnings
 # The tests of `make test`, as a filter of nextest, and the binaries that hold them.
 MAIN_TESTS := $(shell sed 1d .config/main-tests.txt)
 MAIN_BINARIES := --lib --test repo --test contracts --test sim --test e2e
+# The further host tests of `.ci/run`: a project comes back with its data after a bad release or a lost machine.
+RECOVERY_TESTS := test(/^(compose_rollbacks::(rollback|restore)_|standby::databases_fail_over_)/)
 
 # Build scripts compile these, so cargo does not know them.
 PROGRAMS := node/runtime/docker/pause/main.rs node/runtime/monitor/program/main.rs
@@ -79,8 +81,9 @@ test-only: test-services build-tests ## Run the tests that ARGS selects, such as
 	@. tools/env
 	$(NEXTEST) $(ARGS)
 
-ci: ## Run what CI runs: `test`, the simulations, real processes, a host test of every feature, and the linters; needs root
+ci: ## Run `.ci/run`, which has `test`, the simulations, real processes and the linters, then a host test of every feature; needs root
 	@.ci/run
+	CARGO_INCREMENTAL=0 $(MAKE) --no-print-directory feature-tests
 
 test-all: old-binaries ci ## Run `ci`, all host tests on both runtimes, `test-upgrade` from OLD="a b", `deny` and `test-long`; needs root
 	@$(MAKE) --no-print-directory --keep-going test-hosts test-benchmarks test-upgrade deny test-long
@@ -237,11 +240,16 @@ clean: ## Remove build output, except the compiled RocksDB
 # The steps of the targets above. `make help` omits them.
 
 # What `.ci/run` adds to `test`.
-ci-remaining-tests: test-services build-tests
+further-tests: test-services build-tests
 	@tools/test-apt
 	tools/test-install
 	. tools/env
-	$(NEXTEST) -E 'not ($(MAIN_TESTS))'
+	$(NEXTEST) -E 'not ($(MAIN_TESTS)) & (not binary(e2e) | $(RECOVERY_TESTS))'
+
+# What `ci` adds to `.ci/run`.
+feature-tests: test-services build-tests
+	@. tools/env
+	$(NEXTEST) -E 'binary(e2e) - ($(MAIN_TESTS)) - $(RECOVERY_TESTS)'
 
 test-hosts: test-services build-tests
 	@. tools/env
