@@ -7,6 +7,7 @@
 //! Invariant: a running pod is never deleted while its controller would replace it, because the
 //! replacement would open the same data before the old process has exited.
 
+mod hold;
 mod in_place;
 mod processes;
 
@@ -20,10 +21,9 @@ use quorate_client::{
     session::Session,
 };
 use quorate_commands::compose_state::inventory::{self, POLL_INTERVAL, service_of};
-use quorate_compose::{Condition, ONE_OFF_LABEL, Options, PROJECT_LABEL};
+use quorate_compose::{Condition, Options, PROJECT_LABEL};
 use quorate_objects::{
     compose::STOPPED_WITHOUT_PODS as STOPPED,
-    compose::is_scheduled_run,
     kinds::{DAEMONSETS, DEPLOYMENTS, JOBS, Kind, PODS, REPLICASETS, SERVICES},
     object::Object,
     pod::{
@@ -42,13 +42,13 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::{
+    hold::{await_end_of_runs, is_held, start_again, stop_all, stop_new_pods},
     in_place::run_again,
     processes::{pause, unpause},
 };
 use crate::{
     container_data,
     deployed::{DeployedProject, DeployedService, Selection},
-    journal::Journal,
     readiness::{self, ContainerFault, HealthWaiter, Phase},
     renew, replicas,
 };
@@ -60,6 +60,8 @@ const STOP_MARGIN: Duration = Duration::from_secs(120);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopMode {
     KeepPods,
+    /// Like [`Self::KeepPods`], for an operation.
+    Hold,
     DeletePods,
 }
 
@@ -147,80 +149,6 @@ pub(crate) async fn restart(
     renewed
 }
 
-/// Stops all services of a project, and any pods that replace their pods, until the services are written or started
-/// again. It deletes the pods of `run`, which could reach the next release's data over the network.
-pub(crate) async fn stop_all(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
-    // A user who may not keep new pods stopped must not get as far as replacing their data.
-    stop_new_pods(session, journal, project).await?;
-    let mut one_offs = inventory::list(session, project, &[&PODS]).await?;
-    one_offs.retain(|pod| pod.label(ONE_OFF_LABEL).is_some() && pod.as_pod().is_active() && !pod.as_pod().is_lost());
-    inventory::delete_all(session, &one_offs).await?;
-    let services = unfinished_services(session, project).await?;
-    stop_until_started(session, project, services.iter().collect(), None).await?;
-    for pod in &one_offs {
-        inventory::wait_until_gone(session, pod, Instant::now() + STOP_MARGIN).await?;
-    }
-    Ok(())
-}
-
-/// Waits for the scheduled runs of a project, which the cluster ends when an operation other than a release begins.
-pub(crate) async fn await_end_of_runs(session: &Session<'_>, project: &str) -> Result<(), ApiError> {
-    let is_active = |pod: &Object| is_scheduled_run(pod) && !pod.as_pod().is_finished() && !pod.as_pod().is_lost();
-    let (pace, started) = (Pace::start(), Instant::now());
-    while let Some(run) = inventory::list(session, project, &[&PODS]).await?.into_iter().find(is_active) {
-        if started.elapsed() >= STOP_MARGIN {
-            inventory::delete(session, &run, Propagation::Background).await?;
-            inventory::wait_until_gone(session, &run, Instant::now() + STOP_MARGIN).await?;
-        }
-        pace.pause().await;
-    }
-    Ok(())
-}
-
-/// Lets the present pods of a project keep running, but keeps their replacements stopped. The services are recorded in
-/// the project's status first, so that they are never mistaken for services that a user has stopped.
-pub(crate) async fn stop_new_pods(session: &mut Session<'_>, journal: &Journal, project: &str) -> Result<(), CliError> {
-    let mut running = unfinished_services(session, project).await?;
-    running.retain(|service| stop_in_place_patch(&service.workload).is_some());
-    journal.facts.borrow_mut().held_services.extend(running.iter().map(|service| service.name.clone()));
-    journal.save().await?;
-    for DeployedService { workload, .. } in &running {
-        let patch = stop_in_place_patch(workload).unwrap_or_default();
-        session.patch(kind_of(workload), workload.name(), &patch, false).await?;
-    }
-    Ok(())
-}
-
-/// Returns the services of a project except the finished tasks, because stopping such a task would make it run again.
-async fn unfinished_services(session: &mut Session<'_>, project: &str) -> Result<Vec<DeployedService>, CliError> {
-    let options = Options { ignores_files: true, ..Options::default() };
-    let mut services = DeployedProject::load(session, &options, project).await?.services;
-    let pods = inventory::list(session, project, &[&PODS]).await?;
-    services.retain(|DeployedService { name, workload, .. }| {
-        // A worker that has exited since `stop_new_pods` has lost its database to the restore, and must run again.
-        let was_running = run_state::is_stopped(workload) && !task::has_finished_earlier(workload);
-        was_running || !task::is_finished_workload(workload, readiness::pods(&pods, Some(name)))
-    });
-    Ok(services)
-}
-
-/// Starts the services that an operation has stopped, except for the services in `earlier`.
-pub(crate) async fn start_again(
-    session: &mut Session<'_>,
-    journal: &Journal,
-    project: &str,
-    earlier: &Selection,
-    timeout: Duration,
-) -> Result<(), CliError> {
-    let options = Options { ignores_files: true, ..Options::default() };
-    let deployed = DeployedProject::load(session, &options, project).await?;
-    let stopped = &journal.facts.borrow().held_services - earlier;
-    start_services(session, project, &deployed.selected(&stopped), &Selection::new(), Condition::Started, timeout)
-        .await?;
-    journal.facts.borrow_mut().held_services.clone_from(earlier);
-    Ok(())
-}
-
 /// Returns the services whose containers a stop ends.
 fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedService> {
     let is_active = |workload: &Object| !is_stopped(workload) && !is_finished_job(workload);
@@ -230,7 +158,7 @@ fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedSer
 /// Lets the new pods of a stopped workload run. The stopped pods that it has kept wait for [`start_pods`].
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
-    let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null});
+    let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null, (hold::HELD): null});
     let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": annotations}}));
     for patch in [of_kept_pods, resume_patch(workload)].into_iter().flatten() {
         session.patch(kind_of(workload), workload.name(), &patch, false).await?;
@@ -345,7 +273,7 @@ fn resume_patch(workload: &Object) -> Option<Value> {
 
 /// Returns the patch that makes the new pods of a workload stay stopped, if it can have any.
 fn stop_in_place_patch(workload: &Object) -> Option<Value> {
-    let annotations = json!({(run_state::STOPPED): grace_period(workload).to_string()});
+    let annotations = json!({(run_state::STOPPED): grace_period(workload).to_string(), (hold::HELD): null});
     (!is_stopped(workload) && !is_finished_job(workload)).then(|| json!({"metadata": {"annotations": annotations}}))
 }
 
@@ -392,13 +320,14 @@ async fn stop_in_order(
             pending.into_iter().partition(|service| needed.contains(&service.name));
         for DeployedService { workload, .. } in &now {
             let patch = match mode {
-                StopMode::KeepPods => stop_in_place_patch(workload),
+                StopMode::KeepPods => stop_in_place_patch(workload).or_else(|| hold::adoption_patch(workload)),
+                StopMode::Hold => hold::hold_patch(workload),
                 StopMode::DeletePods => stop_patch(workload),
             };
             let Some(patch) = patch else { continue };
             match session.patch(kind_of(workload), workload.name(), &patch, false).await {
                 // The right to patch pods is enough to stop the pods that exist.
-                Err(error) if error.reason == Reason::Forbidden && mode == StopMode::KeepPods => {
+                Err(error) if error.reason == Reason::Forbidden && mode != StopMode::DeletePods => {
                     let name = object_name(workload);
                     writeln!(
                         session.console.err,
@@ -422,7 +351,7 @@ async fn stop_in_order(
     Ok(())
 }
 
-/// Returns the pods of a service that may still run. With [`StopMode::KeepPods`], asks each to stop.
+/// Returns the pods of a service that may still run. Unless `mode` deletes them, asks each to stop.
 async fn pods_to_stop(
     session: &Session<'_>,
     project: &str,
@@ -434,7 +363,7 @@ async fn pods_to_stop(
     pods.retain(|pod| {
         replicas::belongs_to_service(pod) && service_of(pod) == Some(&service.name) && !pod.as_pod().is_finished()
     });
-    if mode == StopMode::KeepPods {
+    if mode != StopMode::DeletePods {
         pods.retain(|pod| !in_place::has_stopped(pod));
         let grace = grace_period(&service.workload);
         // The cluster deletes a scheduled run.

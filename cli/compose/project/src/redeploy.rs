@@ -297,8 +297,9 @@ pub(crate) async fn note_stopped_services(
     let mut workloads = inventory::list(session, project, WORKLOAD_KINDS).await?;
     workloads.retain(|workload| lifecycle::is_stopped(workload) && !task::has_finished_earlier(workload));
     let stopped: BTreeSet<String> = workloads.iter().filter_map(service_of).map(str::to_owned).collect();
+    let held: BTreeSet<&str> = workloads.iter().filter(|it| lifecycle::is_held(it)).filter_map(service_of).collect();
     let mut facts = journal.facts.borrow_mut();
-    facts.held_services.retain(|service| stopped.contains(service));
+    facts.held_services.retain(|service| held.contains(service.as_str()));
     let mut notes = journal.notes.borrow_mut();
     notes.stopped_by_owner = Some(&stopped - &facts.held_services);
     notes.held_earlier.clone_from(&facts.held_services);

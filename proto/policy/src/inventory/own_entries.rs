@@ -545,6 +545,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         effect: "Marks a task that a rollback or a restore has written as stopped, because it had finished.",
     },
     Entry {
+        key: "quorate.dev/held",
+        kinds: &[&DEPLOYMENTS, &DAEMONSETS, &JOBS],
+        location: Location::Annotation,
+        writer: Writer::Editors,
+        effect: "Marks a Compose service that a rollback or a restore has stopped, and that the next one may start.",
+    },
+    Entry {
         key: "quorate.dev/paused",
         kinds: &[&PODS],
         location: Location::Annotation,
