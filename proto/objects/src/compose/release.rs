@@ -45,7 +45,8 @@ pub struct Release {
     pub retained_images: Vec<String>,
     /// How it has ended.
     pub outcome: Outcome,
-    /// The time at which all its services were first seen to be ready, as a Unix timestamp.
+    /// The time at which all its services were first seen to be ready, as a Unix timestamp. The loss of a node in the
+    /// minute after that moves it.
     pub ready_at: Option<i64>,
     /// The claims that its services mount. `None` if version 0.5 has recorded the release.
     pub claims: Option<BTreeSet<String>>,

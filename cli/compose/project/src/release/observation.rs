@@ -48,6 +48,9 @@ pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &
     let observed = Release { finished_tasks, ..release.clone() };
     let failed = |cause: String| Release { outcome: Outcome::Failed, cause: Some(cause), ..observed.clone() };
     if let Some(ready_at) = release.ready_at {
+        if is_out_of_sight(release, objects, now.as_second()) {
+            return Release { ready_at: Some(now.as_second()), ..observed };
+        }
         // A release that runs steadily counts as ready again. Otherwise a later rollback would skip a release that has
         // served for months, and discard its writes.
         if now.as_second() - ready_at > FIRST_MINUTE && runs_steadily(objects, now) {
@@ -80,6 +83,26 @@ pub(crate) fn is_on_probation(release: &Release, now: i64) -> bool {
         Outcome::Ready | Outcome::Failed => release.ready_at.is_some_and(is_new),
         Outcome::Deploying => false,
     }
+}
+
+/// Returns whether a release in its first minute has a pod on a lost node. The status of such a pod may hide a crash, so
+/// the minute begins again.
+fn is_out_of_sight(release: &Release, objects: &[Object], now: i64) -> bool {
+    let is_watched = release.outcome == Outcome::Ready && is_on_probation(release, now);
+    let is_young = now.saturating_sub(release.time) < PROBATION;
+    is_watched && is_young && own_pods(release, objects).any(|pod| pod.as_pod().is_lost())
+}
+
+/// Iterates over the pods that a release has started.
+fn own_pods<'a>(release: &Release, objects: &'a [Object]) -> impl Iterator<Item = &'a Object> {
+    objects.iter().filter(|pod| {
+        let is_new = seconds(pod.text(&["metadata", "creationTimestamp"])).is_some_and(|time| time >= release.time);
+        pod.kind() == PODS.kind && is_new && !pod.is_terminating() && pod.label(ONE_OFF_LABEL).is_none()
+    })
+}
+
+fn seconds(timestamp: Option<&str>) -> Option<i64> {
+    Some(timestamp?.parse::<Timestamp>().ok()?.as_second())
 }
 
 /// Describes how a service that has never been ready has failed, if it has.
@@ -115,12 +138,7 @@ fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
 
 /// Describes a crash of a pod that a release has started, in the minute after `ready_at`.
 fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<String> {
-    let seconds = |text: Option<&str>| Some(text?.parse::<Timestamp>().ok()?.as_second());
-    let is_own = |pod: &&Object| {
-        let is_new = seconds(pod.text(&["metadata", "creationTimestamp"])).is_some_and(|time| time >= release.time);
-        pod.kind() == PODS.kind && is_new && !pod.is_terminating() && pod.label(ONE_OFF_LABEL).is_none()
-    };
-    let mut statuses = objects.iter().filter(is_own).flat_map(|pod| pod.as_pod().status().container_statuses());
+    let mut statuses = own_pods(release, objects).flat_map(|pod| pod.as_pod().status().container_statuses());
     statuses.find_map(|status| {
         let exit = status.last_state().terminated()?;
         let age = seconds(exit.as_json()["finishedAt"].as_str())? - ready_at;
@@ -225,6 +243,20 @@ mod tests {
         assert_eq!(outcome(112, 112, 170), Outcome::Ready);
         assert_eq!([outcome(112, 112, 150), outcome(165, 165, 170)], [Outcome::Failed; 2]);
         assert_eq!(outcome(129, 169, 170), Outcome::Failed, "it has only waited in its back-off");
+    }
+
+    #[test]
+    fn first_minute_begins_again_while_a_pod_is_on_a_lost_node() {
+        let ready = Release { outcome: Outcome::Ready, ready_at: Some(100), time: 90, ..Release::default() };
+        let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
+        let ready_at = |reason: &str, now: i64| {
+            let condition = json!({"type": "Ready", "status": "False", "reason": reason});
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "status": {"conditions": [condition], "reason": reason},
+                "metadata": {"name": "db", "creationTimestamp": time(95).to_string()}});
+            observe(&ready, None, &[Object::from_value(pod).unwrap()], time(now)).ready_at
+        };
+        assert_eq!(ready_at("NodeLost", 130), Some(130));
+        assert_eq!([ready_at("ContainersNotReady", 130), ready_at("NodeLost", 200)], [Some(100); 2]);
     }
 
     #[test]
