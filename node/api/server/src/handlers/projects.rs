@@ -1,7 +1,8 @@
 //! The requests about the operations on a Compose project, and the protection of its releases.
 //!
 //! Invariant: only [`ProjectAction::Start`] makes a user the requester of an operation, and only that operation writes
-//! its progress and the project's releases.
+//! its progress and the project's releases. An earlier requester's rights return only with that requester's own notes,
+//! when a later operation has changed nothing.
 
 use std::time::Duration;
 
