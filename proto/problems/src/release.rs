@@ -68,9 +68,7 @@ fn report_held_services(record: &ProjectRecord, inspector: Inspector<'_>, report
         [&DEPLOYMENTS, &DAEMONSETS, &JOBS].into_iter().flat_map(|kind| inspector.snapshot.list_in(kind, namespace))
     {
         let workload = &workload.object;
-        let is_held =
-            workload.label(PROJECT_LABEL) == Some(project) && status.facts.held_services.contains(workload.name());
-        if !is_held || !run_state::is_stopped(workload) {
+        if workload.label(PROJECT_LABEL) != Some(project) || !run_state::is_held(workload) {
             continue;
         }
         let finding = if status.active().is_some() {

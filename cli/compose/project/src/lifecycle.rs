@@ -42,7 +42,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 pub(crate) use self::{
-    hold::{await_end_of_runs, is_held, start_again, stop_all, stop_new_pods},
+    hold::{await_end_of_runs, start_again, stop_all, stop_new_pods},
     in_place::run_again,
     processes::{pause, unpause},
 };
@@ -158,7 +158,7 @@ fn with_active_pods<'a>(services: &[&'a DeployedService]) -> Vec<&'a DeployedSer
 /// Lets the new pods of a stopped workload run. The stopped pods that it has kept wait for [`start_pods`].
 pub(crate) async fn clear_stop(session: &Session<'_>, workload: &Object) -> Result<(), ApiError> {
     let has_kept_pods = workload.annotation(run_state::STOPPED).is_some();
-    let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null, (hold::HELD): null});
+    let annotations = json!({(run_state::STOPPED): null, (task::FINISHED_EARLIER): null, (run_state::HELD): null});
     let of_kept_pods = has_kept_pods.then(|| json!({"metadata": {"annotations": annotations}}));
     for patch in [of_kept_pods, resume_patch(workload)].into_iter().flatten() {
         session.patch(kind_of(workload), workload.name(), &patch, false).await?;
@@ -273,7 +273,7 @@ fn resume_patch(workload: &Object) -> Option<Value> {
 
 /// Returns the patch that makes the new pods of a workload stay stopped, if it can have any.
 fn stop_in_place_patch(workload: &Object) -> Option<Value> {
-    let annotations = json!({(run_state::STOPPED): grace_period(workload).to_string(), (hold::HELD): null});
+    let annotations = json!({(run_state::STOPPED): grace_period(workload).to_string(), (run_state::HELD): null});
     (!is_stopped(workload) && !is_finished_job(workload)).then(|| json!({"metadata": {"annotations": annotations}}))
 }
 

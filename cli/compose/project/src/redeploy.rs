@@ -29,7 +29,7 @@ use quorate_objects::{
     compose::release::{KEPT_FILES, Release, Source},
     kinds::{JOBS, PERSISTENTVOLUMECLAIMS, PODS, Registry},
     object::Object,
-    pod::task,
+    pod::{run_state, task},
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
 use quorate_proto::{
@@ -297,7 +297,7 @@ pub(crate) async fn note_stopped_services(
     let mut workloads = inventory::list(session, project, WORKLOAD_KINDS).await?;
     workloads.retain(|workload| lifecycle::is_stopped(workload) && !task::has_finished_earlier(workload));
     let stopped: BTreeSet<String> = workloads.iter().filter_map(service_of).map(str::to_owned).collect();
-    let held: BTreeSet<&str> = workloads.iter().filter(|it| lifecycle::is_held(it)).filter_map(service_of).collect();
+    let held: BTreeSet<&str> = workloads.iter().filter(|it| run_state::is_held(it)).filter_map(service_of).collect();
     let mut facts = journal.facts.borrow_mut();
     facts.held_services.retain(|service| held.contains(service.as_str()));
     let mut notes = journal.notes.borrow_mut();

@@ -18,6 +18,9 @@ pub const PAUSED: &str = "quorate.dev/paused";
 /// gives the cause if the signal could not be sent.
 pub const SIGNAL: &str = "quorate.dev/signal";
 
+/// Marks a Compose workload whose [`STOPPED`] is from an operation on its project, and not from a user.
+pub const HELD: &str = "quorate.dev/held";
+
 /// The waiting reason of a container that [`STOPPED`] keeps from running.
 pub const STOPPED_REASON: &str = "Stopped";
 
@@ -38,6 +41,12 @@ pub fn is_container_stopped(status: ContainerStatus<'_>) -> bool {
 #[must_use]
 pub fn is_stopped(pod: &Object) -> bool {
     pod.annotation(STOPPED).is_some()
+}
+
+/// Returns whether an operation has stopped a workload, and no user has stopped or started it since.
+#[must_use]
+pub fn is_held(workload: &Object) -> bool {
+    is_stopped(workload) && workload.annotation(HELD).is_some()
 }
 
 /// Returns whether a pod's node reports it as paused.

@@ -1,8 +1,11 @@
 //! Tests of the problems of Compose releases.
 
-use quorate_objects::compose::{
-    RECORD_LABEL,
-    release::{CopyKind, CopyPart, DataCopy, Outcome, RELEASE, Release, SUMMARY_KEY},
+use quorate_objects::{
+    compose::{
+        RECORD_LABEL,
+        release::{CopyKind, CopyPart, DataCopy, Outcome, RELEASE, Release, SUMMARY_KEY},
+    },
+    pod::run_state::{HELD, STOPPED},
 };
 
 use super::*;
@@ -53,8 +56,9 @@ fn service_that_an_operation_keeps_stopped_is_a_problem() {
         let found = problems(&[record(stage), object("deployment", "web", &json!({"metadata": metadata}))]);
         Vec::from_iter(found.into_iter().map(|it| it.reason).filter(|reason| reason.starts_with("Operation")))
     };
-    let stopped = || json!({quorate_objects::pod::run_state::STOPPED: "10"});
+    let stopped = || json!({STOPPED: "10", HELD: "true"});
     assert_eq!(reasons("working", stopped()), ["OperationSlow"]);
     assert_eq!(reasons("ended", stopped()), ["OperationFailed"]);
     assert!(reasons("ended", json!({})).is_empty(), "a user has started it");
+    assert!(reasons("ended", json!({STOPPED: "10"})).is_empty(), "a user has stopped it since");
 }

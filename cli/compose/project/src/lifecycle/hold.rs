@@ -11,7 +11,10 @@ use quorate_objects::{
     compose::is_scheduled_run,
     kinds::PODS,
     object::Object,
-    pod::{run_state, task},
+    pod::{
+        run_state::{self, HELD, is_held},
+        task,
+    },
 };
 use quorate_proto::{error::ApiError, rpc::Propagation};
 use serde_json::{Value, json};
@@ -23,9 +26,6 @@ use crate::{
     journal::Journal,
     readiness,
 };
-
-/// The annotation of a workload that an operation has stopped.
-pub(super) const HELD: &str = "quorate.dev/held";
 
 /// Stops all services of a project, and any pods that replace their pods, until the services are written or started
 /// again. It deletes the pods of `run`, which could reach the next release's data over the network.
@@ -99,11 +99,6 @@ pub(crate) async fn start_again(
         .await?;
     journal.facts.borrow_mut().held_services.clone_from(earlier);
     Ok(())
-}
-
-/// Returns whether an operation has stopped a workload, and no user has stopped or started it since.
-pub(crate) fn is_held(workload: &Object) -> bool {
-    workload.annotation(HELD).is_some()
 }
 
 /// Returns the patch with which an operation keeps the new pods of a workload stopped, if it can have any.
