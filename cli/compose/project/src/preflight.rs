@@ -93,7 +93,7 @@ pub(crate) async fn check_earlier_handovers(
             let trial = apply::write(session, Registry::builtin(), WriteMode::Apply, &manifest, true).await;
             let Some(refusal) = trial.err().filter(|error| error.reason == Reason::Forbidden) else { continue };
             if stays {
-                let hint = format!("service {service} needs this once it is ready; wait for that, or deploy it too");
+                let hint = format!("service {service} needs this once it is ready; deploy that service too");
                 return Err(refusal.hint(hint).into());
             }
             journal.notes.borrow_mut().handovers.retain(|handover| handover.service != *service);
