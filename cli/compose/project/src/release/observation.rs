@@ -131,8 +131,8 @@ fn runs_steadily(objects: &[Object], now: Timestamp) -> bool {
     statuses.peek().is_some()
         && statuses.all(|status| {
             let restart = status.state().running().filter(|_| status.last_state().terminated().is_some());
-            let restarted = restart.and_then(|run| run["startedAt"].as_str()?.parse::<Timestamp>().ok());
-            status.ready() && restarted.is_none_or(|time| now.as_second() - time.as_second() >= STEADY_TIME)
+            let restarted = restart.and_then(|run| seconds(run["startedAt"].as_str()));
+            status.ready() && restarted.is_none_or(|time| now.as_second() - time >= STEADY_TIME)
         })
 }
 

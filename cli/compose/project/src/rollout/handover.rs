@@ -19,7 +19,11 @@ use crate::{
 
 /// Stores the handover of a service before its workload is written, so that no interruption can lose it. The handover of
 /// an earlier version stays until that write.
-pub(super) async fn announce(journal: &Journal, service: &Service, handover: Option<Handover>) -> Result<(), ApiError> {
+pub(super) async fn store_handover(
+    journal: &Journal,
+    service: &Service,
+    handover: Option<Handover>,
+) -> Result<(), ApiError> {
     let version = version_of(&service.workload.object);
     journal.notes.borrow_mut().handovers.retain(|other| other.service != service.name || other.version != version);
     let Some(handover) = handover else { return Ok(()) };
@@ -54,7 +58,7 @@ pub(super) async fn hand_over_to_ready(
 
 /// Interrupts the run if a `completed` handover has changed the routes from which one of the `unwritten` services was
 /// planned. The next run plans again.
-pub(super) async fn check_plan<'a>(
+pub(super) async fn interrupt_outdated_plan<'a>(
     journal: &Journal,
     completed: &[Handover],
     mut unwritten: impl Iterator<Item = &'a Step<'a>>,

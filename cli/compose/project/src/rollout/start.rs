@@ -27,7 +27,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    handover::{announce, check_plan, hand_over, hand_over_to_ready},
+    handover::{hand_over, hand_over_to_ready, interrupt_outdated_plan, store_handover},
     step::{Action, Step},
     workload::{self, Rerun},
 };
@@ -196,7 +196,7 @@ impl<'a> Tracker<'a> {
                 if let Some(handover) = self.step.handover.take_if(|handover| handover.moment == Moment::Start) {
                     Box::pin(hand_over(session, &handover, deadline)).await?;
                 }
-                announce(journal, self.step.service, self.step.handover.take()).await?;
+                store_handover(journal, self.step.service, self.step.handover.take()).await?;
                 let written = Box::pin(workload::apply(session, self.step.service, update, objects, deadline)).await?;
                 journal.facts.borrow_mut().held_services.remove(name);
                 if written.workload.is_none() {
@@ -380,7 +380,8 @@ async fn take_steps(
         };
         Box::pin(note_finished_runs(journal, &trackers, &objects)).await?;
         let completed = Box::pin(hand_over_to_ready(session, journal, &objects, deadline)).await?;
-        check_plan(journal, &completed, trackers.iter().filter(|it| !it.has_begun).map(|it| &it.step)).await?;
+        interrupt_outdated_plan(journal, &completed, trackers.iter().filter(|it| !it.has_begun).map(|it| &it.step))
+            .await?;
         let mut is_outdated = !completed.is_empty();
         for tracker in &trackers {
             is_outdated |= tracker.run_inheriting_pod(session, &objects).await?;
