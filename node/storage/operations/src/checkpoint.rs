@@ -1,6 +1,10 @@
 //! The steps in which a node writes a checkpoint of its volumes, stages one for a restore, and deletes surplus ones.
 
-use quorate_objects::{compose::release::KEPT_COPY, kinds::PERSISTENTVOLUMECLAIMS};
+use quorate_objects::{
+    compose::release::{KEPT_COPY, RELEASE, Release},
+    kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS},
+    object::Object,
+};
 use quorate_storage::{
     persistent_volume,
     volume_backup::{LOCAL_COPIES, parse_local_copies, restores::UNDO_DAYS},
@@ -37,6 +41,24 @@ fn kept_copies(step: &Step) -> Vec<String> {
         snapshot.find(&PERSISTENTVOLUMECLAIMS, Some(step.namespace()), name)?.object.annotation(KEPT_COPY)
     };
     step.claims().iter().filter_map(kept).map(str::to_owned).collect()
+}
+
+/// Returns the IDs of the copies with the last good data of the node's claims whose present release is not good. Such a
+/// release may have damaged the data, and may be what fills the disk.
+pub(crate) fn last_good_copies(host: &VolumeHost) -> Vec<String> {
+    let snapshot = host.snapshot();
+    let Some(node) = snapshot.node_by_id(host.own) else { return Vec::new() };
+    let last_good_copy = |claim: &Object| {
+        let (copy, id) = claim.annotation(KEPT_COPY).zip(claim.annotation(RELEASE))?;
+        let mut summaries = snapshot.list_in(&CONFIGMAPS, claim.namespace()?).map(|stored| &stored.object);
+        // Unlike `label`, `labels` does not parse the ConfigMap.
+        let summary = summaries.find(|summary| summary.labels().get(RELEASE) == Some(&id))?;
+        let is_good = Release::read(summary)?.is_ok_and(|release| release.is_good());
+        (!is_good).then(|| copy.to_owned())
+    };
+    let volumes = persistent_volume::on_node(&snapshot, &node.object);
+    let claims = volumes.filter_map(|volume| persistent_volume::bound_claim(&snapshot, &volume.object));
+    claims.filter_map(|claim| last_good_copy(&claim.object)).collect()
 }
 
 /// Deletes the checkpoints beyond the number that their claims ask for.

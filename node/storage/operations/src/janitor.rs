@@ -146,15 +146,20 @@ async fn run_job(host: VolumeHost, job: Job, hours: u64) -> Result<(), StepError
         Job::Workspace(workspace) => {
             let Some(layout) = host.layout().with_workspace(workspace).await? else { return Ok(()) };
             remove_ended(&host, &layout).await?;
-            layout.expire_replaced(hours, Room::OtherDisk { needed: 0 }, None).await?;
+            layout
+                .expire_replaced(hours, Room::OtherDisk { needed: 0 }, None, &checkpoint::last_good_copies(&host))
+                .await?;
             Ok(layout.remove_workspace_if_empty().await?)
         }
         Job::Replaced(None) => {
             Box::pin(checkpoint::delete_surplus(&host)).await?;
-            Ok(host.layout().expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }, None).await?)
+            Ok(host
+                .layout()
+                .expire_replaced(hours, Room::Disk { needed: DISK_MARGIN }, None, &checkpoint::last_good_copies(&host))
+                .await?)
         }
         Job::Replaced(Some(root)) => {
-            Ok(Layout::new(&root).expire_replaced(hours, Room::Volume { needed: 0 }, None).await?)
+            Ok(Layout::new(&root).expire_replaced(hours, Room::Volume { needed: 0 }, None, &[]).await?)
         }
         Job::Snapshots => snapshots::remove_abandoned(&host).await,
     }

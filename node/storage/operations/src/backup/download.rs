@@ -15,7 +15,10 @@ use quorate_volume::{
 };
 
 use super::Session;
-use crate::step::{Place, Step, StepError};
+use crate::{
+    checkpoint,
+    step::{Place, Step, StepError},
+};
 
 /// The room above the reserve at which replaced data is deleted, so that pods do not use the reserve up between
 /// two passes of the janitor.
@@ -53,7 +56,7 @@ pub(crate) async fn run(step: &Step) -> Result<(), StepError> {
         let present = download.reset(version.resumes_restores()).await?;
         download.bytes = Box::pin(repository.restore_size(&id, &download.directories)).await.map_err(failed)?;
         let needed = download.bytes.saturating_sub(present);
-        download.make_room(&own_volumes, needed).await?;
+        download.make_room(&own_volumes, &checkpoint::last_good_copies(&step.host), needed).await?;
         space::check(&download.work, if version.restores_holes() { 0 } else { needed }).await?;
     }
 
@@ -109,8 +112,8 @@ impl Download {
     }
 
     /// Deletes the data that earlier restores of the namespace's `volumes` have replaced, as far as this one needs its
-    /// space. Fails if it would take that of another namespace.
-    async fn make_room(&self, volumes: &BTreeSet<String>, needed: u64) -> Result<(), StepError> {
+    /// space, except for the copies in `kept`. Fails if it would take that of another namespace.
+    async fn make_room(&self, volumes: &BTreeSet<String>, kept: &[String], needed: u64) -> Result<(), StepError> {
         // The janitor deletes any replaced data within its margin.
         let with_margin = needed.saturating_add(DISK_MARGIN);
         if space::check(&self.work, with_margin).await.is_ok() {
@@ -120,7 +123,7 @@ impl Download {
         let needed = if replaced.others > 0 { with_margin } else { needed };
         match space::check(&self.work, needed.saturating_sub(replaced.own)).await {
             Ok(()) if space::check(&self.work, needed).await.is_ok() => Ok(()),
-            Ok(()) => Ok(self.layout.expire_replaced(0, self.work.room(needed), Some(volumes)).await?),
+            Ok(()) => Ok(self.layout.expire_replaced(0, self.work.room(needed), Some(volumes), kept).await?),
             Err(error) if replaced.others > 0 => Err(StepError::Failed(format!(
                 "{error}, or wait: the node keeps {} MiB for up to {UNDO_DAYS} days, so that the restores of other \
                  namespaces can be undone",

@@ -145,7 +145,8 @@ impl Layout {
     }
 
     /// Adds `hours` to the age of all replaced data. Then deletes what has expired, and the oldest of the rest until
-    /// there is `room`. With `only`, it deletes just the data of those volumes early.
+    /// there is `room`. With `only`, it deletes just the data of those volumes early. The copies with the IDs in
+    /// `needed` always stay.
     ///
     /// # Errors
     /// Fails if a file cannot be read, written or removed.
@@ -154,6 +155,7 @@ impl Layout {
         hours: u64,
         room: Room,
         only: Option<&BTreeSet<String>>,
+        needed: &[String],
     ) -> Result<(), VolumeError> {
         let root = self.workspace.join(REPLACED);
         if !exists(&root).await? {
@@ -180,6 +182,7 @@ impl Layout {
                 id,
             });
         }
+        candidates.retain(|candidate| !needed.contains(&candidate.id));
         candidates.sort();
         while let Some(Candidate { has_expired, id, .. }) = candidates.pop() {
             if !has_expired && room.is_left(Space::measure(&root).await?) {
@@ -228,7 +231,7 @@ mod tests {
             fs::create_dir(work.staged("v").unwrap()).unwrap();
             fs::write(work.staged("v").unwrap().join("file"), id).unwrap();
             install(&layout, &work).await;
-            layout.expire_replaced(24, AMPLE, None).await.unwrap();
+            layout.expire_replaced(24, AMPLE, None, &[]).await.unwrap();
         }
         (root, layout)
     }
@@ -263,9 +266,18 @@ mod tests {
     #[tokio::test]
     async fn oldest_data_expires_first() {
         let (_root, layout) = restored_twice().await;
-        layout.expire_replaced(UNDO_DAYS * 24 - 24, AMPLE, None).await.unwrap();
+        layout.expire_replaced(UNDO_DAYS * 24 - 24, AMPLE, None, &[]).await.unwrap();
         assert_eq!(undo(&layout, "first").await, None);
         assert_eq!(undo(&layout, "second").await.unwrap(), "first");
+    }
+
+    #[tokio::test]
+    async fn needed_copy_outlasts_its_days_and_a_full_disk() {
+        let (_root, layout) = restored_twice().await;
+        let full = Room::Disk { needed: u64::MAX };
+        layout.expire_replaced(UNDO_DAYS * 24, full, None, &["first".to_owned()]).await.unwrap();
+        assert_eq!(undo(&layout, "second").await, None);
+        assert_eq!(undo(&layout, "first").await.unwrap(), "original");
     }
 
     #[tokio::test]
@@ -274,9 +286,9 @@ mod tests {
         let aborted = layout.open_work("aborted").await.unwrap();
         assert!(layout.recall(&aborted, "first", "v").await.unwrap());
         let strangers = BTreeSet::from(["pvc-other".to_owned()]);
-        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, Some(&strangers)).await.unwrap();
+        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, Some(&strangers), &[]).await.unwrap();
         assert!(layout.replaced_bytes(&strangers).await.unwrap().others > 0);
-        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, None).await.unwrap();
+        layout.expire_replaced(0, Room::Disk { needed: u64::MAX }, None, &[]).await.unwrap();
         layout.remove_work("aborted").await.unwrap();
         assert_eq!(undo(&layout, "second").await, None);
         assert_eq!(undo(&layout, "first").await.unwrap(), "original");
