@@ -4,7 +4,12 @@
 
 use std::time::Duration;
 
-use quorate_objects::{object::Object, snapshot::Snapshot};
+use quorate_objects::{
+    compose::{PROJECT_CLAIM, PROJECT_LABEL},
+    kinds::PERSISTENTVOLUMECLAIMS,
+    object::Object,
+    snapshot::Snapshot,
+};
 use quorate_proto::{
     clock::{MAX_CLOCK_SKEW, Timestamp, rfc3339},
     limits::backoff::Backoff,
@@ -13,7 +18,10 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::time_of_day::TimeOfDay;
-use crate::backup_target::{BackupTarget, verification::MAX_ERROR_LEN};
+use crate::{
+    backup_target::{BackupTarget, verification::MAX_ERROR_LEN},
+    in_place::HOST_PATH,
+};
 
 /// The annotation of a claim with the time of its last backup, in RFC 3339.
 pub const LAST_BACKUP: &str = "quorate.dev/last-backup";
@@ -91,6 +99,8 @@ pub struct History {
     pub last_backup: Option<i64>,
     /// The failures since then.
     pub failure: Option<Failure>,
+    /// See [`backup_of_project`].
+    project_backup: Option<i64>,
     time_of_day: Option<TimeOfDay>,
 }
 
@@ -101,6 +111,7 @@ impl History {
         Self {
             last_backup: last_backup(claim).filter(|time| is_current(*time, target, now)),
             failure: last_failure(claim).filter(|failure| is_current(failure.time, target, now)),
+            project_backup: backup_of_project(snapshot, claim).filter(|time| is_current(*time, target, now)),
             time_of_day: TimeOfDay::of_claim(snapshot, claim, target),
         }
     }
@@ -117,13 +128,13 @@ impl History {
             let count = (lasted / RETRY_BACKOFF.delay().as_secs() + 1).ilog2() + 1;
             Failure { time, count, error: target.site_backup_error.clone().unwrap_or_default() }
         });
-        Self { last_backup, failure, time_of_day: TimeOfDay::of_site(target) }
+        Self { last_backup, failure, project_backup: None, time_of_day: TimeOfDay::of_site(target) }
     }
 
     /// Returns the Unix time of the backup that follows the last successful one.
     #[must_use]
     pub fn next_regular(&self, every_seconds: u64) -> Option<i64> {
-        let last = self.last_backup?;
+        let last = self.last_backup.or(self.project_backup)?;
         let aligned = self.time_of_day.as_ref().and_then(|time| time.next_backup(last, every_seconds));
         Some(aligned.unwrap_or(last.saturating_add_unsigned(every_seconds)))
     }
@@ -136,6 +147,20 @@ impl History {
         let delay = RETRY_BACKOFF.delay_after(failure.count.saturating_sub(1)).as_secs().min(every_seconds);
         regular.max(failure.time.saturating_add_unsigned(delay))
     }
+}
+
+/// Returns the time of the last backup of the Compose project to which a release has since added this claim. The claim's
+/// first backup follows from that time. An immediate one would cover the whole project, and a restore would prefer it to
+/// the backups from before the damage that the release is to repair.
+fn backup_of_project(snapshot: &Snapshot, claim: &Object) -> Option<i64> {
+    // A volume in place may have data from the start.
+    if claim.annotation(LAST_BACKUP).is_some() || claim.annotation(HOST_PATH).is_some() {
+        return None;
+    }
+    let project = claim.label(PROJECT_LABEL)?;
+    let project_claim = &snapshot.find(&PERSISTENTVOLUMECLAIMS, claim.namespace(), PROJECT_CLAIM)?.object;
+    let time = last_backup(project_claim).filter(|_| project_claim.label(PROJECT_LABEL) == Some(project))?;
+    (time < claim.creation_time()?.as_second()).then_some(time)
 }
 
 fn is_current(time: i64, target: &BackupTarget, now: i64) -> bool {

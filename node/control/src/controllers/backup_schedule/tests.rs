@@ -87,6 +87,25 @@ fn next_backup_is_due_one_interval_after_the_last() {
 }
 
 #[test]
+fn claim_that_a_release_has_added_waits_for_the_next_backup_of_its_project() {
+    let mut cluster = cluster();
+    let labels = json!({"metadata": {"labels": {compose::PROJECT_LABEL: "shop"}}});
+    cluster.apply(claim(compose::PROJECT_CLAIM));
+    for name in [compose::PROJECT_CLAIM, "data"] {
+        cluster.patch(&key(name), &labels);
+    }
+    annotate(&mut cluster, "data", EVERY, "1h");
+    let created = cluster.get(&key("data")).object.creation_time().unwrap();
+    let mut backups_after = |backup: Timestamp| {
+        annotate(&mut cluster, compose::PROJECT_CLAIM, volume_backup::LAST_BACKUP, &backup.to_string());
+        decide(&cluster).operations.len()
+    };
+    assert_eq!(backups_after(created - Duration::from_secs(600)), 0);
+    assert_eq!(backups_after(created - Duration::from_secs(3600)), 1);
+    assert_eq!(backups_after(created + Duration::from_secs(1)), 1, "that backup has left the claim out");
+}
+
+#[test]
 fn cancelled_backup_is_retried_after_a_delay() {
     let mut cluster = cluster();
     annotate(&mut cluster, "data", EVERY, "1h");
