@@ -1,7 +1,7 @@
 //! The Secrets with the contents of releases, and with the long lines of orders.
 //!
-//! The contents are JSON with one value on each line. A release's own Secret has the short lines, and names a chunk for
-//! each long line, such as a file. A chunk is a Secret that is named by its digest, so releases share it.
+//! The contents are JSON with one value on each line. A release's own Secret has the short lines, and names chunks for
+//! the long lines, such as files. A chunk is a Secret that is named by its digest, so releases share it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use super::contents::Contents;
+use super::{History, contents::Contents};
 
 /// The key of both kinds of Secret.
 const KEY: &str = "contents";
@@ -30,8 +30,15 @@ const KEY: &str = "contents";
 /// The length from which a line is shared.
 const LONG_LINE: usize = 16 << 10;
 
-/// Maximum size of a chunk, and of the text in a release's own Secret. Escaped and encoded, that stays below 1 MiB.
-const MAX_PART: usize = 256 << 10;
+/// Maximum size of the text in a release's own Secret. Escaped and encoded, that stays below 1 MiB.
+const MAX_TEXT: usize = 256 << 10;
+
+/// Maximum size of a chunk. Encoded, that stays below 1 MiB.
+const MAX_CHUNK: usize = 700 << 10;
+
+/// Maximum size of the short lines between two long lines that share a chunk, such as the name of the next file. A chunk
+/// for each file would fill a quota of Secrets.
+const MAX_GAP: usize = 1 << 10;
 
 /// Maximum size of an order that needs no chunk. Escaped, that stays below the limit of an order.
 const MAX_WHOLE_ORDER: usize = 480 << 10;
@@ -46,6 +53,13 @@ enum Part {
     Text(String),
     /// The name of a Secret.
     Chunk(String),
+}
+
+/// Consecutive lines of the contents.
+struct Run {
+    /// Whether they belong in chunks even if the release's own Secret has room.
+    is_shared: bool,
+    text: String,
 }
 
 /// Returns the name of a release's ConfigMap and of its Secret.
@@ -73,31 +87,34 @@ pub(super) fn manifest(session: &Session<'_>, kind: &str, project: &str, release
 
 /// Splits a text into its parts, and returns them with the chunks by name.
 fn split(project: &str, text: &str) -> (Vec<Part>, BTreeMap<String, String>) {
-    let mut pieces: Vec<(bool, String)> = Vec::new();
-    for mut line in text.split_inclusive('\n') {
-        let is_long = line.len() >= LONG_LINE;
-        match pieces.last_mut() {
-            Some((false, piece)) if !is_long && piece.len() + line.len() <= MAX_PART => piece.push_str(line),
-            _ => {
-                while !line.is_empty() {
-                    let (piece, rest) = line.split_at(line.floor_char_boundary(MAX_PART));
-                    pieces.push((is_long, piece.to_owned()));
-                    line = rest;
-                }
-            }
+    let lines: Vec<&str> = text.split_inclusive('\n').collect();
+    let mut runs: Vec<Run> = Vec::new();
+    let groups = Vec::from_iter(lines.chunk_by(|left, right| (left.len() >= LONG_LINE) == (right.len() >= LONG_LINE)));
+    for (index, group) in groups.iter().enumerate() {
+        let text = group.concat();
+        let is_gap = index > 0 && index + 1 < groups.len() && text.len() <= MAX_GAP;
+        let is_shared = is_gap || group.iter().any(|line| line.len() >= LONG_LINE);
+        match runs.last_mut() {
+            Some(last) if last.is_shared && is_shared => last.text.push_str(&text),
+            _ => runs.push(Run { is_shared, text }),
         }
     }
     let (mut parts, mut chunks) = (Vec::new(), BTreeMap::new());
-    let mut room = MAX_PART;
-    for (is_long, piece) in pieces {
-        if !is_long && piece.len() <= room {
-            room -= piece.len();
-            parts.push(Part::Text(piece));
+    let mut room = MAX_TEXT;
+    for Run { is_shared, text } in runs {
+        if !is_shared && text.len() <= room {
+            room -= text.len();
+            parts.push(Part::Text(text));
             continue;
         }
-        let name = format!("{CHUNK_PREFIX}{project}-{}", chunk_digest(piece.as_bytes()));
-        parts.push(Part::Chunk(name.clone()));
-        chunks.insert(name, piece);
+        let mut rest = text.as_str();
+        while !rest.is_empty() {
+            let piece;
+            (piece, rest) = rest.split_at(rest.floor_char_boundary(MAX_CHUNK));
+            let name = format!("{CHUNK_PREFIX}{project}-{}", chunk_digest(piece.as_bytes()));
+            parts.push(Part::Chunk(name.clone()));
+            chunks.insert(name, piece.to_owned());
+        }
     }
     (parts, chunks)
 }
@@ -113,7 +130,7 @@ pub(super) async fn write(
     secret["data"] = json!({KEY: BASE64.encode(json!(parts).to_string().as_bytes())});
     // The release's Secret is written first, so that its chunks never count as unused.
     create_once(session, &secret).await?;
-    write_chunks(session, project, chunks).await
+    write_chunks(session, project, &chunks).await
 }
 
 /// Creates an object, unless an interrupted run of the same operation has.
@@ -124,9 +141,9 @@ pub(super) async fn create_once(session: &Session<'_>, manifest: &Value) -> Resu
     }
 }
 
-async fn write_chunks(session: &Session<'_>, project: &str, chunks: BTreeMap<String, String>) -> Result<(), ApiError> {
+async fn write_chunks(session: &Session<'_>, project: &str, chunks: &BTreeMap<String, String>) -> Result<(), ApiError> {
     for (name, text) in chunks {
-        if session.find(&SECRETS, &name).await?.is_none() {
+        if session.find(&SECRETS, name).await?.is_none() {
             let metadata = json!({"name": name, "namespace": session.namespace(), "labels": {RECORD_LABEL: project}});
             let data = json!({KEY: BASE64.encode(text.as_bytes())});
             create_once(session, &json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data}))
@@ -143,7 +160,21 @@ pub(crate) async fn pack_order(session: &Session<'_>, project: &str, order: &Val
         return Ok(json!([Part::Text(whole)]).to_string());
     }
     let (parts, chunks) = split(project, &format!("{order:#}"));
-    write_chunks(session, project, chunks).await?;
+    // A refused order leaves its chunks, and they must fill no quota for the next order or for the team.
+    for is_last_attempt in [false, true] {
+        match write_chunks(session, project, &chunks).await {
+            Err(error) if error.reason == Reason::Forbidden => {
+                remove_unused(session, project, &History::read(session, project).await?.releases).await?;
+                if is_last_attempt {
+                    return Err(error);
+                }
+            }
+            written => {
+                written?;
+                break;
+            }
+        }
+    }
     Ok(json!(parts).to_string())
 }
 
@@ -219,8 +250,17 @@ mod tests {
             Part::Chunk(name) => chunks[name].clone(),
         };
         assert!(parts.iter().map(piece).collect::<String>() == text(1));
-        assert!(json!(parts).to_string().len() < 2 * MAX_PART);
-        assert!(chunks.values().all(|chunk| chunk.len() <= MAX_PART));
+        assert!(json!(parts).to_string().len() < 2 * MAX_TEXT);
+        assert!(chunks.values().all(|chunk| chunk.len() <= MAX_CHUNK));
         assert!(split("shop", &text(2)).1.keys().eq(chunks.keys()), "only the short line has changed");
+    }
+
+    #[test]
+    fn files_of_a_directory_share_their_chunks() {
+        let file = |index: usize| format!("\"photo{index}\": {{\n\"{index}{}\"\n}},\n", "x".repeat(27_000));
+        let text = |version: u32| format!("{{\n{version}\n{}}}", (0..30).map(file).collect::<String>());
+        let chunks = split("shop", &text(1)).1;
+        assert_eq!(chunks.len(), 2);
+        assert!(split("shop", &text(2)).1.keys().eq(chunks.keys()));
     }
 }
