@@ -1,7 +1,7 @@
 //! The changes that wait for a service's new version, because its old one still serves.
 //!
-//! The changes concern the service's ports and routes. If the service has been renamed, they also concern all objects
-//! of its old name.
+//! The changes concern the service's ports, routes and network policy, and the removed services that the old version
+//! calls. If the service has been renamed, they also concern all objects of its old name.
 
 use data_encoding::HEXLOWER;
 use quorate_client::output::object_name;

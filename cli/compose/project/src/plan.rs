@@ -156,7 +156,7 @@ impl Plan {
         let mut obsolete = if settings.is_release() { obsolete(target, observed, &all_kinds) } else { Vec::new() };
         obsolete.retain(|stored| !predecessors.contains(stored));
         for (plan, service) in services.iter_mut().zip(&updated) {
-            plan.handover = handover::plan(service, plan, &updated, observed, &mut obsolete);
+            plan.handover = handover::plan(service, plan, target, observed, &mut obsolete);
         }
         let of_kinds = |kinds: &[&Kind]| -> Vec<Object> {
             obsolete.iter().filter(|object| kinds.iter().any(|kind| kind.kind == object.kind())).cloned().collect()

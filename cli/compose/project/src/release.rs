@@ -25,6 +25,7 @@ use quorate_compose::RECORD_LABEL;
 use quorate_objects::{
     compose::release::{CopyKind, CopyPart, KEPT_COPY, Outcome, RELEASE, Release, SUMMARY_KEY, Source},
     kinds::{CONFIGMAPS, PERSISTENTVOLUMECLAIMS, PODS, REPLICASETS},
+    object::Object,
 };
 use quorate_proto::{
     error::{ApiError, Reason},
@@ -33,7 +34,7 @@ use quorate_proto::{
 use quorate_storage::volume_backup;
 use serde_json::json;
 
-pub(crate) use self::contents::{Contents, LoadedName, ReleasedService};
+pub(crate) use self::contents::{Contents, LoadedName, ReleasedService, programs};
 use crate::journal::Journal;
 
 /// The number of releases in the history.
@@ -151,8 +152,7 @@ impl History {
     /// Records what the cluster shows of the current release: which of its tasks have finished, and whether it is good.
     pub(crate) async fn observe_current(&mut self, session: &Session<'_>) -> Result<(), ApiError> {
         let Some(current) = self.current() else { return Ok(()) };
-        let objects =
-            inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&REPLICASETS, &PODS]].concat()).await?;
+        let objects = self.observed_objects(session).await?;
         let mut contents = None;
         if current.outcome != Outcome::Ready {
             contents = match self.contents(session, current).await {
@@ -163,6 +163,11 @@ impl History {
         }
         let observed = observation::observe(current, contents.as_ref(), &objects, session.clock.wall());
         self.replace_current(session, observed).await
+    }
+
+    /// Lists the objects that tell the outcome of the current release.
+    pub(crate) async fn observed_objects(&self, session: &Session<'_>) -> Result<Vec<Object>, ApiError> {
+        inventory::list(session, &self.project, &[WORKLOAD_KINDS, &[&REPLICASETS, &PODS]].concat()).await
     }
 
     async fn replace_current(&mut self, session: &Session<'_>, release: Release) -> Result<(), ApiError> {

@@ -8,20 +8,22 @@ use quorate_objects::{
     accessors::PodSpec,
     host_paths::written_paths,
     json_list::items,
-    kinds::{INGRESSES, SERVICES},
+    kinds::{INGRESSES, NETWORKPOLICIES, SERVICES},
     object::Object,
     pod::task,
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
+use quorate_routing::network_policy::HOST_PORT_RULE;
 use serde_json::{Value, json};
 
-use super::{Change, Effect, Observed, ServicePlan};
+use super::{Change, Effect, Observed, ServicePlan, Target};
 use crate::{
     handover::{Handover, Moment, version_of},
     lifecycle, readiness,
+    release::programs,
 };
 
-/// The number of ports above which a Service is changed at once instead of in a handover. The limit bounds the
+/// The number of ports or rules above which an object is changed at once instead of in a handover. The limit bounds the
 /// handovers, which an operation stores with every report.
 const MAX_PORTS: usize = 100;
 
@@ -29,7 +31,7 @@ const MAX_PORTS: usize = 100;
 pub(super) fn plan(
     service: &Service,
     plan: &mut ServicePlan,
-    updated: &[&Service],
+    target: &Target,
     observed: &Observed,
     obsolete: &mut Vec<Object>,
 ) -> Option<Handover> {
@@ -44,16 +46,21 @@ pub(super) fn plan(
     let moment = if may_serve && (starts_first || returns) { Moment::Readiness } else { Moment::Start };
 
     // A port that moves to another service is needed there at once.
-    let others = updated.iter().filter(|other| other.name != service.name).flat_map(|other| &other.resources);
+    let others =
+        target.updated().into_iter().filter(|other| other.name != service.name).flat_map(|other| &other.resources);
     let taken: BTreeSet<String> = others.flat_map(|resource| published_ports(&resource.object)).collect();
+    // The old version may not be meant for the public that the new one gets.
+    let has_other_version = former.is_some() || plan.workload.effect == Effect::Update;
     let mut writes = Vec::new();
     for (change, resource) in plan.resources.iter_mut().zip(&service.resources) {
         let is_route = change.manifest.object.kind() == INGRESSES.kind;
         let is_deferred = match change.effect {
-            Effect::Create => former.is_some() && (is_route || !published_ports(&resource.object).is_empty()),
+            Effect::Create => has_other_version && (is_route || !published_ports(&resource.object).is_empty()),
             Effect::Update if is_route => true,
             Effect::Update => {
-                writes.extend(keep_earlier_ports(change, &taken).then(|| resource.clone()));
+                let is_provisional =
+                    keep_earlier_ports(change, &taken, has_other_version) || keep_earlier_rules(change);
+                writes.extend(is_provisional.then(|| resource.clone()));
                 false
             }
             Effect::Repair | Effect::None => false,
@@ -65,10 +72,13 @@ pub(super) fn plan(
     }
     // A route leaves a port before its Service drops that port.
     writes.sort_by_key(|resource| resource.object["kind"] != *INGRESSES.kind);
+    let keeps_serving = moment == Moment::Readiness && plan.workload.effect != Effect::None;
+    let callees = if keeps_serving { callees(serving, target, observed, obsolete) } else { BTreeSet::new() };
     let is_still_used = |stored: &mut Object| {
         let is_route = ROUTING_KINDS.iter().any(|kind| kind.kind == stored.kind());
         let is_taken = !published_ports(&stored.clone().into_value()).is_disjoint(&taken);
-        service_of(stored) == Some(serving) && (is_route || former.is_some()) && !is_taken
+        let is_own = service_of(stored) == Some(serving) && (is_route || former.is_some());
+        is_own && !is_taken || service_of(stored).is_some_and(|name| callees.contains(name))
     };
     let stub = |it: Object| json!({"apiVersion": it.api_version(), "kind": it.kind(), "metadata": {"name": it.name()}});
     let removals: Vec<Value> = obsolete.extract_if(.., is_still_used).map(stub).collect();
@@ -83,6 +93,28 @@ fn may_serve(service: &str, observed: &Observed) -> bool {
     let should_run = |it: &Object| !lifecycle::is_stopped(it) && !task::is_finished_workload(it, pods.clone());
     let mut workloads = observed.of_kinds(WORKLOAD_KINDS).filter(|it| service_of(it) == Some(service));
     pods.clone().any(|pod| pod.as_pod().is_ready()) || workloads.any(should_run)
+}
+
+/// Returns the obsolete services that the serving version of a service depends on or names, and that can run beside the
+/// new services because they have no domain, published port or volume.
+fn callees(service: &str, target: &Target, observed: &Observed, obsolete: &[Object]) -> BTreeSet<String> {
+    let released = target.current.as_ref().and_then(|current| current.service(service));
+    let mut used: BTreeSet<&str> =
+        released.iter().flat_map(|released| &released.dependencies).map(|it| it.service.as_str()).collect();
+    // After a failed release, only the pods still have the serving definition.
+    for pod in readiness::pods(&observed.objects, Some(service)).filter(|pod| pod.as_pod().is_ready()) {
+        let texts = programs(pod.as_pod().spec().as_json());
+        used.extend(texts.into_iter().flat_map(|text| text.split(|it: char| !it.is_alphanumeric() && it != '-')));
+    }
+    let is_exclusive = |name: &str| {
+        obsolete.iter().any(|it| service_of(it) == Some(name) && !places(&it.clone().into_value()).is_empty())
+    };
+    let workloads = obsolete.iter().filter(|it| WORKLOAD_KINDS.iter().any(|kind| kind.kind == it.kind()));
+    workloads
+        .filter_map(service_of)
+        .filter(|name| used.contains(name) && !is_exclusive(name))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the name of the obsolete service from which a service takes over a domain, a port or a volume. After a failed
@@ -119,9 +151,9 @@ fn port_name(port: &Value) -> String {
     format!("port {}/{}", port["port"], port["protocol"].as_str().unwrap_or("TCP"))
 }
 
-/// Makes the write of a Service keep its earlier ports, except for the ports that other services have `taken`. Returns
-/// whether the write has changed.
-fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>) -> bool {
+/// Makes the write of a Service keep its earlier ports, except for the ports that other services have `taken`. If the
+/// service `has_other_version`, it publishes no new port yet. Returns whether the write has changed.
+fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>, has_other_version: bool) -> bool {
     const PORTS: &[&str] = &["spec", "ports"];
     let Some(stored) = change.stored.as_ref().filter(|stored| stored.kind() == SERVICES.kind) else { return false };
     let desired = change.manifest.object.items(PORTS);
@@ -135,11 +167,52 @@ fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>) -> bool {
     let stays = |port: &Value| {
         desired.iter().any(|it| port_name(it) == port_name(port) && it["targetPort"] == port["targetPort"])
     };
-    if earlier.iter().all(stays) || earlier.len() + desired.len() > MAX_PORTS {
+    let is_new = |port: &&Value| earlier.iter().all(|it| port_name(it) != port_name(port));
+    let mut added: Vec<Value> = desired.iter().filter(is_new).cloned().collect();
+    // A Service needs at least one port.
+    let delays_added = is_published && has_other_version && !added.is_empty() && !earlier.is_empty();
+    if earlier.iter().all(stays) && !delays_added || earlier.len() + desired.len() > MAX_PORTS {
         return false;
     }
-    let is_new = |port: &&Value| earlier.iter().all(|it| port_name(it) != port_name(port));
-    let added: Vec<Value> = desired.iter().filter(is_new).cloned().collect();
+    if delays_added {
+        added.clear();
+    }
     change.manifest.object.set(PORTS, [earlier, added].concat());
     true
+}
+
+/// Makes the write of a NetworkPolicy keep its earlier rules, which admit the old version's ports and networks. Returns
+/// whether the write has changed.
+fn keep_earlier_rules(change: &mut Change) -> bool {
+    let Some(stored) = change.stored.as_ref().filter(|stored| stored.kind() == NETWORKPOLICIES.kind) else {
+        return false;
+    };
+    // The stored rules have the server's defaults, and would never equal the new ones.
+    let Some(applied) = super::last_applied(stored) else { return false };
+    let policy = &mut change.manifest.object;
+    let mut has_changed = false;
+    for (field, direction) in [("ingress", "Ingress"), ("egress", "Egress")] {
+        let path = ["spec", field];
+        let mut rules = policy.items(&path).to_vec();
+        let earlier = applied.items(&path);
+        let is_restricted = policy.items(&["spec", "policyTypes"]).contains(&json!(direction));
+        if !is_restricted || rules.len() + earlier.len() > MAX_PORTS {
+            continue;
+        }
+        for (index, rule) in earlier.iter().enumerate() {
+            // Without its annotation, which can name only one rule, this rule would open its ports to everyone.
+            let is_for_host_ports =
+                field == "ingress" && applied.annotation(HOST_PORT_RULE) == Some(&index.to_string());
+            if rules.contains(rule) || is_for_host_ports && policy.annotation(HOST_PORT_RULE).is_some() {
+                continue;
+            }
+            if is_for_host_ports {
+                policy.set(&["metadata", "annotations", HOST_PORT_RULE], rules.len().to_string());
+            }
+            rules.push(rule.clone());
+            policy.set(&path, rules.clone());
+            has_changed = true;
+        }
+    }
+    has_changed
 }

@@ -47,7 +47,8 @@ fn serving(services: &str) -> Observed {
     for service in &project.services {
         let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
         let metadata = json!({"name": service.name, "labels": {SERVICE_LABEL: service.name}});
-        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "status": status});
+        let spec = &service.workload.object["spec"]["template"]["spec"];
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": status});
         objects.push(Object::from_value(pod).unwrap());
     }
     Observed { objects, ..Observed::default() }
@@ -149,4 +150,56 @@ fn second_attempt_at_a_rename_keeps_the_old_service_too() {
         assert!(plan.changes().all(|change| change.manifest.object.kind() != "Ingress"));
         assert_eq!(plan.services[0].handover.as_ref().unwrap().moment, Moment::Readiness);
     }
+}
+
+#[test]
+fn policy_admits_the_old_version_until_the_new_one_is_ready() {
+    let service = |port: &str| {
+        format!("web: {{image: web, restart: always, ports: ['{port}'], x-quorate: {{domain: shop.test, port: 80}}}}")
+    };
+    let policy = |from: &str, to: &str| {
+        let plan = plan(&service(from), &service(to));
+        assert!(plan.describe().iter().any(|line| line.starts_with("networkpolicy") && line.ends_with("web is ready")));
+        plan.changes().map(|it| it.manifest.object.clone()).find(|it| it.kind() == "NetworkPolicy").unwrap()
+    };
+    let ports = |policy: &Object| {
+        Vec::from_iter(policy.items(&["spec", "ingress"]).iter().filter_map(|rule| rule["ports"][0]["port"].as_u64()))
+    };
+    assert_eq!(ports(&policy("7021:8080", "7021:9090")), [9090, 8080]);
+
+    let of_one_address = policy("192.0.2.1:7021:8080", "7021:9090");
+    assert_eq!(ports(&of_one_address), [9090, 8080]);
+    assert_eq!(of_one_address.annotation(quorate_routing::network_policy::HOST_PORT_RULE), Some("2"));
+}
+
+#[test]
+fn removed_service_stays_while_the_old_version_calls_it() {
+    let services = |api: &str, more: &str| {
+        let web = format!(
+            "{{image: web, restart: always, command: ['http://{api}:80'], x-quorate: {{domain: shop.test, port: 80}}}}"
+        );
+        format!(
+            "web: {web}, {api}: {{image: api, restart: always{more}}}, {api}-worker: {{image: api, restart: always}}"
+        )
+    };
+    let deleted_first = |more: &str| {
+        let plan = plan(&services("api", more), &services("backend", ""));
+        Vec::from_iter(plan.obsolete_workloads.iter().map(|it| it.name().to_owned()))
+    };
+    assert_eq!(deleted_first(""), ["api-worker"]);
+    assert_eq!(deleted_first(", volumes: ['data:/data']"), ["api", "api-worker"]);
+}
+
+#[test]
+fn old_version_gets_no_new_domain_or_port() {
+    let service = |version: u32, keys: &str| format!("web: {{image: 'web:{version}', restart: always, {keys}}}");
+    let public = "ports: ['81:81', '80:80'], x-quorate: {domain: shop.test, port: 80}";
+    let opened = |from: &str| {
+        let plan = plan(&service(1, from), &service(2, public));
+        assert!(plan.changes().all(|change| change.manifest.object.kind() != "Ingress"));
+        assert!(plan.describe().iter().any(|line| line.contains("web-published would be written once web is ready")));
+        let published = plan.changes().find(|change| change.manifest.object.name() == "web-published");
+        published.map(|change| change.manifest.object.items(&["spec", "ports"]).len())
+    };
+    assert_eq!([opened("expose: [80]"), opened("ports: ['81:81']")], [None, Some(1)]);
 }

@@ -50,7 +50,7 @@ pub(crate) struct ReleasedService {
     pub(crate) name: String,
     resources: Vec<Value>,
     pub(crate) workload: Value,
-    dependencies: Vec<Dependency>,
+    pub(crate) dependencies: Vec<Dependency>,
     update_order: UpdateOrder,
     /// The service's loaded images. A later load can give their names to other images.
     pub(crate) loaded: Vec<LoadedName>,
@@ -217,10 +217,9 @@ impl Contents {
     }
 }
 
-/// Returns the texts in a workload's `spec` that decide what its containers do: images, commands, variables and the names
+/// Returns the texts in a pod's `spec` that decide what its containers do: images, commands, variables and the names
 /// of what they mount. The server's defaults add none of them.
-pub(super) fn programs(spec: &Value) -> BTreeSet<&str> {
-    let pod = &spec["template"]["spec"];
+pub(crate) fn programs(pod: &Value) -> BTreeSet<&str> {
     let containers = pod["containers"].as_array().into_iter().flatten();
     let parts = containers.flat_map(|it| ["image", "command", "args", "env", "envFrom"].map(|key| &it[key]));
     let (mut pending, mut texts): (Vec<&Value>, _) = (parts.chain([&pod["volumes"]]).collect(), BTreeSet::new());
@@ -268,7 +267,7 @@ impl ReleasedService {
 
     /// Returns whether both run the same programs with the same inputs, on however many pods.
     pub(crate) fn has_same_programs(&self, other: &Self) -> bool {
-        self.has_same_images(other) && programs(&self.workload["spec"]) == programs(&other.workload["spec"])
+        self.has_same_images(other) && programs(self.pod_spec().as_json()) == programs(other.pod_spec().as_json())
     }
 
     pub(crate) fn has_same_resources(&self, other: &Self) -> bool {

@@ -162,7 +162,7 @@ fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]
         return false;
     };
     // After `rollout undo` or `set image`, the ready pods do not have the release's definition.
-    if programs(&applied["spec"]) != programs(workload.at(&["spec"]).unwrap_or_default()) {
+    if programs(&applied["spec"]["template"]["spec"]) != programs(workload.as_workload().pod_spec().as_json()) {
         return false;
     }
     // A migration that hangs counts as ready like any running container, so only its completion counts.
