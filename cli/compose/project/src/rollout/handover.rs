@@ -6,8 +6,16 @@ use quorate_commands::{
     resource::compose,
 };
 use quorate_compose::{Condition, Service};
-use quorate_objects::object::Object;
-use quorate_proto::error::{ApiError, Reason};
+use quorate_objects::{
+    compose::PROJECT_LABEL,
+    kinds::{DEPLOYMENTS, REPLICASETS},
+    object::Object,
+};
+use quorate_policy::workload::rollout::{REVISION, ROLLED_OUT};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::Propagation,
+};
 use tokio::time::Instant;
 
 use super::step::{Action, Step};
@@ -29,6 +37,38 @@ pub(super) async fn store_handover(
     let Some(handover) = handover else { return Ok(()) };
     journal.notes.borrow_mut().handovers.push(handover);
     journal.save().await
+}
+
+/// Deletes the pods of a version that a write of `service` has just replaced while it waited for its handover. They
+/// could still become ready, but would get no routes. `objects` are from before that write.
+pub(super) async fn end_replaced_version(
+    session: &Session<'_>,
+    journal: &Journal,
+    service: &Service,
+    objects: &[Object],
+) -> Result<(), CliError> {
+    let is_own = |it: &&Object| it.kind() == DEPLOYMENTS.kind && service_of(it) == Some(&service.name);
+    let Some(deployment) = objects.iter().find(is_own) else { return Ok(()) };
+    let Some(version) = write::last_manifest(deployment).as_ref().map(version_of) else { return Ok(()) };
+    let was_waiting =
+        journal.notes.borrow().handovers.iter().any(|it| it.service == service.name && it.version == version);
+    // Otherwise the Deployment ends those pods itself, and needs their ReplicaSet to wait for that.
+    let starts_first = service.update_order.stops_first_because.is_none();
+    if !was_waiting || !starts_first || version == version_of(&service.workload.object) {
+        return Ok(());
+    }
+    let mut sets =
+        inventory::list(session, deployment.label(PROJECT_LABEL).unwrap_or_default(), &[&REPLICASETS]).await?;
+    // After an automatic rollback, the revision is that of the version which serves.
+    sets.retain(|set| {
+        let is_latest = set.is_owned_by(deployment) && set.annotation(REVISION) == deployment.annotation(REVISION);
+        let has_served = set.annotation(ROLLED_OUT).is_some() || set.as_workload().ready_replicas() > Some(0);
+        is_latest && !has_served
+    });
+    for set in &sets {
+        inventory::delete(session, set, Propagation::Background).await?;
+    }
+    Ok(())
 }
 
 /// Completes the handovers of the versions that are ready among `objects`, and returns them.

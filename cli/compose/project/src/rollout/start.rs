@@ -27,7 +27,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    handover::{hand_over, hand_over_to_ready, interrupt_outdated_plan, store_handover},
+    handover::{end_replaced_version, hand_over, hand_over_to_ready, interrupt_outdated_plan, store_handover},
     step::{Action, Step},
     workload::{self, Rerun},
 };
@@ -199,6 +199,7 @@ impl<'a> Tracker<'a> {
                 store_handover(journal, self.step.service, self.step.handover.take()).await?;
                 let written = Box::pin(workload::apply(session, self.step.service, update, objects, deadline)).await?;
                 journal.facts.borrow_mut().held_services.remove(name);
+                Box::pin(end_replaced_version(session, journal, self.step.service, objects)).await?;
                 if written.workload.is_none() {
                     self.state.phase = Phase::Completed;
                     self.is_reported = true;
