@@ -31,7 +31,7 @@ use crate::{
 /// as having been in use.
 const PROBATION: i64 = 3600;
 
-/// The seconds after its readiness in which a crash still fails a release.
+/// The seconds after its readiness in which a crash or a failed health check still fails a release.
 const FIRST_MINUTE: i64 = 60;
 
 /// The seconds since its last restart after which a container no longer counts as crashing. The time since its exit would
@@ -56,8 +56,8 @@ pub(super) fn observe(release: &Release, contents: Option<&Contents>, objects: &
         if now.as_second() - ready_at > FIRST_MINUTE && runs_steadily(objects, now) {
             return Release { outcome: Outcome::Ready, cause: None, ..observed };
         }
-        let crash = early_crash(release, ready_at, objects).filter(|_| release.outcome == Outcome::Ready);
-        return crash.map_or(observed.clone(), failed);
+        let fault = early_crash(release, ready_at, objects).or_else(|| early_ill_health(release, objects, now));
+        return fault.filter(|_| release.outcome == Outcome::Ready).map_or(observed.clone(), failed);
     }
     let Some(contents) = contents else { return observed };
     let mut pending = contents.services.iter().filter(|service| !has_served(service, contents, objects)).peekable();
@@ -111,7 +111,7 @@ fn failure(service: &ReleasedService, objects: &[Object], now: Timestamp) -> Opt
     let pods = readiness::pods(objects, Some(name));
     let cause = if pods.clone().any(|pod| pod.as_pod().keeps_exiting() || task::failed_container(pod).is_some()) {
         "keeps exiting"
-    } else if pods.clone().any(|pod| time_until_unhealthy(pod, now).is_some_and(|time| time.is_zero())) {
+    } else if pods.clone().any(|pod| is_unhealthy(pod, now)) {
         "is unhealthy"
     } else if workloads(objects).any(|it| service_of(it) == Some(name) && it.is_true(ROLLED_BACK)) {
         "has returned to its previous version"
@@ -152,8 +152,19 @@ fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<S
     })
 }
 
+/// Describes a pod that a release in its first minute has started, and that Docker would call unhealthy.
+fn early_ill_health(release: &Release, objects: &[Object], now: Timestamp) -> Option<String> {
+    let unhealthy = own_pods(release, objects).find(|pod| is_unhealthy(pod, now));
+    let service = service_of(unhealthy.filter(|_| is_on_probation(release, now.as_second()))?)?;
+    Some(format!("in its first minute, service {service} has become unhealthy"))
+}
+
+fn is_unhealthy(pod: &Object, now: Timestamp) -> bool {
+    time_until_unhealthy(pod, now).is_some_and(|time| time.is_zero())
+}
+
 /// Returns whether a service has been ready with its definition, even if it no longer is.
-fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]) -> bool {
+pub(crate) fn has_served(service: &ReleasedService, contents: &Contents, objects: &[Object]) -> bool {
     let Some(workload) = workloads(objects).find(|it| service_of(it) == Some(&service.name)) else { return false };
     let applied = last_manifest(workload);
     let containers = "/spec/template/spec/containers";
@@ -199,7 +210,7 @@ fn workloads(objects: &[Object]) -> impl Iterator<Item = &Object> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_compose::SERVICE_LABEL;
+    use quorate_objects::compose::{PROJECT_LABEL, SERVICE_LABEL, UNHEALTHY_AFTER};
     use quorate_schema::patch::LAST_APPLIED;
     use serde_json::{Value, json};
 
@@ -257,6 +268,25 @@ mod tests {
         };
         assert_eq!(ready_at("NodeLost", 130), Some(130));
         assert_eq!([ready_at("ContainersNotReady", 130), ready_at("NodeLost", 200)], [Some(100); 2]);
+    }
+
+    #[test]
+    fn service_that_turns_unhealthy_in_the_first_minute_fails_a_ready_release() {
+        let ready = Release { outcome: Outcome::Ready, ready_at: Some(100), time: 90, ..Release::default() };
+        let time = |seconds: i64| Timestamp::from_second(seconds).unwrap();
+        let outcome = |started: i64, now: i64| {
+            let status =
+                json!({"name": "web", "ready": false, "state": {"running": {"startedAt": time(started).to_string()}}});
+            let pod = json!({"apiVersion": "v1", "kind": "Pod",
+                "metadata": {"name": "web", "creationTimestamp": time(95).to_string(),
+                    "labels": {PROJECT_LABEL: "shop", SERVICE_LABEL: "web"}, "annotations": {UNHEALTHY_AFTER: "web=10"}},
+                "spec": {"containers": [{"name": "web", "readinessProbe": {"exec": {"command": ["true"]}}}]},
+                "status": {"phase": "Running", "containerStatuses": [status]}});
+            observe(&ready, None, &[Object::from_value(pod).unwrap()], time(now)).outcome
+        };
+        assert_eq!(outcome(95, 130), Outcome::Failed);
+        assert_eq!(outcome(125, 130), Outcome::Ready, "it is starting again, as after a reboot");
+        assert_eq!(outcome(95, 300), Outcome::Ready, "its first minute is over");
     }
 
     #[test]
