@@ -14,7 +14,7 @@ use quorate_commands::volume::{
     follow, format,
     project::{confirm, release_copy},
 };
-use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy, Release, Source};
+use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy, Outcome, Release, Source};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
@@ -204,28 +204,34 @@ pub(crate) fn print_undo(session: &mut Session<'_>, history: &History) -> io::Re
 /// Returns the current release with the data that it has replaced, if it is a return to the data of release `target`.
 fn restored_release(releases: &[Release], target: u32) -> Option<(&Release, &DataCopy)> {
     let current = releases.last().filter(|current| current.source == Source::Rollback { to: target })?;
-    let is_replaced = |copy: &&DataCopy| copy.parts.iter().any(|part| part.kind == CopyKind::Replaced);
-    Some((current, current.data_before.as_ref().filter(is_replaced)?))
+    Some((current, current.data_before.as_ref().filter(|_| current.has_replaced_data())?))
 }
 
-/// Returns the release with this number, or else the last good one before the current one.
+/// Returns the release with this number, or else the [`default_target`].
 fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<&Release, ApiError> {
     let missing = |because: String| ApiError::new(Reason::NotFound, FAILED, because).hint(HISTORY_HINT);
-    let (current, earlier) = releases.split_last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
+    let current = releases.last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
+    let target = match number {
+        Some(number) => releases.iter().rfind(|it| it.number == number),
+        None => default_target(releases, with_data),
+    };
+    target.ok_or_else(|| match number.or(current.source.repeats()) {
+        Some(number) => missing(format!("the project has no release {number}")),
+        None => missing(format!("no release before {} was ready", current.number)),
+    })
+}
+
+/// Returns the target of a rollback without a number: the last good release before the current one.
+pub(crate) fn default_target(releases: &[Release], with_data: bool) -> Option<&Release> {
+    let (current, earlier) = releases.split_last()?;
     // If the data stays, returning to a release that a good release merely repeats would change nothing.
     let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
-    let earlier = &earlier[..earlier.len().saturating_sub(repetitions)];
-    // Repeating the command must not return to the release that it has just left.
-    match number.or(current.source.repeats()) {
-        Some(number) => releases
-            .iter()
-            .rfind(|it| it.number == number)
-            .ok_or_else(|| missing(format!("the project has no release {number}"))),
-        None => earlier
-            .iter()
-            .rfind(|it| it.is_good())
-            .ok_or_else(|| missing(format!("no release before {} was ready", current.number))),
-    }
+    let last_good = earlier[..earlier.len().saturating_sub(repetitions)].iter().rfind(|it| it.is_good());
+    let Some(number) = current.source.repeats() else { return last_good };
+    // Repeating the command must not return to the release that it has just left, unless its target has never worked.
+    let repeated = releases.iter().rfind(|it| it.number == number)?;
+    let has_failed_again = current.outcome == Outcome::Failed && !repeated.is_good();
+    last_good.filter(|_| has_failed_again).or(Some(repeated))
 }
 
 /// Returns the data that a release had last, with its Unix time: the copy from before the next pod or task started.
@@ -304,7 +310,7 @@ async fn replace_data(
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::compose::release::Outcome::{self, Failed, Ready};
+    use quorate_objects::compose::release::Outcome::{Failed, Ready};
 
     use super::*;
 
@@ -324,6 +330,19 @@ mod tests {
         assert_eq!(choose(&releases, None, false).unwrap().number, 1);
         assert_eq!(choose(&releases, Some(3), false).unwrap().number, 3);
         assert!(choose(&releases, Some(9), false).is_err() && choose(&releases[..1], None, false).is_err());
+    }
+
+    #[test]
+    fn default_target_leaves_a_bad_release_to_which_a_rollback_has_returned() {
+        let rollback =
+            |number, to, outcome| Release { source: Source::Rollback { to }, ..release(number, outcome, None) };
+        let target = |last: Release| {
+            let releases = [release(1, Ready, None), release(2, Failed, None), rollback(3, 1, Ready), last];
+            choose(&releases, None, true).unwrap().number
+        };
+        assert_eq!(target(rollback(4, 2, Failed)), 3);
+        assert_eq!(target(rollback(4, 2, Ready)), 2, "it works now");
+        assert_eq!(target(rollback(4, 1, Failed)), 1, "the return to a good release is tried again");
     }
 
     #[test]

@@ -10,7 +10,7 @@ use quorate_commands::{
 };
 use quorate_compose::{FileSystem, Options, Project, Site};
 use quorate_objects::{
-    compose::release::{CopyKind, Outcome, Release},
+    compose::release::{Outcome, Release},
     source::{DirectoryChoices, ProjectMark},
 };
 use quorate_proto::{
@@ -187,7 +187,8 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
     let returned = release_of(&automatic_rollback.id);
     let outcome = match (automatic_rollback.progress.errors.first(), returned.and_then(|it| it.source.repeats())) {
         (None, Some(number)) => {
-            let data = if returned.is_some_and(has_replaced_data) { "and its data" } else { "with the present data" };
+            let data =
+                if returned.is_some_and(Release::has_replaced_data) { "and its data" } else { "with the present data" };
             report.errors.iter_mut().for_each(|error| error.hint = None);
             failure(format!("the project is back at release {number} {data}"), "`on-failure` has asked for that")
         }
@@ -196,10 +197,6 @@ fn summarize(operations: &[ProjectOperation], history: &History, id: &str, names
     // The outcome of the rollback comes first, because a problem shows only the start of a long cause.
     report.errors.insert(0, outcome);
     Some(report)
-}
-
-fn has_replaced_data(release: &Release) -> bool {
-    release.data_before.iter().flat_map(|copy| &copy.parts).any(|part| part.kind == CopyKind::Replaced)
 }
 
 /// Prints the output of an operation until its steps have ended. [`report`] has its result.

@@ -166,6 +166,12 @@ impl Release {
         self.is_good() || self.ready_at.is_some()
     }
 
+    /// Returns whether it is a rollback or a restore that has brought back earlier data.
+    #[must_use]
+    pub fn has_replaced_data(&self) -> bool {
+        self.data_before.iter().flat_map(|copy| &copy.parts).any(|part| part.kind == CopyKind::Replaced)
+    }
+
     /// Returns the commands that roll this release back, for a hint.
     #[must_use]
     pub fn rollback_hint(&self, project: &str, namespace: &str) -> String {

@@ -3,7 +3,7 @@
 use quorate_client::{error::CliError, session::Session};
 use quorate_commands::compose_state::inventory;
 use quorate_objects::compose::release::Outcome;
-use quorate_proto::rpc::project::Stage;
+use quorate_proto::{error::ApiError, rpc::project::Stage};
 use tokio::time::Instant;
 
 use super::{handover::hand_over_to_ready, start};
@@ -12,6 +12,7 @@ use crate::{
     journal::Journal,
     plan::Target,
     release::{History, observation},
+    rollback,
     settings::DEFAULT_TIMEOUT,
 };
 
@@ -23,10 +24,13 @@ pub(crate) async fn conclude(
     session: &mut Session<'_>,
     journal: &Journal,
     history: &mut History,
-    Target { contents, settings, .. }: &Target,
+    target: &Target,
     result: Result<(), CliError>,
 ) -> Result<(), CliError> {
+    let Target { contents, settings, .. } = target;
+    let kept_failure = if result.is_ok() { Box::pin(kept_failure(session, history, target)).await? } else { None };
     let (outcome, cause) = match &result {
+        Ok(()) if kept_failure.is_some() => (Outcome::Failed, kept_failure.clone()),
         Ok(()) if settings.waits_for_health => (Outcome::Ready, None),
         Ok(()) => (Outcome::Started, None),
         Err(error) if error.is_interruption() => return result,
@@ -48,19 +52,47 @@ pub(crate) async fn conclude(
     if let Err(error) = Box::pin(image_watch::update(session, &history.project, contents, current)).await {
         session.warn(&[format!("`x-quorate.update` has no effect: {}", error.cause())])?;
     }
-    if result.is_ok() {
+    if let Some(cause) = kept_failure {
+        session.warn(&[format!("release {} counts as failed, because {cause}", current.number)])?;
+    } else if result.is_ok() {
         let state = if settings.waits_for_health { "is ready" } else { "has started" };
         writeln!(session.console.out, "Release {} {state}", current.number)?;
     } else if let Some(good) = earlier.iter().rfind(|release| release.is_good()).filter(|_| !current.is_good()) {
         let has_copy = current.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty());
-        let with_data = if has_copy { ", and `rollback --data` also to the data from before this one" } else { "" };
+        let is_default = rollback::default_target(&history.releases, false).is_some_and(|it| it.number == good.number);
+        let command = if is_default { "rollback".to_owned() } else { format!("rollback {}", good.number) };
+        let with_data = if has_copy {
+            format!(", and `{command} --data` also to the data from before this one")
+        } else {
+            String::new()
+        };
         writeln!(
             session.console.err,
-            "note: `quorate compose rollback` returns to release {}{with_data}",
+            "note: `quorate compose {command}` returns to release {}{with_data}",
             good.number
         )?;
     }
     result
+}
+
+/// Describes a service that a deployment of other services has left in the version of a release that was not good. A
+/// rollback must not return to that version.
+async fn kept_failure(session: &Session<'_>, history: &History, target: &Target) -> Result<Option<String>, ApiError> {
+    let follows_failure = match &history.releases[..] {
+        [.., current] if current.outcome == Outcome::Ready => false,
+        [.., current] if current.outcome == Outcome::Failed => true,
+        [.., previous, _] => !previous.is_good(),
+        _ => false,
+    };
+    let updated = target.updated();
+    let mut kept = Vec::from_iter(&target.contents.services);
+    kept.retain(|service| updated.iter().all(|other| other.name != service.name));
+    if !follows_failure || kept.is_empty() {
+        return Ok(None);
+    }
+    let objects = history.observed_objects(session).await?;
+    let failed = kept.into_iter().find(|service| !observation::has_served(service, &target.contents, &objects));
+    Ok(failed.map(|service| format!("service {} keeps a version that has never been ready", service.name)))
 }
 
 fn summary(error: &CliError) -> String {
