@@ -115,6 +115,7 @@ pub(crate) async fn start(
     }
     let selection = deployed.with_dependencies(requested.clone());
     let services = deployed.selected(&selection);
+    Box::pin(hold::check_belong_to_data(session, project, &services, what)).await?;
     // Running a Job again deletes its pod.
     let mut repeated = deployed.selected(&requested);
     repeated.retain(|service| is_finished_job(&service.workload));
@@ -134,11 +135,13 @@ pub(crate) async fn restart(
     arguments: &ComposeRestart,
 ) -> Result<(), CliError> {
     let deployed = DeployedProject::load(session, options, project).await?;
-    let mut selection = deployed.select(session, &arguments.services, "failed to restart the services")?;
+    let what = "failed to restart the services";
+    let mut selection = deployed.select(session, &arguments.services, what)?;
     if !arguments.no_deps {
         selection = deployed.with_restarting_dependents(selection);
     }
     let services = deployed.selected(&selection);
+    Box::pin(hold::check_belong_to_data(session, project, &services, what)).await?;
     let mut replaced = services.clone();
     replaced.retain(|service| !is_stopped(&service.workload));
     container_data::ensure_none(session, project, &replaced, "restart").await?;

@@ -16,7 +16,10 @@ use quorate_objects::{
         task,
     },
 };
-use quorate_proto::{error::ApiError, rpc::Propagation};
+use quorate_proto::{
+    error::{ApiError, Reason},
+    rpc::Propagation,
+};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -25,6 +28,8 @@ use crate::{
     deployed::{DeployedProject, DeployedService, Selection},
     journal::Journal,
     readiness,
+    release::{History, programs},
+    write,
 };
 
 /// Stops all services of a project, and any pods that replace their pods, until the services are written or started
@@ -99,6 +104,34 @@ pub(crate) async fn start_again(
         .await?;
     journal.facts.borrow_mut().held_services.clone_from(earlier);
     Ok(())
+}
+
+/// Fails if the project's data has gone back, and an unfinished rollback or restore has left one of `services` in the
+/// version of another release. That version could damage the data again.
+pub(super) async fn check_belong_to_data(
+    session: &Session<'_>,
+    project: &str,
+    services: &[&DeployedService],
+    what: &str,
+) -> Result<(), ApiError> {
+    let history = match History::read(session, project).await {
+        // A role for starting and stopping services need not include the history.
+        Err(error) if error.reason == Reason::Forbidden => return Ok(()),
+        read => read?,
+    };
+    let mut unfinished = history.releases.iter().rev().take_while(|release| !release.is_good());
+    let Some(returned) = unfinished.find(|release| release.has_replaced_data()) else { return Ok(()) };
+    let contents = history.contents(session, history.current().unwrap_or(returned)).await?;
+    let is_other_version = |service: &&&DeployedService| {
+        let written = write::last_manifest(&service.workload).unwrap_or_default();
+        let released = contents.service(&service.name);
+        released.is_none_or(|it| programs(it.pod_spec().as_json()) != programs(&written["spec"]["template"]["spec"]))
+    };
+    let Some(service) = services.iter().find(is_other_version) else { return Ok(()) };
+    let because =
+        format!("the data has gone back, and service {} still has a version that could damage it", service.name);
+    let hint = "repeat the rollback or the restore; or correct the files, and deploy them with `quorate compose up`";
+    Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
 }
 
 /// Returns the patch with which an operation keeps the new pods of a workload stopped, if it can have any.
