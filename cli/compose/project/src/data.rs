@@ -222,7 +222,7 @@ async fn show_release(
     Ok(has_services || history.current().is_none())
 }
 
-fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
+pub(crate) fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
     ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
 }
 
@@ -301,8 +301,8 @@ pub(crate) async fn perform_restore(
         Box::pin(redeploy::replace_data(session, journal, project, DEFAULT_TIMEOUT, replace)).await?;
         Box::pin(lifecycle::stop_all(session, journal, project)).await?;
     }
-    if restoration.has_other_files {
-        Box::pin(restore_files(session, journal, &history, found.as_ref())).await?;
+    if restoration.restores_files() {
+        Box::pin(restore_files(session, journal, &history, restoration, found.as_ref())).await?;
     }
     let runs = keeps_services || earlier.is_some();
     let parts = journal.notes.borrow().replaced_data.clone();
@@ -351,11 +351,12 @@ async fn has_services(session: &Session<'_>, project: &str) -> Result<bool, ApiE
 }
 
 /// Replaces the restored files in the project's directory with the files of the release that runs on the restored data.
-/// The next `up` in that directory would otherwise deploy other definitions on the data.
+/// Any backup may have edits that were not deployed yet, which the next `up` in that directory would deploy on the data.
 async fn restore_files(
     session: &mut Session<'_>,
     journal: &Journal,
     history: &History,
+    restoration: &Restoration,
     release: Option<&Release>,
 ) -> Result<(), CliError> {
     // An unverified release may be forged, so its files must not replace the files that the owner deploys.
@@ -365,7 +366,8 @@ async fn restore_files(
             Ok(()) => return Ok(()),
             Err(error) => error.cause(),
         },
-        None => "the cluster has no verified record of it".to_owned(),
+        None if restoration.has_other_files => "the cluster has no verified record of it".to_owned(),
+        None => return Ok(()),
     };
     let advice = "before the next `up`, see what it would change with `quorate compose up --dry-run`";
     let warning = format!("the restored Compose files may differ from the release that runs on this data ({because})");

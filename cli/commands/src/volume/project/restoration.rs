@@ -10,7 +10,10 @@ use std::io::Read;
 
 use quorate_args::{compose::ComposeRestore, volume::OperationWaitArgs};
 use quorate_client::{error::CliError, output::short_backup_id, session::Session};
-use quorate_objects::compose::release::{CopyKind, CopyPart};
+use quorate_objects::compose::{
+    PROJECT_CLAIM,
+    release::{CopyKind, CopyPart},
+};
 use quorate_objects::{
     kinds::{CONFIGMAPS, NAMESPACES},
     object::Object,
@@ -63,7 +66,7 @@ pub struct Restoration {
     /// The ID of the release that has written the newest of the chosen backups. A release can run on older data, which it
     /// migrates, but not on newer data.
     pub release: Option<String>,
-    /// Whether the restored Compose files need not be those of that release.
+    /// Whether the restored Compose files were backed up with another release.
     pub has_other_files: bool,
     /// The claims of each standby that takes over, instead of a backup.
     #[serde(default)]
@@ -153,6 +156,12 @@ impl Restoration {
             standbys: standbys.iter().map(|standby| standby.claims.clone()).collect(),
             is_takeover: false,
         }
+    }
+
+    /// Returns whether it brings back the files in the project's directory.
+    #[must_use]
+    pub fn restores_files(&self) -> bool {
+        self.plan.restores.values().flatten().any(|claim| claim == PROJECT_CLAIM)
     }
 
     /// Describes the start of a project on a standby that has taken over. `release` has written its copy.
