@@ -244,12 +244,15 @@ pub(crate) async fn decide(
             stored.creation_timestamp().and_then(|time| time.parse::<Timestamp>().ok()).map(Timestamp::as_second);
         let is_unwritten = remote.as_ref().is_ok_and(|remote| remote.last_modified <= created);
         let differs = !remote.is_ok_and(|remote| remote.contents == local.contents);
-        if differs && !is_unwritten && local.last_modified > created {
+        let is_edited = local.last_modified > created;
+        // If neither side has a newer file, one of them has lost a file, and a container may have deleted it.
+        let is_shipped = differs && is_unwritten && is_edited;
+        if differs && !is_shipped && (is_edited || is_unwritten) {
             session.warn(&[format!(
                 "volume {name} keeps its data; `{command} --replace-directory {path}` ships the new files"
             )])?;
         }
-        return Ok(decision(differs && is_unwritten, shipment));
+        return Ok(decision(is_shipped, shipment));
     };
     if [&known.contents, &local.contents].contains(&&remote?.contents) {
         return Ok(decision(true, shipment));
