@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    release::History,
+    release::{Contents, History},
     settings::{Tasks, UpSettings},
     volume_population::{MIN_STEP_TIMEOUT, copy_pod, with_copy_pod},
 };
@@ -329,8 +329,11 @@ pub(crate) async fn keep_late_writes(
 }
 
 /// Lets an earlier release mount the present version of each directory to which a container has written.
-pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Project) -> Result<(), CliError> {
-    let id = project.id.clone();
+pub(crate) async fn keep_written(
+    session: &mut Session<'_>,
+    id: &ProjectId,
+    contents: &mut Contents,
+) -> Result<(), CliError> {
     let workloads = inventory::list(session, &id.name, WORKLOAD_KINDS).await?;
     let mut seen = BTreeSet::new();
     for workload in &workloads {
@@ -339,10 +342,8 @@ pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Projec
             let is_other_version = |name: &&mut Value| {
                 name.as_str().is_some_and(|name| name != present && first_version(name) == first_version(present))
             };
-            let volumes = project
-                .services
-                .iter_mut()
-                .filter_map(|it| it.workload.object.pointer_mut("/spec/template/spec/volumes"));
+            let volumes =
+                contents.services.iter_mut().filter_map(|it| it.workload.pointer_mut("/spec/template/spec/volumes"));
             let volumes = volumes.filter_map(Value::as_array_mut).flatten();
             let names = volumes.filter_map(|volume| volume.pointer_mut("/persistentVolumeClaim/claimName"));
             let earlier: Vec<&mut Value> = names.filter(is_other_version).collect();
@@ -352,7 +353,7 @@ pub(crate) async fn keep_written(session: &mut Session<'_>, project: &mut Projec
             let known = session.find(&PERSISTENTVOLUMECLAIMS, present).await?.as_ref().and_then(Shipment::of);
             let container = spec["containers"][0]["name"].as_str().unwrap_or_default();
             let location = Location { file: "the present release".into(), line: 1 };
-            let remote = Box::pin(read_claim(session, &id, spec, container, present, &location)).await;
+            let remote = Box::pin(read_claim(session, id, spec, container, present, &location)).await;
             if known.zip(remote.ok()).is_none_or(|(known, remote)| known.contents != remote.contents) {
                 session
                     .warn(&[format!("volume {present} stays mounted, because a container may have written to it")])?;

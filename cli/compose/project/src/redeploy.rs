@@ -40,7 +40,7 @@ use quorate_storage::in_place::InPlace;
 use serde_json::{Value, json};
 
 use crate::{
-    admission, build, directories,
+    admission, build, data, directories,
     journal::Journal,
     lifecycle,
     plan::{Plan, Target},
@@ -88,16 +88,18 @@ impl EarlierRelease {
         release: &Release,
         options: RedeployOptions,
     ) -> Result<Self, CliError> {
-        let contents = history.contents(session, release).await?;
+        let mut contents = history.contents(session, release).await?;
+        // The new release must record the claims that it really mounts, because its copy and later returns follow them.
+        if options.keeps_data {
+            let id = data::project_id(session, &history.project);
+            Box::pin(directories::keep_written(session, &id, &mut contents)).await?;
+        }
         let mut earlier = Box::pin(Self::read(session, journal, history, release, contents, options)).await?;
         let objects = inventory::list(session, &history.project, &[WORKLOAD_KINDS, &[&PODS]].concat()).await?;
         // The operation's own release says nothing about the tasks that had run before it.
         let was_current = earlier.is_current && !history.ends_with_own(journal);
         let except = finished_tasks(release, earlier.contents(), was_current, &objects);
         earlier.target.settings.tasks = Tasks::Changed { except };
-        if options.keeps_data {
-            Box::pin(directories::keep_written(session, &mut earlier.target.project)).await?;
-        }
         Box::pin(earlier.check(session, journal)).await?;
         Ok(earlier)
     }
