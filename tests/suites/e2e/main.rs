@@ -20,6 +20,7 @@ mod compose_parity;
 mod compose_ports;
 mod compose_recovery;
 mod compose_releases;
+mod compose_return_targets;
 mod compose_rollbacks;
 mod compose_storage;
 mod compose_takeover;
