@@ -18,7 +18,7 @@ use quorate_proto::{
         cluster::ClusterRequest,
         image::{ImageAction, ImageRequest},
         kv::KvRequest,
-        project::{ProjectAction, ProjectRequest},
+        project::{OperationKind, ProjectAction, ProjectRequest},
         streaming::{Connect, StreamKind},
         upgrade::UpgradeRequest,
         user::UserRequest,
@@ -255,6 +255,12 @@ pub(crate) fn additional_permissions(request: &Request) -> Vec<(Attributes, &'st
             vec![(Attributes::new("*", "*", "*"), "only a cluster administrator may do this")]
         }
         Request::Volume(request) => volume_attributes::additional_permissions(request),
+        // Its restores would be refused only after it has replaced another operation and stopped the services.
+        Request::Project(ProjectRequest { action: ProjectAction::Start(start), .. })
+            if start.kind == OperationKind::Recovery =>
+        {
+            vec![volume_attributes::choice_of_node()]
+        }
         _ => Vec::new(),
     }
 }
@@ -337,12 +343,28 @@ fn on_object(verb: &str, kind: &Kind, subresource: &str, namespace: &str, name: 
 mod tests {
     use quorate_proto::{
         ids::RequestId,
-        rpc::write::{Patch, PatchType},
+        rpc::{
+            project::StartOperation,
+            write::{Patch, PatchType},
+        },
     };
     use serde_json::json;
 
     use super::*;
     use crate::testing::{document, reference};
+
+    #[test]
+    fn restore_on_another_node_needs_its_permission_from_the_start() {
+        let resources = |kind| {
+            let (tag, command, order) = (String::new(), String::new(), document(&json!({})));
+            let action =
+                ProjectAction::Start(StartOperation { request: RequestId(1), tag, kind, command, after: None, order });
+            let request = Request::Project(ProjectRequest { namespace: "shop".into(), project: "shop".into(), action });
+            Vec::from_iter(additional_permissions(&request).into_iter().map(|(attributes, _)| attributes.resource))
+        };
+        assert_eq!(resources(OperationKind::Recovery), ["persistentvolumes"]);
+        assert!(resources(OperationKind::Restore).is_empty());
+    }
 
     #[test]
     fn write_to_a_part_needs_permission_on_its_subresource() {

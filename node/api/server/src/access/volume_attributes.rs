@@ -77,6 +77,11 @@ fn volume_administration() -> Attributes {
     Attributes::new("update", "", "persistentvolumes")
 }
 
+/// Returns the permission to choose the node of a volume, with its hint.
+pub(super) fn choice_of_node() -> (Attributes, &'static str) {
+    (volume_administration(), "only an administrator may choose the node of a volume")
+}
+
 /// Returns the permissions that a request needs besides its [`attributes`], each with a hint.
 pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes, &'static str)> {
     let mut permissions = Vec::new();
@@ -88,8 +93,7 @@ pub(crate) fn additional_permissions(request: &VolumeRequest) -> Vec<(Attributes
     }
     if let VolumeRequest::Start { intent: Intent::Move { node: Some(_), .. } | Intent::RestoreOn { .. }, .. } = request
     {
-        let hint = "only an administrator may choose the node of a volume";
-        permissions.push((volume_administration(), hint));
+        permissions.push(choice_of_node());
     }
     if let VolumeRequest::ReadBackup(wanted) = request {
         let hint = "the files of a backup are those that a command in the namespace's pods can read";
