@@ -160,22 +160,25 @@ pub(crate) async fn pack_order(session: &Session<'_>, project: &str, order: &Val
         return Ok(json!([Part::Text(whole)]).to_string());
     }
     let (parts, chunks) = split(project, &format!("{order:#}"));
-    // A refused order leaves its chunks, and they must fill no quota for the next order or for the team.
-    for is_last_attempt in [false, true] {
-        match write_chunks(session, project, &chunks).await {
-            Err(error) if error.reason == Reason::Forbidden => {
-                remove_unused(session, project, &History::read(session, project).await?.releases).await?;
-                if is_last_attempt {
-                    return Err(error);
-                }
-            }
-            written => {
-                written?;
-                break;
-            }
-        }
+    match write_order_chunks(session, project, &chunks).await {
+        // The chunks of earlier orders that the cluster has refused may have filled the quota.
+        Err(error) if error.reason == Reason::Forbidden => write_order_chunks(session, project, &chunks).await?,
+        written => written?,
     }
     Ok(json!(parts).to_string())
+}
+
+/// Like [`write_chunks`], but a refusal deletes the chunks of all orders, which would otherwise keep a quota full.
+async fn write_order_chunks(
+    session: &Session<'_>,
+    project: &str,
+    chunks: &BTreeMap<String, String>,
+) -> Result<(), ApiError> {
+    let written = write_chunks(session, project, chunks).await;
+    if written.as_ref().is_err_and(|error| error.reason == Reason::Forbidden) {
+        remove_unused(session, project, &History::read(session, project).await?.releases).await?;
+    }
+    written
 }
 
 /// Undoes [`pack_order`].
