@@ -12,10 +12,11 @@ use quorate_storage::{
 };
 use quorate_volume::{capture::Original, space};
 
-use crate::{
-    backup::download::DISK_MARGIN,
-    step::{Step, StepError, VolumeHost, volume_name},
-};
+use crate::step::{Step, StepError, VolumeHost, volume_name};
+
+/// The room above the reserve at which replaced data is deleted, so that pods do not use the reserve up between
+/// two passes of the janitor.
+pub(crate) const DISK_MARGIN: u64 = 256 << 20;
 
 /// Copies the volumes at one point in time, and keeps the copy.
 pub(crate) async fn write(step: &Step) -> Result<StepResult, StepError> {

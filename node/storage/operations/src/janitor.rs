@@ -17,8 +17,8 @@ use tokio::{sync::Notify, time::sleep};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::{
-    backup::{download::DISK_MARGIN, snapshots},
-    checkpoint,
+    backup::snapshots,
+    checkpoint::{self, DISK_MARGIN},
     step::{StepError, VolumeHost},
 };
 

@@ -16,13 +16,9 @@ use quorate_volume::{
 
 use super::Session;
 use crate::{
-    checkpoint,
+    checkpoint::{self, DISK_MARGIN},
     step::{Place, Step, StepError},
 };
-
-/// The room above the reserve at which replaced data is deleted, so that pods do not use the reserve up between
-/// two passes of the janitor.
-pub(crate) const DISK_MARGIN: u64 = 256 << 20;
 
 /// The directory in the work directory to which restic restores.
 const DOWNLOAD: &str = "download";
