@@ -28,6 +28,8 @@ mod tests;
 mod units;
 mod yaml;
 
+pub use quorate_routing::network_policy::HOST_PORT_RULE;
+
 pub use cluster::{
     ClaimRole, Cluster, DeployedService, ExistingClaim, MountRecord, PIN_CLAIM, PROJECT_CLAIM, RECORD_LABEL,
     ROLE_ANNOTATION, first_version,

@@ -16,7 +16,7 @@ use quorate_commands::{
     },
     volume_copy::{copy_pod::PodModel, transfer::Upload},
 };
-use quorate_compose::{Location, PROJECT_CLAIM, ProjectId};
+use quorate_compose::{Location, PROJECT_CLAIM};
 use quorate_objects::{
     compose::{
         project::TakeoverOrder,
@@ -191,7 +191,7 @@ async fn make_order(
     arguments: &ComposeRestore,
     status: &ProjectStatus,
 ) -> Result<RestoreOrder, CliError> {
-    let local_node = Box::pin(site::observe(session, &project_id(session, project))).await?.local_node;
+    let local_node = Box::pin(site::observe(session, &site::project_id(session, project))).await?.local_node;
     let restoration = Box::pin(Restoration::plan(session, project, arguments, local_node.as_deref())).await?;
     let matches_history = Box::pin(show_release(session, project, &restoration, status)).await?;
     Ok(RestoreOrder { restoration, matches_history, no_wait: arguments.wait.no_wait })
@@ -220,10 +220,6 @@ async fn show_release(
         session.warn(&[format!("release {} cannot be compared with what runs: {}", release.number, error.cause())])?;
     }
     Ok(has_services || history.current().is_none())
-}
-
-pub(crate) fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
-    ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
 }
 
 /// Takes the steps of an automatic failover.
@@ -400,7 +396,7 @@ async fn write_files(session: &mut Session<'_>, history: &History, release: &Rel
     let Some(service) = on_that_node.filter(|_| !files.is_empty()) else { return Ok(()) };
     let spec = &service.workload["spec"]["template"]["spec"];
     let model = PodModel { spec, container: &service.name, is_running: true };
-    let mut copier = copy_pod(&project_id(session, &history.project), model, &[]);
+    let mut copier = copy_pod(&site::project_id(session, &history.project), model, &[]);
     let destination = copier.mount_host_directory(&directory);
     let label = format!("Writing the Compose files of release {} to {directory}", release.number);
     let write = async |session: &mut Session<'_>| {

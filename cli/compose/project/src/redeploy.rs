@@ -40,7 +40,7 @@ use quorate_storage::in_place::InPlace;
 use serde_json::{Value, json};
 
 use crate::{
-    admission, build, data, directories,
+    admission, build, directories,
     journal::Journal,
     lifecycle,
     plan::{Plan, Target},
@@ -52,6 +52,7 @@ use crate::{
     },
     rollout,
     settings::{DEFAULT_TIMEOUT, Tasks, UpSettings},
+    site,
 };
 
 const FAILED: &str = "failed to roll back";
@@ -91,7 +92,7 @@ impl EarlierRelease {
         let mut contents = history.contents(session, release).await?;
         // The new release must record the claims that it really mounts, because its copy and later returns follow them.
         if options.keeps_data {
-            let id = data::project_id(session, &history.project);
+            let id = site::project_id(session, &history.project);
             Box::pin(directories::keep_written(session, &id, &mut contents)).await?;
         }
         let mut earlier = Box::pin(Self::read(session, journal, history, release, contents, options)).await?;

@@ -286,6 +286,19 @@ impl History {
     }
 }
 
+/// Returns the target of a rollback without a number: the last good release before the current one.
+pub(crate) fn default_rollback_target(releases: &[Release], with_data: bool) -> Option<&Release> {
+    let (current, earlier) = releases.split_last()?;
+    // If the data stays, returning to a release that a good release merely repeats would change nothing.
+    let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
+    let last_good = earlier[..earlier.len().saturating_sub(repetitions)].iter().rfind(|it| it.is_good());
+    let Some(number) = current.source.repeats() else { return last_good };
+    // Repeating the command must not return to the release that it has just left, unless its target has never worked.
+    let repeated = releases.iter().rfind(|it| it.number == number)?;
+    let has_failed_again = current.outcome == Outcome::Failed && !repeated.is_good();
+    last_good.filter(|_| has_failed_again).or(Some(repeated))
+}
+
 /// Returns the indexes from the last good release to the later release that has the copy of its data. A rollback needs
 /// these releases even after ten failures in a row.
 fn needed_for_rollback(releases: &[Release]) -> Range<usize> {

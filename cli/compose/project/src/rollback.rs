@@ -14,7 +14,7 @@ use quorate_commands::volume::{
     follow, format,
     project::{confirm, release_copy},
 };
-use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy, Outcome, Release, Source};
+use quorate_objects::compose::release::{CopyKind, CopyPart, DataCopy, Release, Source};
 use quorate_proto::{
     error::{ApiError, Reason},
     rpc::{
@@ -29,7 +29,7 @@ use crate::{
     journal::Journal,
     lifecycle,
     redeploy::{self, EarlierRelease, RedeployOptions, RestoreFailure},
-    release::{Contents, History},
+    release::{Contents, History, default_rollback_target},
     request::{Command, OrderType, UNTIL_THE_END},
 };
 
@@ -207,31 +207,18 @@ fn restored_release(releases: &[Release], target: u32) -> Option<(&Release, &Dat
     Some((current, current.data_before.as_ref().filter(|_| current.has_replaced_data())?))
 }
 
-/// Returns the release with this number, or else the [`default_target`].
+/// Returns the release with this number, or else the [`default_rollback_target`].
 fn choose(releases: &[Release], number: Option<u32>, with_data: bool) -> Result<&Release, ApiError> {
     let missing = |because: String| ApiError::new(Reason::NotFound, FAILED, because).hint(HISTORY_HINT);
     let current = releases.last().ok_or_else(|| missing("the project has no releases".to_owned()))?;
     let target = match number {
         Some(number) => releases.iter().rfind(|it| it.number == number),
-        None => default_target(releases, with_data),
+        None => default_rollback_target(releases, with_data),
     };
     target.ok_or_else(|| match number.or(current.source.repeats()) {
         Some(number) => missing(format!("the project has no release {number}")),
         None => missing(format!("no release before {} was ready", current.number)),
     })
-}
-
-/// Returns the target of a rollback without a number: the last good release before the current one.
-pub(crate) fn default_target(releases: &[Release], with_data: bool) -> Option<&Release> {
-    let (current, earlier) = releases.split_last()?;
-    // If the data stays, returning to a release that a good release merely repeats would change nothing.
-    let repetitions = releases.iter().rev().take_while(|it| !with_data && it.is_repetition && it.is_good()).count();
-    let last_good = earlier[..earlier.len().saturating_sub(repetitions)].iter().rfind(|it| it.is_good());
-    let Some(number) = current.source.repeats() else { return last_good };
-    // Repeating the command must not return to the release that it has just left, unless its target has never worked.
-    let repeated = releases.iter().rfind(|it| it.number == number)?;
-    let has_failed_again = current.outcome == Outcome::Failed && !repeated.is_good();
-    last_good.filter(|_| has_failed_again).or(Some(repeated))
 }
 
 /// Returns the data that a release had last, with its Unix time: the copy from before the next pod or task started.
@@ -310,7 +297,7 @@ async fn replace_data(
 
 #[cfg(test)]
 mod tests {
-    use quorate_objects::compose::release::Outcome::{Failed, Ready};
+    use quorate_objects::compose::release::Outcome::{self, Failed, Ready};
 
     use super::*;
 

@@ -27,6 +27,11 @@ use quorate_proto::{
 use quorate_storage::{in_place::HOST_PATH, persistent_volume};
 use serde_json::json;
 
+/// Returns the identity of a deployed project in the session's namespace.
+pub(crate) fn project_id(session: &Session<'_>, project: &str) -> ProjectId {
+    ProjectId { name: project.to_owned(), namespace: session.namespace().to_owned(), engine_name: project.to_owned() }
+}
+
 /// Returns the site of a project, without its images. The session is in the project's namespace.
 pub(crate) async fn observe(session: &Session<'_>, id: &ProjectId) -> Result<Site, ApiError> {
     let (status, mut nodes, summary, mut cluster) = tokio::try_join!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_commands::compose_state::inventory::{ROUTING_KINDS, WORKLOAD_KINDS, service_of};
-use quorate_compose::{Service, written_claims};
+use quorate_compose::{HOST_PORT_RULE, Service, written_claims};
 use quorate_objects::{
     accessors::PodSpec,
     host_paths::written_paths,
@@ -13,7 +13,6 @@ use quorate_objects::{
     pod::task,
 };
 use quorate_policy::workload::rollout::AUTO_ROLLBACK;
-use quorate_routing::network_policy::HOST_PORT_RULE;
 use serde_json::{Value, json};
 
 use super::{Change, Effect, Observed, ServicePlan, Target};

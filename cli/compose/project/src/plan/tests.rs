@@ -169,7 +169,7 @@ fn policy_admits_the_old_version_until_the_new_one_is_ready() {
 
     let of_one_address = policy("192.0.2.1:7021:8080", "7021:9090");
     assert_eq!(ports(&of_one_address), [9090, 8080]);
-    assert_eq!(of_one_address.annotation(quorate_routing::network_policy::HOST_PORT_RULE), Some("2"));
+    assert_eq!(of_one_address.annotation(quorate_compose::HOST_PORT_RULE), Some("2"));
 }
 
 #[test]

@@ -11,8 +11,7 @@ use crate::{
     directories, image_watch,
     journal::Journal,
     plan::Target,
-    release::{History, observation},
-    rollback,
+    release::{History, default_rollback_target, observation},
     settings::DEFAULT_TIMEOUT,
 };
 
@@ -59,17 +58,16 @@ pub(crate) async fn conclude(
         writeln!(session.console.out, "Release {} {state}", current.number)?;
     } else if let Some(good) = earlier.iter().rfind(|release| release.is_good()).filter(|_| !current.is_good()) {
         let has_copy = current.data_before.as_ref().is_some_and(|copy| !copy.parts.is_empty());
-        let is_default = rollback::default_target(&history.releases, false).is_some_and(|it| it.number == good.number);
-        let command = if is_default { "rollback".to_owned() } else { format!("rollback {}", good.number) };
-        let with_data = if has_copy {
-            format!(", and `{command} --data` also to the data from before this one")
-        } else {
-            String::new()
+        let number = good.number;
+        let (command, data_command) = match default_rollback_target(&history.releases, false) == Some(good) {
+            true => ("quorate compose rollback".to_owned(), "rollback --data".to_owned()),
+            false => (format!("quorate compose rollback {number}"), format!("rollback {number} --data")),
         };
+        let with_data = has_copy.then(|| format!(", and `{data_command}` also to the data from before this one"));
         writeln!(
             session.console.err,
-            "note: `quorate compose {command}` returns to release {}{with_data}",
-            good.number
+            "note: `{command}` returns to release {number}{}",
+            with_data.unwrap_or_default()
         )?;
     }
     result
