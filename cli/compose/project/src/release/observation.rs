@@ -146,7 +146,9 @@ fn early_crash(release: &Release, ready_at: i64, objects: &[Object]) -> Option<S
         // An interruption is followed by no back-off. A worker may exit with 0 again and again on purpose.
         let is_backing_off = status.state().waiting().is_some_and(|it| it.reason() == Some("CrashLoopBackOff"));
         let has_crashed = is_error || exit.reason() == Some("OOMKilled") || is_backing_off && exit.exit_code()? != 0;
-        (has_crashed && (1..=FIRST_MINUTE).contains(&age)).then(|| {
+        // Times have whole seconds. A container that has not run since its exit was not ready after it.
+        let is_after_readiness = age > 0 || is_backing_off;
+        (has_crashed && is_after_readiness && age <= FIRST_MINUTE).then(|| {
             format!("in its first minute, container {} {}", status.name().unwrap_or_default(), describe_exit(exit))
         })
     })
@@ -302,6 +304,8 @@ mod tests {
         };
         let backing_off = |code| observed_in(json!({"waiting": {"reason": "CrashLoopBackOff"}}), &ready, 95, 130, code);
         assert_eq!([137, 143].map(|code| backing_off(code).outcome), [Outcome::Failed; 2]);
+        let in_same_second = observed_in(json!({"waiting": {"reason": "CrashLoopBackOff"}}), &ready, 95, 100, 1);
+        assert_eq!(in_same_second.outcome, Outcome::Failed);
         let observed =
             |release: &Release, created, exited, code| observed_in(json!({}), release, created, exited, code);
         let failed = observed(&ready, 95, 130, 1);
