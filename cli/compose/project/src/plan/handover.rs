@@ -77,7 +77,9 @@ pub(super) fn plan(
         let is_route = ROUTING_KINDS.iter().any(|kind| kind.kind == stored.kind());
         let is_taken = !published_ports(&stored.clone().into_value()).is_disjoint(&taken);
         let is_own = service_of(stored) == Some(serving) && (is_route || former.is_some());
-        is_own && !is_taken || service_of(stored).is_some_and(|name| callees.contains(name))
+        let serves_old_version = is_own && !is_taken;
+        let is_called = service_of(stored).is_some_and(|name| callees.contains(name));
+        serves_old_version || is_called
     };
     let stub = |it: Object| json!({"apiVersion": it.api_version(), "kind": it.kind(), "metadata": {"name": it.name()}});
     let removals: Vec<Value> = obsolete.extract_if(.., is_still_used).map(stub).collect();
@@ -168,9 +170,12 @@ fn keep_earlier_ports(change: &mut Change, taken: &BTreeSet<String>, has_other_v
     };
     let is_new = |port: &&Value| earlier.iter().all(|it| port_name(it) != port_name(port));
     let mut added: Vec<Value> = desired.iter().filter(is_new).cloned().collect();
+    let would_expose_old_version = is_published && has_other_version && !added.is_empty();
     // A Service needs at least one port.
-    let delays_added = is_published && has_other_version && !added.is_empty() && !earlier.is_empty();
-    if earlier.iter().all(stays) && !delays_added || earlier.len() + desired.len() > MAX_PORTS {
+    let delays_added = would_expose_old_version && !earlier.is_empty();
+    let needs_handover = delays_added || !earlier.iter().all(stays);
+    let fits_handover = earlier.len() + desired.len() <= MAX_PORTS;
+    if !needs_handover || !fits_handover {
         return false;
     }
     if delays_added {
