@@ -66,7 +66,11 @@ pub(super) async fn end_replaced_version(
         is_latest && !has_served
     });
     for set in &sets {
-        inventory::delete(session, set, Propagation::Background).await?;
+        match inventory::delete(session, set, Propagation::Background).await {
+            // The workload is written already. The Deployment ends those pods once the new version is ready.
+            Err(error) if error.reason == Reason::Forbidden => break,
+            deleted => deleted?,
+        }
     }
     Ok(())
 }
