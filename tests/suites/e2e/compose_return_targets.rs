@@ -2,11 +2,12 @@
 
 use std::fs;
 
-use quorate_tests::e2e::cluster::DevCluster;
+use quorate_tests::e2e::{cluster::DevCluster, output::CommandOutput};
 
 use crate::{
     compose_recovery::set_backup_target,
     compose_rollbacks::{SERVER, create_shop},
+    permissions::add_user,
 };
 
 #[test]
@@ -56,6 +57,15 @@ fn version_that_an_unfinished_rollback_has_left_does_not_start_on_the_data() {
     assert_eq!(shop.compose("rollback --data --yes --wait-timeout 3s").code, Some(3));
 
     let _ = shop.shell("touch gate/open");
+    cluster.apply(
+        "{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRole, metadata: {name: reader},
+          rules: [{verbs: [get], apiGroups: [''], resources: [configmaps]}]}",
+    );
+    let rule = "* ,apps,batch/pods,services,deployments,daemonsets,jobs,cronjobs";
+    let without_history = add_user(&cluster, "starter", "reader", rule);
+    let mut start = cluster.command("compose --project-name shop start web");
+    CommandOutput::capture(start.env("XDG_CONFIG_HOME", without_history), b"")
+        .assert_error(1, &["an operation has stopped"]);
     let _ = shop.compose_ok("stop");
     for command in ["start", "restart web"] {
         shop.compose(command).assert_error(1, &["the data has gone back", "repeat the rollback"]);

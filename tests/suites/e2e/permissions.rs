@@ -70,7 +70,7 @@ const ROWS: &[(&str, &str, &str)] = &[
 const UNREPEATABLE: [&str; 2] = ["compose pause", "compose unpause"];
 
 /// Adds a user, and returns the directory with its context.
-fn add_user(cluster: &DevCluster, name: &str, role: &str, rule: &str) -> PathBuf {
+pub(crate) fn add_user(cluster: &DevCluster, name: &str, role: &str, rule: &str) -> PathBuf {
     let config = cluster.directory().join(name);
     fs::create_dir_all(config.join("quorate")).unwrap();
     let context = cluster.run_ok(&format!("user add {name} --role {role} -n shop -o context"));

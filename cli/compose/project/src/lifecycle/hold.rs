@@ -114,7 +114,11 @@ pub(super) async fn check_belong_to_data(
     services: &[&DeployedService],
     what: &str,
 ) -> Result<(), ApiError> {
+    let has_held_service = services.iter().any(|service| is_held(&service.workload));
     let history = match History::read(session, project).await {
+        Err(error) if error.reason == Reason::Forbidden && has_held_service => {
+            return Err(error.hint("an operation has stopped a service; ask a user with the role `edit` to start it"));
+        }
         // A role for starting and stopping services need not include the history.
         Err(error) if error.reason == Reason::Forbidden => return Ok(()),
         read => read?,
