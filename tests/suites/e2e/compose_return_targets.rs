@@ -2,7 +2,11 @@
 
 use std::fs;
 
-use quorate_tests::e2e::{cluster::DevCluster, output::CommandOutput};
+use quorate_tests::e2e::{
+    cluster::{DevCluster, WAIT_TIMEOUT},
+    output::CommandOutput,
+    wait::{ensure, wait_for},
+};
 
 use crate::{
     compose_recovery::set_backup_target,
@@ -74,6 +78,25 @@ fn version_that_an_unfinished_rollback_has_left_does_not_start_on_the_data() {
         let _ = shop.compose_ok(command);
     }
     assert_eq!(shop.exec_ok("web", "cat /data/table"), "orders\n");
+}
+
+#[test]
+fn return_to_a_release_without_a_standby_keeps_the_floating_address() {
+    let cluster = DevCluster::single_node();
+    let shop = create_shop(&cluster);
+    let _ = cluster.run_ok("address 10.99.0.199");
+    for (version, has_standby) in [(1, false), (2, true)] {
+        let command = format!("command: [sh, -c, 'echo {version} >/data/index.html; exec httpd -f -p 80 -h /data']");
+        let web = format!("web: {{{SERVER}, user: root, {command}, ports: ['8081:80'], volumes: ['data:/data']}}");
+        let rest = format!("volumes: {{data: }}\nx-quorate: {{standby: {has_standby}}}");
+        shop.write("compose.yaml", &format!("services: {{{web}}}\n{rest}"));
+        let _ = shop.compose_ok("up");
+    }
+    let _ = shop.compose_ok("rollback");
+    wait_for("the earlier version at the floating address", WAIT_TIMEOUT, || {
+        let page = cluster.exec_on("n1", "busybox wget -q -O - http://10.99.0.199:8081");
+        ensure(page.stdout == "1\n", page.to_string())
+    });
 }
 
 #[test]

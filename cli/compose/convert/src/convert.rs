@@ -41,7 +41,7 @@ pub(crate) mod render;
 mod schedule;
 mod secret_variables;
 mod security;
-mod standby;
+pub(crate) mod standby;
 mod storage;
 mod traefik;
 mod traefik_labels;

@@ -40,6 +40,7 @@ pub use convert::{
     network::opened_service,
     outline::{Declarations, Outline, ServiceOutline, declarations, outline},
     render::{EnvFiles, Rendered, render},
+    standby::publish_on_cluster_address,
     update::written_claims,
 };
 pub use diagnostic::{Diagnostic, Location};

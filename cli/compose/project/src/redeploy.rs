@@ -18,13 +18,13 @@ use quorate_commands::{
     apply::WriteMode,
     compose_state::{
         inventory::{self, WORKLOAD_KINDS, service_of},
-        quota,
+        observed_storage, quota,
         secret_versions::SecretVersions,
     },
     diff,
     resource::compose,
 };
-use quorate_compose::Project;
+use quorate_compose::{PROJECT_LABEL, Project};
 use quorate_objects::{
     compose::release::{KEPT_FILES, Release, Source},
     kinds::{JOBS, PERSISTENTVOLUMECLAIMS, PODS, Registry},
@@ -36,7 +36,7 @@ use quorate_proto::{
     error::{ApiError, Reason},
     rpc::project::ProjectFacts,
 };
-use quorate_storage::in_place::InPlace;
+use quorate_storage::{in_place::InPlace, standby};
 use serde_json::{Value, json};
 
 use crate::{
@@ -144,6 +144,12 @@ impl EarlierRelease {
     ) -> Result<Self, CliError> {
         let mut project = contents.to_project(&history.project, session.namespace(), release.number);
         preflight::check_kinds(&project, session.namespace())?;
+        // The claims keep their standby, also if the release had none, so its clients must keep their address.
+        let claims = observed_storage::list_if_allowed(session, &PERSISTENTVOLUMECLAIMS).await?;
+        let mut own_claims = claims.iter().filter(|claim| claim.label(PROJECT_LABEL) == Some(&history.project));
+        if own_claims.any(|claim| standby::choice_of(claim) == Some(true)) {
+            quorate_compose::publish_on_cluster_address(&mut project.services);
+        }
         prepare::name_secrets(session, &mut project, None, journal.suffix()).await?;
         Box::pin(name_exact_images(session, &mut project, &contents)).await?;
         let current = history.current_contents(session).await?;
@@ -175,6 +181,11 @@ impl EarlierRelease {
 
     pub(crate) const fn contents(&self) -> &Contents {
         &self.target.contents
+    }
+
+    /// Returns the node from whose files the current release was deployed.
+    pub(crate) fn node_of_present_files(&self) -> Option<&str> {
+        self.target.current.as_ref().unwrap_or(self.contents()).sources.as_ref()?.local_node.as_deref()
     }
 
     /// Fails if a claim of the release has been deleted since, for which its pods would wait.

@@ -168,7 +168,7 @@ pub(crate) async fn perform(
     let options = RedeployOptions { data_copy: order.data_copy, wait_timeout: order.wait_timeout, keeps_data };
     let earlier = Box::pin(EarlierRelease::prepare(session, journal, &history, &target, options)).await?;
     Box::pin(earlier.check_claims(session)).await?;
-    if let Some(node) = earlier.contents().sources.as_ref().and_then(|sources| sources.local_node.as_ref()) {
+    if let Some(node) = earlier.node_of_present_files() {
         let consequence = "so the next `up` there deploys them again";
         writeln!(session.console.err, "note: the Compose files on node {node} stay as they are, {consequence}")?;
     }

@@ -73,12 +73,16 @@ pub(super) fn apply(
             metadata["annotations"][STANDBY_FAILOVER] = json!(failover);
         }
     }
-    // The clients of a published port need an address that outlasts the primary.
+    publish_on_cluster_address(services);
+    Ok(true)
+}
+
+/// Gives the clients of the published ports an address that outlasts the primary.
+pub fn publish_on_cluster_address(services: &mut [Service]) {
     let resources = services.iter_mut().flat_map(|service| &mut service.resources);
     for published in resources.filter(|resource| resource.object["spec"]["type"] == "LoadBalancer") {
         published.object["metadata"]["annotations"][ON_CLUSTER_ADDRESS] = json!("true");
     }
-    Ok(true)
 }
 
 /// Checks that the services with data may run on at least two nodes, including the named node. A cluster of one node
