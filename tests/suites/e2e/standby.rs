@@ -2,7 +2,7 @@
 
 mod takeover;
 
-use std::env;
+use std::{env, fs};
 
 use quorate_proto::clock::Timestamp;
 use quorate_tests::e2e::{
@@ -13,7 +13,11 @@ use quorate_tests::e2e::{
 };
 use serde_json::Value;
 
-use crate::{compose_recovery::mount_own_srv, csi::api::Api};
+use crate::{
+    compose_recovery::{mount_own_srv, set_backup_target},
+    compose_rollbacks::SERVER,
+    csi::api::Api,
+};
 
 /// For each order, the writer uploads a file, and then commits a row to SQLite, MariaDB and PostgreSQL in that order.
 const PROJECT: &str = r#"
@@ -253,6 +257,31 @@ fn failover_ends_a_switch_whose_source_is_lost_and_starts_nothing_after_down() {
     wait_for_problem(&cluster, &["FailoverAvailable"]);
     let _ = cluster.run_ok("compose failover --yes");
     assert_eq!(cluster.run_ok("get deployments -n shop -o name"), "");
+}
+
+#[test]
+fn restore_does_not_discard_the_standby_of_a_lost_node() {
+    let cluster = DevCluster::up();
+    cluster.load_guestbook_images();
+    set_backup_target(&cluster);
+    let db = format!("db: {{{SERVER}, user: root, command: sleep 3600, volumes: ['data:/data']}}");
+    let file =
+        format!("name: shop\nservices: {{{db}}}\nvolumes: {{data: }}\nx-quorate: {{standby: {{failover: manual}}}}");
+    fs::write(cluster.directory().join("compose.yaml"), file).unwrap();
+    let _ = cluster.run_ok("compose up");
+    let _ = cluster.run_ok("backup now");
+    let _ = exec(&cluster, "db", "echo later >/data/order");
+    let primary = wait_for_round(&cluster)["primary"].as_str().unwrap().to_owned();
+    let _ = cluster.run_ok(&format!("dev kill --power {primary}"));
+    wait_for_problem(&cluster, &["FailoverAvailable"]);
+    let _ = cluster.run_ok(&format!("delete node {primary}"));
+    wait_for_problem(&cluster, &["DataLost"]);
+
+    for restore in ["restore claim data -n shop", "restore namespace shop", "compose restore"] {
+        cluster.run(&format!("{restore} --yes")).assert_error(1, &["compose failover", "--snapshot"]);
+    }
+    let _ = cluster.run_ok("compose failover --yes");
+    assert_eq!(exec(&cluster, "db", "cat /data/order"), "later\n");
 }
 
 #[test]

@@ -18,14 +18,14 @@ use quorate_client::{
 use quorate_objects::kinds::PERSISTENTVOLUMECLAIMS;
 use quorate_proto::{
     error::{ApiError, Reason},
-    rpc::volume::{Intent, OperationStatus, RestoredObjects, VolumeRequest},
+    rpc::volume::{Intent, OperationStatus, RestoredObjects, StandbyStatus, VolumeRequest},
 };
 
 use self::plan::{Plan, Situation};
 use super::{
     backups,
     follow::{Goal, OperationFollower, Wait},
-    format,
+    format, standby,
     start::{self, ClaimGroup},
 };
 
@@ -56,6 +56,9 @@ pub(crate) async fn run(
         is_point_in_time: arguments.snapshot.is_some(),
         now: session.clock.wall().as_second(),
     });
+    let restored: Vec<String> = plan.claims_by_backup().into_values().flatten().collect();
+    let is_restored = |standby: &StandbyStatus| standby.claims.iter().any(|claim| restored.contains(claim));
+    Box::pin(standby::check_no_failover(session, is_restored, arguments.snapshot.is_some(), &what)).await?;
     print_plan(session, &objects, &plan)?;
     if arguments.dry_run {
         writeln!(session.console.err, "Nothing was changed.")?;

@@ -14,7 +14,7 @@ use quorate_objects::{kinds::PERSISTENTVOLUMECLAIMS, object::Object};
 use quorate_proto::{
     error::{ApiError, Reason},
     ids::RequestId,
-    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES},
+    rpc::volume::{BackupSnapshot, Intent, MAX_VOLUMES, StandbyStatus},
 };
 use quorate_storage::{
     in_place,
@@ -29,7 +29,7 @@ use super::{
     backups::{self, Origins},
     claims,
     follow::{Goal, OperationFollower, Wait},
-    format,
+    format, standby,
     start::{self, ClaimGroup},
 };
 
@@ -65,6 +65,8 @@ async fn restore(session: &mut Session<'_>, arguments: &RestoreArgs, stdin: &mut
     let RestoreArgs { claims: names, snapshot, from, force, yes, wait, .. } = arguments;
     let subject = name_claims(names);
     let what = format!("failed to restore {subject}");
+    let is_restored = |standby: &StandbyStatus| standby.claims.iter().any(|claim| names.contains(claim));
+    Box::pin(standby::check_no_failover(session, is_restored, snapshot.is_some(), &what)).await?;
     let sources = if from.is_some() { from.as_slice() } else { names.as_slice() };
     let listed = backups::list(session, sources.first().map(String::as_str)).await?;
     let stored = session.list(&PERSISTENTVOLUMECLAIMS, &Filter::default()).await?;

@@ -51,19 +51,35 @@ pub fn subject(standby: &StandbyStatus) -> String {
     }
 }
 
-/// Fails if a project's node is lost and its standby has a copy, which is nearly always newer than any backup.
-///
-/// # Errors
-/// Also fails if no node answers.
-pub async fn check_no_failover(session: &Session<'_>, project: &str, what: &str) -> Result<(), ApiError> {
+/// Fails if a restore would discard the copy of a standby whose primary is lost. That copy is nearly always newer than
+/// any backup. A user who has named the backup only gets a warning.
+pub(super) async fn check_no_failover(
+    session: &mut Session<'_>,
+    is_restored: impl Fn(&StandbyStatus) -> bool,
+    is_backup_named: bool,
+    what: &str,
+) -> Result<(), CliError> {
     let standbys = list_if_known(&session.client, Some(session.namespace())).await?;
-    let mut due = standbys.iter().filter(|it| it.project.as_deref() == Some(project) && !it.is_primary_ready);
-    let Some((primary, copy)) = due.find_map(|it| Some((&it.primary, it.copy.as_ref()?))) else { return Ok(()) };
-    let ago = format::ago(Some(copy.time), session.clock.wall());
-    let because =
-        format!("node/{primary} is not Ready or lacks the data, and the project's standby has its data of {ago}");
-    let hint = "run `quorate compose failover`; to restore a backup instead, name it with `--snapshot ID`";
-    Err(ApiError::new(Reason::Conflict, what, because).hint(hint))
+    for standby in standbys.iter().filter(|standby| !standby.is_primary_ready && is_restored(standby)) {
+        let Some(copy) = &standby.copy else { continue };
+        let ago = format::ago(Some(copy.time), session.clock.wall());
+        let because = format!(
+            "node/{} is not Ready or lacks the data, and the standby of {} has its data of {ago}",
+            standby.primary,
+            subject(standby)
+        );
+        if is_backup_named {
+            session.warn(&[format!("{because}, which this restore discards")])?;
+            continue;
+        }
+        let failover = match (&standby.project, standby.claims.first()) {
+            (None, Some(claim)) => format!("`quorate volume failover {claim} -n {}`", standby.namespace),
+            _ => "`quorate compose failover` for that project".to_owned(),
+        };
+        let hint = format!("run {failover}; to restore a backup instead, name it with `--snapshot ID`");
+        return Err(ApiError::new(Reason::Conflict, what, because).hint(hint).into());
+    }
+    Ok(())
 }
 
 /// Says what a failover to some standbys loses, and returns whether that is anything.

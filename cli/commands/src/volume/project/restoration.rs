@@ -92,12 +92,8 @@ impl Restoration {
         local_node: Option<&str>,
     ) -> Result<Self, CliError> {
         let what = failed(name);
-        match Box::pin(standby::check_no_failover(session, name, &what)).await {
-            Err(error) if error.reason == Reason::Conflict && arguments.snapshot.is_some() => {
-                session.warn(&[format!("{}, which this restore discards", error.because)])?;
-            }
-            checked => checked?,
-        }
+        let is_restored = |standby: &StandbyStatus| standby.project.as_deref() == Some(name);
+        Box::pin(standby::check_no_failover(session, is_restored, arguments.snapshot.is_some(), &what)).await?;
         let project = Box::pin(Project::load(session, name)).await?;
         let nodes = match super::list_nodes(session).await {
             Err(error) if error.reason == Reason::Forbidden => Vec::new(),
