@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_objects::{
-    compose::PROJECT_LABEL,
+    compose::{PROJECT_LABEL, is_pin_claim},
     diagnosis::{Finding, Inspector},
     kinds::PERSISTENTVOLUMECLAIMS,
     object::Object,
@@ -26,8 +26,8 @@ use crate::report::{Report, START_GRACE, changed};
 /// The cause changes only with the next takeover.
 pub const FAILED_OVER: &str = "FailedOver";
 
-/// More would not fit into a hint. The next ones follow once these are settled.
-const CLAIMS_PER_HINT: usize = 2;
+/// The bytes of a hint that the names and places of claims may fill. Further claims follow once those are settled.
+const HINT_ROOM: usize = 400;
 
 pub(crate) fn report(inspector: Inspector<'_>, report: &mut Report) {
     let snapshot = inspector.snapshot;
@@ -125,14 +125,10 @@ fn check_left_data(
     claims: &[&Object],
     takeover: Option<(&Standby, &Takeover)>,
 ) -> Option<Finding> {
-    let with_left_data = claims.iter().copied().filter(|claim| claim.annotation(LEFT_DATA).is_some());
-    let claims: Vec<&Object> = with_left_data.take(CLAIMS_PER_HINT).collect();
-    let namespace = claims.first()?.namespace()?;
-    let names = Vec::from_iter(claims.iter().map(|claim| claim.name())).join(" ");
-    let places: Vec<String> = claims.iter().flat_map(|claim| left_places(snapshot, claim)).flatten().collect();
-    let command = format!("quorate annotate pvc {names} -n {namespace} {LEFT_DATA}-");
-    let hint =
-        format!("copy what you need from {}, and delete it there; then run `{command}`", places.join(" and from "));
+    let mut claims: Vec<&Object> = claims.iter().copied().filter(|it| it.annotation(LEFT_DATA).is_some()).collect();
+    // The pin claim has no files.
+    claims.sort_by_key(|claim| is_pin_claim(claim));
+    let hint = left_data_hint(snapshot, &claims)?;
     let Some((standby, Takeover { from, to, copied_until, served_until })) = takeover else {
         let nodes: BTreeSet<&str> = claims.iter().flat_map(|claim| LeftData::of(claim)).map(|left| left.node).collect();
         let nodes = Vec::from_iter(nodes).join(", and node ");
@@ -151,6 +147,28 @@ fn check_left_data(
         end.max(start)
     );
     Some(Finding::warning(FAILED_OVER, cause).hint(hint))
+}
+
+/// Returns what to do with the data that some claims of one namespace have left behind, or `None` without claims.
+fn left_data_hint(snapshot: &Snapshot, claims: &[&Object]) -> Option<String> {
+    let namespace = claims.first()?.namespace()?;
+    let (mut names, mut places, mut length) = (Vec::new(), Vec::new(), 0);
+    for claim in claims {
+        let own = left_places(snapshot, claim).unwrap_or_default();
+        length += claim.name().len() + own.iter().map(String::len).sum::<usize>();
+        if length > HINT_ROOM && !names.is_empty() {
+            break;
+        }
+        names.push(claim.name());
+        places.extend(own);
+    }
+    let command = format!("quorate annotate pvc {} -n {namespace} {LEFT_DATA}-", names.join(" "));
+    let steps =
+        format!("copy what you need from {}, and delete it there; then run `{command}`", places.join(" and from "));
+    Some(match claims.len() - names.len() {
+        0 => steps,
+        more => format!("{steps}; the data of further claims ({more}) is named then"),
+    })
 }
 
 /// Returns where the data is that a claim has left behind.

@@ -173,6 +173,12 @@ fn announced_loss(cluster: &DevCluster, primary: &str) -> Duration {
     wait_for_problem(cluster, &["FailedOver", &format!("are set aside on node {primary}")]);
     let problems = cluster.run("problems").stdout;
     assert!(problems.matches("FailedOver").count() == 1 && !problems.contains("DataLeftBehind"), "{problems}");
+    let claims = cluster.json("get pvc -n shop").unwrap();
+    let claims = claims["items"].as_array().unwrap().iter().map(|claim| &claim["metadata"]);
+    let with_left_data = claims.filter(|metadata| metadata["annotations"]["quorate.dev/left-data"].is_string()).count();
+    let named = problems.split("annotate pvc ").nth(1).unwrap().split(" -n ").next().unwrap().split(' ').count();
+    let announces_rest = problems.contains(&format!("further claims ({})", with_left_data - named));
+    assert!(named == with_left_data || announces_rest, "{problems}");
     let start = problems.split("its writes from ").nth(1).unwrap().split(' ').next().unwrap();
     start.parse::<Timestamp>().unwrap().as_duration().unsigned_abs()
 }
