@@ -305,13 +305,14 @@ fn failed(reason: &'static str, failure: &Failure) -> Finding {
 /// Returns a finding that is due once the next backup is late by more than its grace period.
 fn overdue(reason: &'static str, adherence: &Adherence<'_>, now: i64) -> Option<Finding> {
     let Adherence { every_seconds, history, possible_since, running } = adherence;
-    let mut due = history.next_regular(*every_seconds).unwrap_or(*possible_since);
+    let regular = history.next_regular(*every_seconds);
+    let mut due = regular.unwrap_or(*possible_since);
     // The schedule may have been added or shortened just now, so a first attempt gets the full grace period.
     if let Some(running) = running.filter(|_| history.failure.is_none()) {
         due = due.max(running.created);
     }
     // A clock that was ahead must not postpone the first backup for years.
-    let is_misdated = history.last_backup.is_none() && due > now.saturating_add(MAX_CLOCK_SKEW);
+    let is_misdated = regular.is_none() && due > now.saturating_add(MAX_CLOCK_SKEW);
     if due > now && !is_misdated {
         return None;
     }

@@ -1,7 +1,8 @@
 //! The problems of the local claim `data`: its backups, its operations and its usage.
 
 use quorate_objects::{
-    kinds::{CLUSTERS, REPLICATEDVOLUMES, VOLUMEOPERATIONS},
+    compose::PROJECT_CLAIM,
+    kinds::{CLUSTERS, PERSISTENTVOLUMECLAIMS, REPLICATEDVOLUMES, VOLUMEOPERATIONS},
     record::Record,
 };
 use quorate_proto::{
@@ -82,6 +83,18 @@ fn first_backup_of_an_old_claim_gets_the_grace_period() {
     let backup = Action::Backup { is_scheduled: true };
     assert!(reasons(&with_operation(idle.clone(), backup.clone(), Phase::Copying, 10)).is_empty());
     assert_eq!(reasons(&with_operation(idle, backup, Phase::Pending, 400)), ["BackupOverdue"]);
+}
+
+#[test]
+fn claim_that_waits_for_the_next_backup_of_its_project_is_not_overdue() {
+    let in_project = json!({"metadata": {"labels": {PROJECT_LABEL: "shop"}}});
+    let added = with(claim(&json!({EVERY: "24h"})), &in_project);
+    let mut files = object("pvc", PROJECT_CLAIM, &in_project);
+    record_success(&mut files, added.creation_time().unwrap().as_second() - 1);
+    let mut snapshot = with_target(cluster(&added, 0), &target());
+    let key = PERSISTENTVOLUMECLAIMS.key(files.namespace(), PROJECT_CLAIM).unwrap();
+    snapshot.commit(&Txn::new().put(key, files.to_document())).unwrap();
+    assert!(!reasons(&snapshot).contains(&"BackupOverdue".to_owned()));
 }
 
 #[test]
