@@ -104,10 +104,13 @@ fn check(release: &Release, project: &str, pods: &[&Object], is_active: bool, no
     let is_unready = |pod: &&Object| {
         pod.as_pod().is_active() && !pod.as_pod().is_ready() && !run_state::is_stopped(pod) && !has_completed(pod)
     };
+    let is_newer = |pod: &&Object| pod.creation_time().is_none_or(|created| created.as_second() >= release.time);
     let has_failing_pod = pods.iter().any(is_failing);
     let has_failed = match release.outcome {
         // Otherwise it has recovered, the earlier version runs again, or the project is down.
         Outcome::Failed => has_failing_pod || pods.iter().any(is_unready),
+        // A rollback or a correction has yet to replace the failing pods of the release before it.
+        Outcome::Deploying if is_active => pods.iter().any(|pod| is_failing(pod) && is_newer(pod)),
         Outcome::Deploying => has_failing_pod,
         Outcome::Started => has_failing_pod && age < PROBATION,
         Outcome::Ready => false,

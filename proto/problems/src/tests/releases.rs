@@ -12,13 +12,18 @@ use super::*;
 
 /// Returns the problem of a second release that is `age` seconds old and has this pod.
 fn problem(outcome: Outcome, age: i64, pod: Object) -> Option<Problem> {
+    problem_among(Vec::new(), outcome, age, pod)
+}
+
+fn problem_among(mut objects: Vec<Object>, outcome: Outcome, age: i64, pod: Object) -> Option<Problem> {
     let part = CopyPart { kind: CopyKind::Checkpoint, id: "a".to_owned(), claims: vec!["db".to_owned()] };
     let data_before = Some(DataCopy { parts: vec![part], left_out: Vec::new() });
     let release = Release { number: 2, time: NOW - age, outcome, data_before, ..Release::default() };
     let fields = json!({"metadata": {"labels": {RECORD_LABEL: "shop", RELEASE: "2-a"}},
         "data": {SUMMARY_KEY: json!(release).to_string()}});
     let pod = with(pod, &json!({"metadata": {"labels": {PROJECT_LABEL: "shop"}}}));
-    problems(&[object("configmap", "release", &fields), pod]).into_iter().find(|it| it.reason.starts_with("Release"))
+    objects.extend([object("configmap", "release", &fields), pod]);
+    problems(&objects).into_iter().find(|it| it.reason.starts_with("Release"))
 }
 
 #[test]
@@ -42,6 +47,15 @@ fn record(stage: &str) -> Object {
     let record = json!({"apiVersion": "quorate.dev/v1", "kind": "ComposeProject", "metadata": {"name": "shop.shop"},
         "spec": {"project": project}});
     Object::from_value(record).unwrap()
+}
+
+#[test]
+fn release_under_way_is_not_blamed_for_the_pods_that_it_replaces() {
+    let crashing = pod("web", false, 300, &crashed(waiting("CrashLoopBackOff")));
+    let pod_age = NOW - crashing.creation_time().unwrap().as_second();
+    let found = |age| problem_among(vec![record("working")], Outcome::Deploying, age, crashing.clone());
+    assert_eq!(found(pod_age - 1), None);
+    assert_eq!(found(pod_age).unwrap().reason, "ReleaseFailed");
 }
 
 #[test]
