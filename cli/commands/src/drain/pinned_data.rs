@@ -79,7 +79,7 @@ fn warning(pod: &Object, volumes: &[Object], other_nodes: &[Object]) -> Option<S
     let remedy =
         if own.all(persistent_volume::is_provisioned) { "; --move-volumes moves the data with it" } else { "" };
     Some(format!(
-        "{} cannot run on another node, because this node holds the only copy of its data ({}): it stays down \
+        "{} cannot run on another node, because this node holds its data ({}): it stays down \
          until the node is uncordoned{remedy}",
         super::service_name(pod).unwrap_or_else(|| format!("pod {}", namespaced_name(pod))),
         claims.join(", ")

@@ -249,7 +249,8 @@ pub(crate) async fn decide(
         let is_shipped = differs && is_unwritten && is_edited;
         if differs && !is_shipped && (is_edited || is_unwritten) {
             session.warn(&[format!(
-                "volume {name} keeps its data; `{command} --replace-directory {path}` ships the new files"
+                "volume {name} differs from {path}, and keeps its data; `{command} --replace-directory {path}` ships \
+                 those files without what containers have written"
             )])?;
         }
         return Ok(decision(is_shipped, shipment));
