@@ -192,7 +192,8 @@ async fn wait(session: &mut Session<'_>, name: &str, request: &str) -> Result<()
             && let Ok(list) = problems::fetch(&session.client, Some(session.namespace().to_owned())).await
             && let Some(Problem { cause, hint, .. }) = find_standstill(&list.problems, &config_map).cloned()
         {
-            return Err(ApiError { hint, ..ApiError::new(Reason::Conflict, "failed to run the source", cause) });
+            let error = ApiError::new(Reason::Conflict, "the source cannot run yet, and keeps this request", cause);
+            return Err(ApiError { hint, ..error });
         }
         Ok(Step::Pending(if state.status.is_unfinished() { describe(&state) } else { "fetching".to_owned() }))
     };
