@@ -36,11 +36,11 @@ fn init_and_join_can_be_repeated_after_a_power_cut_at_any_step() {
     }
 
     // What `init` has reported needs no repetition.
-    let identity = n1.succeed("quorate status | grep Cluster:");
+    let identity = n1.succeed("quorate cluster status | grep Cluster:");
     n1.power_cycle();
     n1.succeed("systemctl start");
     n1.wait_for_node(&n1);
-    assert_eq!(n1.succeed("quorate status | grep Cluster:"), identity);
+    assert_eq!(n1.succeed("quorate cluster status | grep Cluster:"), identity);
 
     let files = ["data/joining.pem", "data/node.json", "data/identity.pem", "data/store"];
     for (number, file) in files.into_iter().enumerate() {
