@@ -38,6 +38,10 @@ fn data_claim() -> ScriptedResponse {
     listed(&[claim("data", "pvc-new", &json!({}))])
 }
 
+fn no_standbys() -> ScriptedResponse {
+    answer(&json!([]))
+}
+
 /// Returns a backup whose ID repeats a digit.
 fn backup(digit: &str, claim: &str, volume: &str, hours_old: i64) -> Value {
     json!({"id": digit.repeat(64), "time": NOW - hours_old * HOUR, "cluster": "own", "sequence": 100 - hours_old,
@@ -105,6 +109,7 @@ fn restore_of(claims: &str, digit: &str) -> (String, Intent) {
 async fn restore_uses_the_backup_that_its_prompt_named() {
     for (input, is_started) in [("", false), ("n\n", false), ("y\r\n", true)] {
         let transport = MockTransport::new([
+            no_standbys(),
             answer(&json!([backup("b", "data", "pvc-new", 9), backup("a", "data", "pvc-new", 3)])),
             data_claim(),
             answer(&operation("Restore", "Succeeded", &["data"])),
@@ -123,7 +128,7 @@ async fn restore_between_origins_shows_the_newest_of_each_and_fails_despite_yes(
         [("1", 9), ("2", 8), ("3", 7), ("4", 6)].map(|(digit, age)| backup(digit, "data", "pvc-old", age)).into();
     backups.push(backup("5", "data", "pvc-new", 5));
     backups.push(with(backup("6", "data", "pvc-far", 4), "isForeign", json!(true)));
-    let responses = vec![answer(&json!(backups)), data_claim()];
+    let responses = vec![no_standbys(), answer(&json!(backups)), data_claim()];
     let printed = run_command("quorate volume restore data --yes", "", responses).await;
     for shown in ["22222222", "earlier volume old", "this volume", "volume far in cluster own", "`--snapshot ID`"] {
         assert!(printed.contains(shown), "{shown}: {printed}");
@@ -135,7 +140,8 @@ async fn restore_between_origins_shows_the_newest_of_each_and_fails_despite_yes(
 async fn backup_of_release_0_3_is_restored_without_a_known_size() {
     let volumes = json!([{"claim": "data", "directory": "pvc-new", "requestedBytes": 1}]);
     let old = json!([{"id": "a".repeat(64), "time": NOW, "isScheduled": false, "volumes": volumes}]);
-    let responses = vec![answer(&old), data_claim(), answer(&operation("Restore", "Succeeded", &["data"]))];
+    let responses =
+        vec![no_standbys(), answer(&old), data_claim(), answer(&operation("Restore", "Succeeded", &["data"]))];
     let printed = run_command("quorate volume restore data --yes", "", responses).await;
     assert!(printed.contains("(unknown size, 0s old, of this volume)"), "{printed}");
     assert!(printed.contains("restored from snapshot"), "{printed}");
@@ -286,6 +292,7 @@ async fn namespace_restore_fills_only_the_claims_without_data() {
             answer(&json!(backups[..count])),
             answer(&json!([operation("Restore", "Copying", &["running"])])),
             listed(&stored),
+            no_standbys(),
             answer(&restored),
             listed(&stored),
         ];
